@@ -10,6 +10,7 @@ mod client;
 mod commands;
 mod invocation;
 mod output;
+mod placement_rules;
 mod voters;
 
 use std::ffi::OsString;

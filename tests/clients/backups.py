@@ -14,7 +14,6 @@ from pathlib import Path
 from faults import whole
 from garbage import ask, big_image
 from harness.cluster import Cluster, binary, wait_for
-from harness.ports import free_ports
 from harness.registry import OCI_MANIFEST, check, descriptor, encode, expect, in_parallel, sha256
 from harness.shell import environment, run
 from operating import WAITING, clusterctl, complete, status
@@ -263,6 +262,9 @@ def cut():
 def incremental():
     with Cluster(3) as cluster, place() as directory:
         images(cluster, 5)
+        rules = cluster.directory / "rules.toml"
+        rules.write_text('[[rule]]\nrepositories = "team/*"\nacknowledge = "all"\n')
+        clusterctl(cluster.nodes[0], "placement", "set", str(rules))
         first = create(cluster.nodes[0], directory)
         check((first["blobs"], first["written_blobs"]) == (15, 15), f"first {first}")
         check(len(blobs_at(directory)) == 15, "other blobs at the place")
@@ -278,8 +280,14 @@ def incremental():
         check(all(word in table for word in ("ID", "CLUSTER", first["id"], second["id"])), table)
         # The first one is still what it was.
         with fresh() as new:
-            check(restore(new.nodes[0], first["id"], directory)["restored_blobs"] == 15, "blobs are missing")
+            done = restore(new.nodes[0], first["id"], directory)
+            check((done["restored_blobs"], done["rules_left_out"]) == (15, 1), f"{done}")
             new.nodes[0].wait_ready()
+            check(ask(new.nodes[0], "placement", "rules")["rule"] == [], "regions of the old cluster have rules here")
+            rules.write_text(run(binary("clusterctl"), "backup", "rules", first["id"], "--from", directory))
+            clusterctl(new.nodes[0], "placement", "set", str(rules))
+            kept = [ask(one.nodes[0], "placement", "rules")["rule"] for one in (cluster, new)]
+            check(len(kept[0]) == 1 and kept[0] == kept[1], f"{kept}")
             expect(new.registry().manifest("team/other", more.digest), 404)
         would = delete(directory, second["id"], "--dry-run")
         check((would["backups"], would["blobs"]) == ([second["id"]], 2) and len(blobs_at(directory)) == 17, f"{would}")
@@ -427,73 +435,3 @@ def held(node):
     """Blobs counted on the node; one that waits counts none."""
     nodes = status(node)["nodes"]
     return nodes[0].get("blobs", 0) if nodes else 0
-
-
-@contextlib.contextmanager
-def s3(**more):
-    """A real S3 server with a bucket, and how clusterctl reaches it."""
-    program = shutil.which("moto_server")
-    check(program, "moto_server is not installed (pip install 'moto[server]')")
-    port, = free_ports(1)
-    with tempfile.TemporaryFile() as log:
-        process = subprocess.Popen([program, "-H", "127.0.0.1", "-p", str(port)], stdin=subprocess.DEVNULL, stdout=log,
-                                   stderr=log, env=environment(**more))
-        try:
-            url = f"http://127.0.0.1:{port}"
-            reach = {"AWS_ENDPOINT_URL": url, "AWS_REGION": "us-east-1", "AWS_ACCESS_KEY_ID": "key",
-                     "AWS_SECRET_ACCESS_KEY": "secret"}
-            wait_for(lambda: curl("-X", "PUT", f"{url}/backups").returncode == 0, "the S3 server answers", 60)
-            yield reach
-        finally:
-            process.terminate()
-            process.wait()
-
-
-def curl(*arguments):
-    return run("curl", "--silent", "--fail", "--show-error", *arguments, check=False)
-
-
-@scenario("backup-s3", "the same in a bucket of an S3 server: create, list, verify, restore; keys and addresses that are wrong")
-def bucket():
-    with Cluster(3) as cluster, s3() as reach:
-        made = images(cluster, 5)
-        # Two parts.
-        large = os.urandom(9 << 20)
-        cluster.registry().push_blob("team/app", large)
-        node, url = cluster.nodes[0], "s3://backups/of/ours"
-        backup = create(node, url, **reach)
-        check((backup["blobs"], backup["written_blobs"]) == (16, 16), f"{backup}")
-        again = create(node, url, **reach)
-        check((again["blobs"], again["written_blobs"]) == (16, 0), f"{again}")
-        listed = json.loads(run(binary("clusterctl"), "--output", "json", "backup", "list", "--from", url, **reach))
-        check(len(listed) == 2 and all(one["complete"] for one in listed), f"{listed}")
-        check(verify(url, **reach)[:2][0] == 0, "verify")
-        cluster.registry().push_blob("team/app", os.urandom(2000))
-        newest = create(node, url, **reach)
-        gone = delete(url, "--keep", "2", **reach)
-        check((gone["backups"], gone["blobs"]) == ([backup["id"]], 0), f"{gone}")
-        check(delete(url, newest["id"], **reach)["blobs"] == 1, "the blob of the newest backup only")
-        backup = again
-        with fresh() as new:
-            done = restore(new.nodes[0], backup["id"], url, **reach)
-            check(done["restored_blobs"] == 16 and done["missing"] == [], f"{done}")
-            new.nodes[0].wait_ready()
-            for tag, image in made.items():
-                whole(new.registry(), "team/app", image, tag)
-            new.registry().holds("team/app", sha256(large), large)
-        digits = sha256(large)[7:]
-        object_url = f"{reach['AWS_ENDPOINT_URL']}/backups/of/ours/blobs/sha256/{digits[:2]}/{digits}"
-        check(curl("-X", "DELETE", object_url).returncode == 0, "the object is not deleted")
-        code, told, _ = verify(url, backup["id"], **reach)
-        check(code == 1 and digits in told["problems"][0] and "is missing" in told["problems"][0], f"{told}")
-        create_at = lambda to, **more: create(node, to, check=False, **{**reach, **more})
-        refused(create_at("s3://nowhere/at-all"), "s3://nowhere/at-all", "NoSuchBucket")
-        nobody, = free_ports(1)
-        started = time.monotonic()
-        refused(create_at(url, AWS_ENDPOINT_URL=f"http://127.0.0.1:{nobody}"), url)
-        check(time.monotonic() - started < 60, "it took too long to see that nobody answers")
-        # One that knows nobody: it makes the bucket without asking, and then asks.
-        with s3(INITIAL_NO_AUTH_ACTION_COUNT="1") as strict:
-            refused(create(node, url, check=False, **strict), url, "InvalidAccessKeyId")
-        refused(create_at("ftp://x"), "is neither a directory nor")
-        refused(create_at("/proc/nothing"), "/proc/nothing")

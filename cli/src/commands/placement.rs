@@ -1,6 +1,6 @@
 //! `clusterctl placement`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
@@ -9,12 +9,12 @@ use proto::admin::{
     BlobPlacement, ExplainPlacementRequest, PlacedCopy, PlacementRule, PlacementStatusReply,
     PlacementStatusRequest, RepositoryPlacement, SetPlacementRulesRequest,
 };
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+use crate::placement_rules::RulesFile;
 
 /// How long new rules wait for nodes that are behind.
 const LAG_TIME: Duration = Duration::from_secs(10);
@@ -44,49 +44,6 @@ pub(crate) enum Command {
     },
 }
 
-/// Rules as they are written.
-#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-struct RulesFile {
-    /// The rules that these replace; without it, whatever is in force.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    revision: Option<u64>,
-    #[serde(default, rename = "rule")]
-    rules: Vec<Rule>,
-}
-
-#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-struct Rule {
-    repositories: String,
-    #[serde(default)]
-    regions: Vec<String>,
-    #[serde(default)]
-    copies: u32,
-    #[serde(default = "majority")]
-    acknowledge: String,
-}
-
-fn majority() -> String {
-    "majority".into()
-}
-
-impl RulesFile {
-    fn read(path: &Path) -> Result<RulesFile, CommandError> {
-        let unusable = |why: &dyn std::fmt::Display| {
-            let why = why.to_string();
-            let lines: Vec<&str> = why.lines().map(str::trim).collect();
-            CommandError::Usage(format!(
-                "{}: {}",
-                path.display(),
-                lines.join(" ").trim_end()
-            ))
-        };
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
-        toml::from_str(&text).map_err(|error: toml::de::Error| unusable(&error.message()))
-    }
-}
-
 /// Runs a placement command.
 pub(crate) async fn run(
     endpoints: &Endpoints,
@@ -112,7 +69,8 @@ pub(crate) async fn run(
     }
 }
 
-async fn status(
+/// The rules, and how they are fulfilled.
+pub(super) async fn status(
     client: &mut PlacementClient<Channel>,
 ) -> Result<PlacementStatusReply, CommandError> {
     let reply = client.status(client::request(PlacementStatusRequest {}));
@@ -120,29 +78,10 @@ async fn status(
 }
 
 async fn rules(client: &mut PlacementClient<Channel>, format: Format) -> Result<(), CommandError> {
-    let reply = status(client).await?;
-    // What holds without a rule cannot be set here.
-    let rules = reply.rules.into_iter().filter(|rule| rule.id != 0);
-    let file = RulesFile {
-        revision: Some(reply.revision),
-        rules: rules
-            .map(|rule| Rule {
-                repositories: rule.repositories,
-                regions: rule.regions,
-                copies: rule.copies,
-                acknowledge: rule.acknowledge,
-            })
-            .collect(),
-    };
+    let file = RulesFile::of(status(client).await?);
     match format {
         Format::Json => println!("{:#}", json!(file)),
-        Format::Table => {
-            let text = toml::to_string(&file);
-            print!(
-                "{}",
-                text.map_err(|error| CommandError::Refused(error.to_string()))?
-            );
-        }
+        Format::Table => print!("{}", file.to_toml()?),
     }
     Ok(())
 }
@@ -158,13 +97,7 @@ async fn set(
         Some(revision) => revision,
         None => status(client).await?.revision,
     };
-    let rules = file.rules.into_iter().map(|rule| PlacementRule {
-        repositories: rule.repositories,
-        regions: rule.regions,
-        copies: rule.copies,
-        acknowledge: rule.acknowledge,
-        ..PlacementRule::default()
-    });
+    let rules = file.rules.into_iter().map(PlacementRule::from);
     let reply = client.set_rules(client::request(SetPlacementRulesRequest {
         expected_revision,
         rules: rules.collect(),
@@ -435,20 +368,6 @@ fn describe_repository(name: &str, placed: &RepositoryPlacement) -> Vec<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rules_are_read_and_written_alike() {
-        let text = "revision = 7\n\n[[rule]]\nrepositories = \"eu/*\"\nregions = [\"eu\"]\ncopies = 2\n\
-                    acknowledge = \"all\"\n";
-        let file: RulesFile = toml::from_str(text).unwrap();
-        assert_eq!(toml::to_string(&file).unwrap(), text);
-        let short: RulesFile = toml::from_str("[[rule]]\nrepositories = \"*\"").unwrap();
-        assert_eq!(
-            (short.revision, short.rules[0].acknowledge.as_str()),
-            (None, "majority")
-        );
-        assert!(toml::from_str::<RulesFile>("[[rule]]\nrepository = \"*\"").is_err());
-    }
 
     #[test]
     fn a_copy_is_told_with_its_right() {

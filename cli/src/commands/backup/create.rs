@@ -13,14 +13,16 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use super::CreateArguments;
+use super::claim::Claim;
 use super::holders::{Fetched, Holders, Located};
 use super::layout::{self, BACKUPS, Entry, MISSING_MAX, Summary};
-use super::lock;
 use super::place::{Place, Writer};
 use super::progress::Progress;
 use super::source::{Entries, Measured};
 use crate::client::{self, CommandError, Endpoints};
+use crate::commands::placement;
 use crate::output::{self, Format};
+use crate::placement_rules::RulesFile;
 
 /// Blobs that are looked for, and located, at once.
 const BATCH: usize = 500;
@@ -131,9 +133,27 @@ async fn create(
     place: &Place,
     arguments: &CreateArguments,
 ) -> Result<(Summary, Written), CommandError> {
+    let rules = placement::status(&mut client::placement(endpoints).await?).await?;
     let mut summary = save_state(client.clone(), hold, place).await?;
+    summary.rules = RulesFile {
+        revision: None,
+        ..RulesFile::of(rules)
+    };
     // From here on whoever deletes knows what this backup needs.
-    lock::wait_until_free(place).await?;
+    let claim = Claim::begin(place, &summary.id).await?;
+    let written = copy_blobs(endpoints, client, place, arguments, &mut summary).await;
+    claim.end().await;
+    Ok((summary, written?))
+}
+
+/// Copies what the place lacks, and makes the backup complete.
+async fn copy_blobs(
+    endpoints: &Endpoints,
+    client: BackupClient<Channel>,
+    place: &Place,
+    arguments: &CreateArguments,
+    summary: &mut Summary,
+) -> Result<Written, CommandError> {
     let progress = Progress::new("copied", summary.blobs);
     let holders = Holders::new(endpoints, client);
     let mut entries = Entries::open(place, &summary.id).await?;
@@ -151,7 +171,7 @@ async fn create(
                 false => wanted.push(entry),
             }
         }
-        let lost = copy_all(&holders, place, &wanted, arguments.parallel, &progress).await?;
+        let lost = copy_all(&holders, place, &wanted, arguments, &progress).await?;
         for entry in wanted.iter().filter(|entry| !lost.contains(entry)) {
             written.blobs += 1;
             written.bytes += entry.size_bytes;
@@ -170,7 +190,7 @@ async fn create(
         )));
     }
     summary.save(place).await?;
-    Ok((summary, written))
+    Ok(written)
 }
 
 fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandError> {
@@ -185,12 +205,12 @@ fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandE
     )))
 }
 
-/// Copies blobs to the place. Returns those that no node has.
+/// Copies blobs to the place. Returns those that no node has, or delivers.
 async fn copy_all(
     holders: &Holders,
     place: &Place,
     wanted: &[Entry],
-    parallel: usize,
+    arguments: &CreateArguments,
     progress: &Progress,
 ) -> Result<Vec<Entry>, CommandError> {
     if wanted.is_empty() {
@@ -201,9 +221,18 @@ async fn copy_all(
         .map(|(entry, located)| async move {
             let fetched = holders.copy(entry, located, place, progress).await?;
             progress.add_blob();
-            Ok((fetched == Fetched::Lost).then_some(*entry))
+            match fetched {
+                Fetched::Copied => Ok(None),
+                Fetched::Lost => Ok(Some(*entry)),
+                // Its last copy may be damaged, or on a node that is gone.
+                Fetched::Withheld(_) if arguments.allow_missing => Ok(Some(*entry)),
+                Fetched::Withheld(reason) => Err(CommandError::Unavailable(format!(
+                    "no node delivers {}: {reason}; --allow-missing goes on without it",
+                    entry.digest
+                ))),
+            }
         })
-        .buffer_unordered(parallel)
+        .buffer_unordered(arguments.parallel)
         .try_filter_map(|lost| async move { Ok(lost) })
         .try_collect()
         .await

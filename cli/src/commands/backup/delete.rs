@@ -10,6 +10,7 @@ use oci::Digest;
 use serde_json::json;
 
 use super::DeleteArguments;
+use super::claim;
 use super::layout::{self, BACKUPS, BLOBS, Entry, Summary};
 use super::lock::Lock;
 use super::place::Place;
@@ -82,10 +83,19 @@ async fn delete(
     lock: Option<&Lock>,
 ) -> Result<Deleted, CommandError> {
     let all = place.folders(BACKUPS).await?;
-    let backups = match arguments.keep {
+    let mut backups = match arguments.keep {
         Some(count) => older(place, &all, count).await?,
         None => named(&all, &arguments.ids)?,
     };
+    let needed = claim::needed(place, &backups).await?;
+    match needed.first() {
+        Some(id) if arguments.keep.is_none() => {
+            return Err(CommandError::Refused(format!(
+                "backup {id} is being made or restored"
+            )));
+        }
+        _ => backups.retain(|id| !needed.contains(id)),
+    }
     let kept = all.into_iter().filter(|id| !backups.contains(id));
     let kept: Vec<String> = kept.collect();
     let mut lists = Lists::open(place, &kept).await?;
@@ -96,6 +106,7 @@ async fn delete(
             for path in layout::paths(id) {
                 place.remove(&[path]).await?;
             }
+            place.remove(&claim::paths(place, id).await?).await?;
         }
     }
     let mut deleted = Deleted {
@@ -229,6 +240,7 @@ impl Lists {
 mod tests {
     use std::task::Poll;
 
+    use super::super::claim::Claim;
     use super::super::layout::tests::entry;
     use super::*;
 
@@ -318,6 +330,35 @@ mod tests {
                 break;
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_being_made_or_restored_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        save(&place, "1", "one", &["a"], true).await;
+        save(&place, "2", "two", &["b"], false).await;
+        save(&place, "3", "one", &["c"], true).await;
+        let claims = [
+            Claim::begin(&place, "1").await.unwrap(),
+            Claim::begin(&place, "2").await.unwrap(),
+        ];
+        let keeping = arguments(&directory, &[], Some(1));
+        let lock = Lock::take(&place).await.unwrap();
+        let run = async |arguments: &DeleteArguments| {
+            let deleted = delete(&place, arguments, Some(&lock)).await;
+            deleted.map(|deleted| deleted.backups.concat())
+        };
+        assert_eq!(run(&keeping).await.unwrap(), "");
+        let named = arguments(&directory, &["2"], None);
+        let refused = run(&named).await.unwrap_err().to_string();
+        assert!(refused.contains("is being made or restored"), "{refused}");
+        assert_eq!(blobs(&place, &["a", "b", "c"]).await, "abc");
+        for claim in claims {
+            claim.end().await;
+        }
+        assert_eq!(run(&keeping).await.unwrap(), "12");
+        assert_eq!(place.folders(BACKUPS).await.unwrap(), ["3"]);
     }
 
     #[tokio::test(start_paused = true)]

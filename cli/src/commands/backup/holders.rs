@@ -48,6 +48,8 @@ pub(super) enum Fetched {
     Copied,
     /// No node has a copy.
     Lost,
+    /// Nodes should have one, and none of them delivers it; why.
+    Withheld(String),
 }
 
 /// Why one holder did not help.
@@ -134,11 +136,7 @@ impl Holders {
                 Err(error) => return Err(error),
             };
         }
-        Err(CommandError::Unavailable(format!(
-            "no node delivers {}: {}",
-            entry.digest,
-            said.join("; ")
-        )))
+        Ok(Fetched::Withheld(said.join("; ")))
     }
 
     async fn copy_from(

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::place::Place;
 use crate::client::CommandError;
 use crate::output;
+use crate::placement_rules::RulesFile;
 
 /// The format this version reads and writes.
 const FORMAT: u32 = 1;
@@ -36,6 +37,9 @@ pub(super) struct Summary {
     /// Blobs of the cluster of which no node had a copy.
     #[serde(default)]
     pub(super) missing: Vec<String>,
+    /// The rules of placement. Not part of the state, because they name regions that another cluster may not have.
+    #[serde(default)]
+    pub(super) rules: RulesFile,
 }
 
 /// A file of a backup.
@@ -61,6 +65,7 @@ impl Summary {
             state: FileSummary::default(),
             blob_list: FileSummary::default(),
             missing: Vec::new(),
+            rules: RulesFile::default(),
         }
     }
 

@@ -5,10 +5,12 @@
 //! backups/<id>/state                              everything else, as the node streams it
 //! backups/<id>/blobs                              which blobs belong to it: lines of digest and size, ascending
 //! backups/<id>/backup.json                        what it is, and the checksums of the other two; written last
+//! backups/<id>/used-…                             there while somebody makes the backup, or restores it
 //! deleting                                        there while somebody deletes from the place
 //! ```
 //! A backup without its `backup.json` does not exist yet, or no more. Nothing is ever changed in place.
 
+mod claim;
 mod create;
 mod delete;
 mod holders;
@@ -40,6 +42,9 @@ pub(crate) enum Command {
     /// Make a new cluster from a backup, on a new node that waits for it (cluster.wait_for_init). May be repeated when
     /// it was interrupted.
     Restore(RestoreArguments),
+    /// Print the rules of placement that were in force, as a file that `placement set` takes. A restore leaves them out: the
+    /// new cluster may have other regions.
+    Rules(RulesArguments),
     /// Delete backups, and the blobs that no other backup needs. May be repeated when it was interrupted.
     Delete(DeleteArguments),
 }
@@ -98,6 +103,17 @@ pub(crate) struct RestoreArguments {
     parallel: usize,
 }
 
+/// Whose rules, and where it is.
+#[derive(Debug, Args)]
+pub(crate) struct RulesArguments {
+    /// The backup.
+    #[arg(value_name = "ID")]
+    id: String,
+    /// Where it is, as for create --to.
+    #[arg(long, value_name = "URL")]
+    from: String,
+}
+
 /// Which backups go, and where they are.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
@@ -141,6 +157,17 @@ pub(crate) async fn run(
         Command::List(arguments) => list::run(format, &arguments.from).await,
         Command::Verify(arguments) => verify::run(format, arguments).await,
         Command::Restore(arguments) => restore::run(&endpoints()?, format, arguments).await,
+        Command::Rules(arguments) => rules(format, &arguments).await,
         Command::Delete(arguments) => delete::run(format, arguments).await,
     }
+}
+
+async fn rules(format: Format, arguments: &RulesArguments) -> Result<(), CommandError> {
+    let place = place::Place::open(&arguments.from)?;
+    let rules = verify::complete(&place, &arguments.id).await?.rules;
+    match format {
+        Format::Json => println!("{:#}", serde_json::json!(rules)),
+        Format::Table => print!("{}", rules.to_toml()?),
+    }
+    Ok(())
 }

@@ -21,14 +21,15 @@ use crate::client::CommandError;
 
 /// Bytes of one read of a file.
 const READ_BYTES: usize = 1 << 20;
+/// Bytes of one request for a part of an object.
+const PIECE_BYTES: u64 = 1 << 20;
 /// Parts of a large object; S3 takes none below 5 MiB, and no more than 10,000.
 const PART_BYTES: usize = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
 /// How often a store that does not answer is asked again, and how long it may say nothing.
 const RETRIES: usize = 4;
 const SILENCE: &str = "30s";
-/// The client ends a request after half a minute unless it is told otherwise, in the middle of a blob too. Lists are read while
-/// what they name is copied, and go on where a connection broke.
+/// The client ends a request after half a minute unless it is told otherwise, in the middle of a blob too.
 const READ: Duration = Duration::from_secs(7 * 24 * 3600);
 const READ_TEXT: &str = "7days";
 /// What is shown of an error: some stores answer with a page of markup.
@@ -116,6 +117,42 @@ impl Place {
             GetResultPayload::Stream(bytes) => bytes.map_err(failed).boxed(),
         };
         Ok(Some((size_bytes, bytes)))
+    }
+
+    /// The bytes of an object that is read for hours, while something is done with what it says: a request for each piece, as
+    /// stores end connections that stand still. `None` when there is none.
+    pub(super) async fn read_slowly(&self, path: &str) -> Result<Option<ByteStream>, CommandError> {
+        let location = self.path(path);
+        let size_bytes = match self.store.head(&location).await {
+            Ok(found) => found.size,
+            Err(Error::NotFound { .. }) => return Ok(None),
+            Err(error) => return Err(self.failed("read", &error)),
+        };
+        let place = self.clone();
+        let pieces = futures::stream::try_unfold(0, move |from| {
+            let (place, location) = (place.clone(), location.clone());
+            async move {
+                let to = size_bytes.min(from + PIECE_BYTES);
+                if from == to {
+                    return Ok(None);
+                }
+                let piece = place.store.get_range(&location, from..to).await;
+                let piece = piece.map_err(|error| place.failed("read", &error))?;
+                Ok(Some((piece, to)))
+            }
+        });
+        Ok(Some(pieces.boxed()))
+    }
+
+    /// What a failure to read one object says of that object, in words. Of a store it says nothing: it may pass.
+    ///
+    /// # Errors
+    /// The place is no directory.
+    pub(super) fn blame_object(&self, error: CommandError) -> Result<String, CommandError> {
+        match self.is_directory {
+            true => Ok(error.to_string()),
+            false => Err(error),
+        }
     }
 
     /// A small object, as a whole.
@@ -338,6 +375,9 @@ mod tests {
             writer.finish().await.unwrap();
             let found = place.read_small(&path, u64::MAX).await.unwrap().unwrap();
             assert!(found == bytes, "{length}");
+            let pieces = place.read_slowly(&path).await.unwrap().unwrap();
+            let pieces: Vec<Bytes> = pieces.try_collect().await.unwrap();
+            assert!(pieces.concat() == bytes, "{length}");
         }
         let sizes = place.sizes("a/b").await.unwrap();
         assert_eq!(sizes.len(), 5);
@@ -346,6 +386,7 @@ mod tests {
         assert_eq!(place.folders("nothing").await.unwrap(), [""; 0]);
         assert!(place.sizes("nothing").await.unwrap().is_empty());
         assert!(place.read("nothing").await.unwrap().is_none());
+        assert!(place.read_slowly("nothing").await.unwrap().is_none());
     }
 
     #[tokio::test]

@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::RestoreArguments;
+use super::claim::Claim;
 use super::holders::Holders;
 use super::layout::{self, Entry, Summary};
 use super::place::{ByteStream, Place};
@@ -40,7 +41,27 @@ pub(super) async fn run(
     arguments: RestoreArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
-    let summary = verify::complete(&place, &arguments.id).await?;
+    let id = &verify::complete(&place, &arguments.id).await?.id;
+    // The place may be one that this operator can only read.
+    let claim = Claim::begin(&place, id).await;
+    if let Err(error) = &claim {
+        eprintln!("clusterctl: {error}; take care that nobody deletes this backup meanwhile");
+    }
+    let done = restore(endpoints, format, &arguments, &place).await;
+    if let Ok(claim) = claim {
+        claim.end().await;
+    }
+    done
+}
+
+async fn restore(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: &RestoreArguments,
+    place: &Place,
+) -> Result<(), CommandError> {
+    // Read again: it may have been deleted just before.
+    let summary = verify::complete(place, &arguments.id).await?;
     let mut client = client::backup(endpoints).await?;
     let request = client::request(PrepareRestoreRequest {
         backup_id: summary.id.clone(),
@@ -50,7 +71,7 @@ pub(super) async fn run(
     let restore = Restore {
         client: client.clone(),
         holders: Holders::new(endpoints, client),
-        place,
+        place: place.clone(),
         summary,
         parallel: arguments.parallel,
     };
@@ -63,6 +84,13 @@ pub(super) async fn run(
     let done = restore.blobs().await?;
     report(format, &restore.summary, &cluster_id, &done);
     if format == Format::Table {
+        let rules = restore.summary.rules.rules.len();
+        if rules > 0 {
+            println!(
+                "{rules} rules of placement are not in force here; set them before you add nodes: clusterctl backup rules \
+                 prints them"
+            );
+        }
         let add = endpoints.command("member add ID=HOST:PORT");
         println!("add the other nodes: {add}");
     }
@@ -244,7 +272,14 @@ impl Restore {
 
     async fn send(&self, entry: &Entry) -> Result<Result<bool, Refusal>, CommandError> {
         let digest = entry.digest;
-        let found = self.place.read(&layout::blob_path(&digest)).await?;
+        let damaged = |error| -> Result<Result<bool, Refusal>, CommandError> {
+            let reason = self.place.blame_object(error)?;
+            Ok(Err(Refusal::Damaged(format!("blob {digest}: {reason}"))))
+        };
+        let found = match self.place.read(&layout::blob_path(&digest)).await {
+            Ok(found) => found,
+            Err(error) => return damaged(error),
+        };
         let Some((size_bytes, bytes)) = found else {
             let problem = format!("blob {digest} is missing");
             return Ok(Err(Refusal::Damaged(problem)));
@@ -261,7 +296,9 @@ impl Restore {
         let parts = futures::stream::iter([start]).chain(pieces.map(BlobPart::Data));
         let requests = parts.map(|part| RestoreBlobRequest { part: Some(part) });
         let reply = self.client.clone().restore_blob(requests).await;
-        failure.check()?;
+        if let Err(error) = failure.check() {
+            return damaged(error);
+        }
         Ok(match reply {
             Ok(reply) => Ok(reply.into_inner().stored),
             Err(status) if status.code() == Code::DataLoss => {
@@ -322,7 +359,7 @@ fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {
             let document = json!({
                 "id": summary.id, "cluster_id": cluster_id, "log_index": summary.log_index,
                 "restored_blobs": done.restored, "restored_bytes": done.bytes,
-                "present_blobs": done.present, "missing": done.missing,
+                "present_blobs": done.present, "missing": done.missing, "rules_left_out": summary.rules.rules.len(),
             });
             println!("{document:#}");
         }

@@ -28,7 +28,7 @@ impl Entries {
     /// Begins to read.
     pub(super) async fn open(place: &Place, id: &str) -> Result<Entries, CommandError> {
         let path = layout::list_path(id);
-        let Some((_, bytes)) = place.read(&path).await? else {
+        let Some(bytes) = place.read_slowly(&path).await? else {
             return Err(CommandError::Refused(format!("{path} is missing")));
         };
         let bytes = bytes.map_err(|error| std::io::Error::other(error.to_string()));
@@ -117,6 +117,17 @@ pub(super) async fn file_problem(
     path: &str,
     expected: &FileSummary,
 ) -> Result<Option<String>, CommandError> {
+    match read_file(place, path, expected).await {
+        Ok(problem) => Ok(problem),
+        Err(error) => Ok(Some(format!("{path}: {}", place.blame_object(error)?))),
+    }
+}
+
+async fn read_file(
+    place: &Place,
+    path: &str,
+    expected: &FileSummary,
+) -> Result<Option<String>, CommandError> {
     let Some((_, mut bytes)) = place.read(path).await? else {
         return Ok(Some(format!("{path} is missing")));
     };
@@ -137,6 +148,20 @@ pub(super) async fn file_problem(
 
 /// What is wrong with a blob, in words; `None`: nothing.
 pub(super) async fn blob_problem(
+    place: &Place,
+    entry: &Entry,
+    progress: &Progress,
+) -> Result<Option<String>, CommandError> {
+    match read_blob(place, entry, progress).await {
+        Ok(problem) => Ok(problem),
+        Err(error) => {
+            let reason = place.blame_object(error)?;
+            Ok(Some(format!("blob {}: {reason}", entry.digest)))
+        }
+    }
+}
+
+async fn read_blob(
     place: &Place,
     entry: &Entry,
     progress: &Progress,
@@ -221,5 +246,14 @@ mod tests {
                 None => assert_eq!(problem, None),
             }
         }
+        // Reading it fails at once, as with a bad sector.
+        std::fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
+        let empty = Entry {
+            size_bytes: 0,
+            ..entry
+        };
+        let problem = blob_problem(&place, &empty, &progress).await.unwrap();
+        assert!(problem.unwrap().contains("cannot read"));
     }
 }

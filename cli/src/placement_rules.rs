@@ -1,0 +1,105 @@
+//! Rules of placement as an operator writes them and as a backup remembers them.
+
+use std::path::Path;
+
+use proto::admin::{PlacementRule, PlacementStatusReply};
+use serde::{Deserialize, Serialize};
+
+use crate::client::CommandError;
+
+/// A file of rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RulesFile {
+    /// The rules that these replace; without it, whatever is in force.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<u64>,
+    #[serde(default, rename = "rule")]
+    pub(crate) rules: Vec<Rule>,
+}
+
+/// What holds for the repositories that a pattern matches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Rule {
+    repositories: String,
+    #[serde(default)]
+    regions: Vec<String>,
+    #[serde(default)]
+    copies: u32,
+    #[serde(default = "majority")]
+    acknowledge: String,
+}
+
+fn majority() -> String {
+    "majority".into()
+}
+
+impl RulesFile {
+    /// The rules in force.
+    pub(crate) fn of(status: PlacementStatusReply) -> RulesFile {
+        // What holds without a rule cannot be set.
+        let rules = status.rules.into_iter().filter(|rule| rule.id != 0);
+        RulesFile {
+            revision: Some(status.revision),
+            rules: rules
+                .map(|rule| Rule {
+                    repositories: rule.repositories,
+                    regions: rule.regions,
+                    copies: rule.copies,
+                    acknowledge: rule.acknowledge,
+                })
+                .collect(),
+        }
+    }
+
+    pub(crate) fn read(path: &Path) -> Result<RulesFile, CommandError> {
+        let unusable = |why: &dyn std::fmt::Display| {
+            let why = why.to_string();
+            let lines: Vec<&str> = why.lines().map(str::trim).collect();
+            CommandError::Usage(format!(
+                "{}: {}",
+                path.display(),
+                lines.join(" ").trim_end()
+            ))
+        };
+        let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
+        toml::from_str(&text).map_err(|error: toml::de::Error| unusable(&error.message()))
+    }
+
+    /// The file, as [`RulesFile::read`] takes it.
+    pub(crate) fn to_toml(&self) -> Result<String, CommandError> {
+        toml::to_string(self).map_err(|error| CommandError::Refused(error.to_string()))
+    }
+}
+
+impl From<Rule> for PlacementRule {
+    fn from(rule: Rule) -> PlacementRule {
+        PlacementRule {
+            repositories: rule.repositories,
+            regions: rule.regions,
+            copies: rule.copies,
+            acknowledge: rule.acknowledge,
+            ..PlacementRule::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_are_read_and_written_alike() {
+        let text = "revision = 7\n\n[[rule]]\nrepositories = \"eu/*\"\nregions = [\"eu\"]\ncopies = 2\n\
+                    acknowledge = \"all\"\n";
+        let file: RulesFile = toml::from_str(text).unwrap();
+        assert_eq!(file.to_toml().unwrap(), text);
+        let short: RulesFile = toml::from_str("[[rule]]\nrepositories = \"*\"").unwrap();
+        assert_eq!(
+            (short.revision, short.rules[0].acknowledge.as_str()),
+            (None, "majority")
+        );
+        assert!(toml::from_str::<RulesFile>("[[rule]]\nrepository = \"*\"").is_err());
+    }
+}
