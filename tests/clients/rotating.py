@@ -14,7 +14,6 @@ from harness import secret
 from harness.cluster import Cluster, binary, wait_for
 from harness.registry import check
 from harness.secret import NO_SECRET
-from harness.shell import run
 from operating import clusterctl
 from scenarios import scenario
 from trusting import STATUS

@@ -60,6 +60,7 @@ const ROOMS: &[Room] = &[
             "rustls-pki-types",
             "rustls-webpki",
             "sha2",
+            "tempfile",
             "thiserror",
             "tokio",
             "tokio-rustls",

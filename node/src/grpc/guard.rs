@@ -9,6 +9,7 @@ use axum::response::Response;
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use metadata::{log, query};
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use trust::{Bearer, LiveCredentials};
@@ -18,7 +19,12 @@ use trust::{Bearer, LiveCredentials};
 pub(super) struct Guard {
     raft: Arc<RaftNode>,
     credentials: LiveCredentials,
+    /// Calls of those without a certificate that may be under way at once.
+    strangers: Arc<Semaphore>,
 }
+
+/// A call of a stranger waits for its body in some kilobytes of memory, and one connection may have thousands.
+const STRANGERS_MAX: usize = 64;
 
 /// Who may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +39,11 @@ enum Allowed {
 
 impl Guard {
     pub(super) fn new(raft: Arc<RaftNode>, credentials: LiveCredentials) -> Guard {
-        Guard { raft, credentials }
+        Guard {
+            raft,
+            credentials,
+            strangers: Arc::new(Semaphore::new(STRANGERS_MAX)),
+        }
     }
 
     /// Who calls, by the certificate that was good when the connection began. A secret may have been replaced since because
@@ -110,12 +120,16 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
         Err(refused) => Err(refused),
     };
     match admitted {
-        Ok(bearer) => {
-            if let Some(bearer) = bearer {
-                call.extensions_mut().insert(bearer);
-            }
+        Ok(Some(bearer)) => {
+            call.extensions_mut().insert(bearer);
             next.run(call).await
         }
+        Ok(None) => match guard.strangers.try_acquire() {
+            Ok(_place) => next.run(call).await,
+            Err(_) => {
+                Status::unavailable("too many nodes ask for the secret at once").into_http::<Body>()
+            }
+        },
         Err(refused) => {
             let path = call.uri().path();
             // The caller is told, and one who is not of the cluster must not fill this log.

@@ -19,6 +19,9 @@ use super::status;
 /// How long the cluster may take to decide who gets the secret.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
+/// A token with the addresses of all members is much shorter. Anybody may send one.
+const REQUEST_MAX_BYTES: usize = 32 << 10;
+
 /// As much as `clusterctl` asks for. Who used a token is stored until it expires.
 const VALID_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
@@ -37,7 +40,7 @@ impl Tokens {
 
     /// To be mounted on the gRPC front.
     pub(super) fn into_service(self) -> JoinServer<Tokens> {
-        JoinServer::new(self)
+        JoinServer::new(self).max_decoding_message_size(REQUEST_MAX_BYTES)
     }
 
     /// A token for `node`, good for `valid` of log time. `own_address` is where this node is reached.

@@ -1,7 +1,7 @@
 //! What a node proves itself with while it runs: secrets are replaced, and certificates of an operator's own authority
 //! expire.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -19,6 +19,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::credentials::Credentials;
 use crate::error::TrustError;
+use crate::validity;
 
 /// A peer that says nothing must not hold a place for ever (CVE-2026-73500).
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +37,8 @@ struct Edition {
     credentials: Arc<Credentials>,
     acceptor: TlsAcceptor,
     callers: Arc<dyn ClientCertVerifier>,
-    known: Mutex<HashSet<CertificateDer<'static>>>,
+    /// Certificates that were verified, and until when they are good, in milliseconds of unix time.
+    known: Mutex<HashMap<CertificateDer<'static>, u64>>,
 }
 
 /// Never shows the key.
@@ -73,19 +75,22 @@ impl LiveCredentials {
         let Some((own, between)) = chain.split_first() else {
             return false;
         };
+        let now = UnixTime::now();
         let known = || edition.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known().contains(own) {
+        if known()
+            .get(own)
+            .is_some_and(|end_ms| now.as_secs() * 1000 < *end_ms)
+        {
             return true;
         }
-        let verified = edition
-            .callers
-            .verify_client_cert(own, between, UnixTime::now());
+        let verified = edition.callers.verify_client_cert(own, between, now);
         if verified.is_ok() {
             let mut known = known();
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
-            known.insert(own.clone());
+            let ends = chain.iter().map(|one| validity::not_after_ms(one));
+            known.insert(own.clone(), ends.min().flatten().unwrap_or_default());
         }
         verified.is_ok()
     }

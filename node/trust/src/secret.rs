@@ -3,13 +3,14 @@
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
+use tempfile::NamedTempFile;
 
 use crate::error::TrustError;
 
@@ -65,7 +66,9 @@ impl ClusterSecret {
     /// # Errors
     /// What is wrong with it, in words.
     pub fn parse(text: &str) -> Result<ClusterSecret, String> {
-        let lines = text.lines().map(str::trim);
+        // Where a file was about to grow when the power went there may be zeros.
+        let is_blank = |character: char| character.is_whitespace() || character == '\0';
+        let lines = text.lines().map(|line| line.trim_matches(is_blank));
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let secrets: Option<Vec<[u8; 32]>> = lines.map(parse_line).collect();
         let secrets = secrets.ok_or_else(|| {
@@ -104,8 +107,8 @@ impl ClusterSecret {
     /// Whoever asks for it names every secret that he knows, and the file must hold no other: so nobody replaces what he does
     /// not have, and of two who replace secrets at once the second finds out. The file keeps its owner, and may stand where
     /// nothing else may be written, so it is written in place. The text is shorter than a sector of any disk, which is written
-    /// whole or not at all, and blank lines cover what was there: so the file is good at any moment, unless it was longer than
-    /// a sector by somebody's comments.
+    /// whole or not at all, the file is as long as it has to be before, and blank lines cover what was there: so the file is
+    /// good at any moment, unless it was longer than a sector by somebody's comments.
     ///
     /// # Errors
     /// It holds a secret that is not among `known`, or as [`ClusterSecret::load`], or it cannot be written.
@@ -121,6 +124,10 @@ impl ClusterSecret {
         let write = || -> std::io::Result<()> {
             let file = OpenOptions::new().write(true).open(path)?;
             let length = usize::try_from(file.metadata()?.len()).unwrap_or_default();
+            if length < text.len() {
+                file.set_len(text.len() as u64)?;
+                file.sync_all()?;
+            }
             file.write_all_at(format!("{text:\n<length$}").as_bytes(), 0)?;
             file.sync_all()?;
             file.set_len(text.len() as u64)?;
@@ -202,27 +209,16 @@ pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
 /// Never readable by others, not even for a moment, and never half of it: a node that lost power while it wrote its secret
 /// makes another one.
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<(), TrustError> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let unfinished = Path::new(&name);
+    let parent = path.parent();
+    let parent = parent.filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(unfinished)?;
-        file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
+        // A name of its own: somebody else may write to the same path just now.
+        let mut file = NamedTempFile::new_in(parent)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        // Unlike a rename, a link never replaces what is there.
-        let linked = std::fs::hard_link(unfinished, path);
-        std::fs::remove_file(unfinished)?;
-        linked?;
-        let parent = path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+        file.as_file().sync_all()?;
+        file.persist_noclobber(path)?;
+        File::open(parent)?.sync_all()
     };
     write().map_err(|source| TrustError::file(path, source))
 }
@@ -250,7 +246,7 @@ mod tests {
         assert_eq!(ClusterSecret::load(&path).unwrap(), secret);
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(!directory.path().join("secret.new").exists());
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     #[test]
@@ -287,6 +283,9 @@ mod tests {
             "it is another file, and maybe another owner's"
         );
         assert!(old.replace(&path, &old).is_err(), "it is not what it was");
+        // As a power cut leaves a file that was about to grow.
+        std::fs::write(&path, format!("{}{}", old.to_text(), "\0".repeat(99))).unwrap();
+        assert_eq!(ClusterSecret::load(&path).unwrap(), old);
         assert_eq!(known.before(&new), known);
         assert_eq!(new.before(&old).each().next(), new.each().next());
     }

@@ -113,7 +113,8 @@ impl Rotation {
                 let other = reply.node_id;
                 return Err(away(format!("{} is node {other}", member.grpc_address)));
             }
-            if ids(&reply) != ids(&first) {
+            // A node that was added with the old secret alone, and does not know the leader's any more, knows nobody.
+            if !reply.members.is_empty() && ids(&reply) != ids(&first) {
                 return Err(away("it knows other members".into()));
             }
             nodes.push(Node {
@@ -158,15 +159,28 @@ impl Rotation {
         endpoints: &Endpoints,
         mut nodes: Vec<Node>,
     ) -> Result<Vec<u64>, CommandError> {
+        let known: BTreeSet<u64> = nodes.iter().map(|node| node.id).collect();
         loop {
+            let now: BTreeSet<u64> = nodes.iter().map(|node| node.id).collect();
+            if let Some(new) = now.difference(&known).next() {
+                return Err(CommandError::Refused(format!(
+                    "node {new} was added meanwhile, perhaps by somebody who should not have the old secret, and was not told \
+                     the new one; remove it, or repeat this command if it is yours"
+                )));
+            }
             let least = nodes.iter().map(|node| node.step).min();
             if least.is_none_or(|least| least + 1 >= self.steps.len()) {
-                return Ok(nodes.iter().map(|node| node.id).collect());
+                for gone in known.difference(&now) {
+                    eprintln!(
+                        "clusterctl: node {gone} was removed meanwhile and may know the new secret; replace it once more"
+                    );
+                }
+                return Ok(now.into_iter().collect());
             }
             for node in nodes.iter().filter(|node| Some(node.step) == least) {
                 self.advance(node).await?;
             }
-            // Asked again: a node may have joined meanwhile, with the secret of whoever let it in.
+            // Asked again: a node may have joined meanwhile, with the secret of whoever let it in, or with a stolen one.
             let attempt = async || self.members(endpoints).await;
             nodes = client::insist(endpoints, Instant::now() + PATIENCE, attempt).await?;
         }
