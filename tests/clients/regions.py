@@ -149,6 +149,12 @@ def rules():
         # Small blobs are in a database, which keeps their bytes until it compacts.
         wait_for(lambda: nodes_with(cluster, blobs[1]) <= {1, 2, 3}, "the bytes are gone elsewhere", 30)
 
+        # A mount does not carry a blob out of its regions, whether it names the source or not.
+        for source in ("&from=eu/app", ""):
+            answer = registry.request("POST", f"/v2/free/app/blobs/uploads/?mount={sha256(blobs[1])}{source}")
+            expect(answer, 202)
+            expect(registry.request("DELETE", answer.location()), 204)
+        expect(registry.request("POST", f"/v2/eu/other/blobs/uploads/?mount={sha256(blobs[1])}&from=eu/app"), 201)
         # A mount into a repository that wants copies elsewhere, too, is answered with an upload.
         digest = sha256(blobs[1])
         answer = registry.request("POST", f"/v2/both/app/blobs/uploads/?mount={digest}&from=eu/app")

@@ -149,6 +149,13 @@ impl Topology {
         }
     }
 
+    /// Whether one of the rules allows a copy wherever the other rule does.
+    pub fn covers(&self, rules: &[RuleId], other: RuleId) -> bool {
+        let mut terms = rules.iter().filter_map(|rule| self.terms(*rule));
+        let other = self.terms(other);
+        other.is_some_and(|other| terms.any(|terms| terms.covers(other)))
+    }
+
     /// Nodes that get new copies.
     pub fn up(&self) -> Vec<NodeId> {
         let up = self.nodes.iter().filter(|(_, node)| node.takes_copies());

@@ -120,6 +120,9 @@ pub struct ManifestRecord {
     pub unneeded_since: Option<LogTime>,
     /// Whether it was pushed as one whose child manifests need not be there; they need not be when it is restored.
     pub allows_missing_manifests: bool,
+    /// Whether its subject was there once and can no longer be restored. One that never came is not lost: some keep
+    /// signatures apart from what they sign.
+    pub lost_subject: bool,
 }
 
 /// A deleted manifest that can be restored. Its body and references stay where they were.

@@ -278,28 +278,32 @@ fn live_holders(
     })
 }
 
-/// The blob and the nodes that it can be read from, when a mount has a chance, and is of use: where the rule of the target
-/// wants other copies than there are, a manifest would have to wait for them, and the client makes them soonest by uploading
-/// the blob. The log decides.
+/// The blob and the nodes that it can be read from, when a mount has a chance, is allowed and is of use. The log decides.
+///
+/// - A mount does not carry a blob out of its regions: that takes somebody who has its bytes.
+/// - Where the rule of the target wants other copies than there are, a manifest would have to wait for them, and the client
+///   makes them soonest by uploading the blob.
 fn mountable(
     view: &dyn MetadataView,
     from: Option<&RepositoryName>,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> std::result::Result<Result<(BlobInfo, Vec<NodeId>)>, ViewError> {
+    let topology = Topology::load(view)?;
     let found = match from {
-        Some(from) => {
-            query::linked_blob(view, from, digest)?.map(|blob| (blob.size_bytes, blob.holders))
-        }
-        None => query::blob(view, digest)?.map(|blob| (blob.size_bytes, blob.holders)),
+        Some(from) => query::linked_blob(view, from, digest)?
+            .map(|blob| (blob.size_bytes, blob.holders, vec![topology.rule_of(from)])),
+        None => query::blob(view, digest)?.map(|blob| {
+            let rules = blob.rule_ids();
+            (blob.size_bytes, blob.holders, rules)
+        }),
     };
     let unknown = || Ok(Err(RegistryError::BlobUnknown(*digest)));
-    let Some((size_bytes, holders)) = found else {
+    let Some((size_bytes, holders, rules)) = found else {
         return unknown();
     };
-    let topology = Topology::load(view)?;
     let rule = topology.rule_of(repository);
-    if !topology.acknowledged(rule, &holders).is_met() {
+    if !topology.covers(&rules, rule) || !topology.acknowledged(rule, &holders).is_met() {
         return unknown();
     }
     let blob = BlobInfo {

@@ -33,6 +33,8 @@ pub struct GcSection {
     pub walk_interval_ms: u64,
     /// Repositories whose untagged manifests are deleted. None unless named.
     pub untagged: Vec<Untagged>,
+    /// Whether untagged manifests that referred to a deleted one, such as signatures, are deleted after `grace_ms`.
+    pub referrers: bool,
 }
 
 /// One entry of `gc.untagged`.
@@ -58,6 +60,7 @@ impl Default for GcSection {
             verify_interval_ms: 600_000,
             walk_interval_ms: 3_600_000,
             untagged: Vec::new(),
+            referrers: true,
         }
     }
 }
@@ -85,6 +88,7 @@ impl GcSection {
                 Some(pattern) => Ok(UntaggedRule {
                     pattern,
                     min_age_ms: rule.min_age_ms,
+                    only_referrers: false,
                 }),
                 None => invalid(
                     "gc",
@@ -96,6 +100,14 @@ impl GcSection {
                 ),
             }
         });
+        let referrers = RepositoryPattern::parse("*").filter(|_| self.referrers);
+        let referrers = referrers.map(|pattern| {
+            Ok(UntaggedRule {
+                pattern,
+                min_age_ms: self.grace_ms,
+                only_referrers: true,
+            })
+        });
         Ok(GcOptions {
             is_automatic: self.enabled,
             interval: Duration::from_millis(self.interval_ms),
@@ -106,7 +118,7 @@ impl GcSection {
             step_budget: self.step_budget,
             verify_interval: Duration::from_millis(self.verify_interval_ms),
             walk_interval: Duration::from_millis(self.walk_interval_ms),
-            untagged: rules.collect::<Result<_, _>>()?,
+            untagged: rules.chain(referrers).collect::<Result<_, _>>()?,
         })
     }
 }

@@ -328,17 +328,16 @@ fn step_words(step: DueStep) -> (&'static str, &'static str, &'static str) {
 
 fn candidate(candidate: Candidate) -> wire::GcCandidate {
     match candidate {
-        Candidate::Untagged {
-            unneeded,
-            size_bytes,
-            due_at,
-        } => wire::GcCandidate {
+        Candidate::Untagged { unneeded, due_at } => wire::GcCandidate {
             kind: "manifest".to_owned(),
             digest: unneeded.manifest.digest.to_string(),
             repository: unneeded.repository.to_string(),
-            size_bytes,
+            size_bytes: unneeded.size_bytes,
             next_step: "deleted".to_owned(),
-            reason: "untagged, and needed by nothing".to_owned(),
+            reason: match unneeded.lost_subject {
+                true => "its subject was deleted".to_owned(),
+                false => "untagged, and needed by nothing".to_owned(),
+            },
             due_ms: due_at.0,
             copies: 0,
         },

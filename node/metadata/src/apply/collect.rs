@@ -33,7 +33,8 @@ pub const MAX_MANIFESTS_PER_COMMAND: usize = 1000;
 /// The longest reason for a pause, in bytes.
 pub const MAX_REASON_BYTES: usize = 1024;
 
-/// Manifests looked at for one that names a condemned blob. More than that, and it is left alone.
+/// Manifests looked at for one that names a condemned blob. Behind the links, and the verifier that read all manifests, this is the
+/// third look, and one that costs no more for a blob that is a child of very many indexes.
 const EDGES_CHECKED: usize = 100;
 
 fn load(scope: &Scope<'_, '_>) -> Result<GcRecord, ApplyError> {
@@ -222,7 +223,7 @@ impl Step {
             },
         )?;
         for referrer in &referrers {
-            review::manifest(scope, repository, referrer)?;
+            review::referrer(scope, repository, &subject, referrer)?;
         }
         if referrers.len() < limit {
             scope.delete(key.to_vec());
@@ -409,14 +410,13 @@ fn is_wanted(scope: &Scope<'_, '_>, digest: &Digest) -> Result<bool, ApplyError>
         return Ok(true);
     }
     for table in [Table::Edge, Table::DeletedEdge] {
-        let (mut children, mut is_wanted) = (0, false);
+        let (mut seen, mut is_wanted) = (0, false);
         let prefix = key::of_digest(table, digest);
         scan::visit(scope.state, &prefix, None, &mut |_, value| {
             // An index may name it as a child manifest, which is no need of the blob of the same digest.
             is_wanted = EdgeKind::decode(value) != Some(EdgeKind::Child);
-            children += 1;
-            is_wanted |= children == EDGES_CHECKED;
-            Ok(if is_wanted {
+            seen += 1;
+            Ok(if is_wanted || seen == EDGES_CHECKED {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())

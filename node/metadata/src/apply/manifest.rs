@@ -155,6 +155,7 @@ fn describe(scope: &Scope<'_, '_>, command: &PutManifest) -> Stored {
             pushed_at: scope.at,
             unneeded_since: None,
             allows_missing_manifests: command.allows_missing_manifests,
+            lost_subject: false,
         },
         references: ReferencesRecord {
             blobs: digests(&facts.blobs),
@@ -205,6 +206,7 @@ fn store(
     if let Some(old) = load_stored(scope, repository, digest)? {
         stored.record.pushed_at = old.record.pushed_at;
         stored.record.unneeded_since = old.record.unneeded_since;
+        stored.record.lost_subject = old.record.lost_subject;
         if stored == old {
             return Ok(());
         }
@@ -313,6 +315,8 @@ pub(super) fn hide(
     let deleted = DeletedManifestRecord {
         manifest: ManifestRecord {
             unneeded_since: None,
+            // Whoever restores it wants it as it is.
+            lost_subject: false,
             ..stored.record
         },
         referrer: stored.referrer,

@@ -176,7 +176,7 @@ pub(super) fn manifest_pushed(
     digest: &Digest,
 ) -> Result<(), ApplyError> {
     let now = scope.now;
-    decide(scope, repository, digest, |_| now)
+    decide(scope, repository, digest, |_| now, Some(false))
 }
 
 /// Something about the manifest changed: decides again whether it is needed.
@@ -186,7 +186,26 @@ pub(super) fn manifest(
     digest: &Digest,
 ) -> Result<(), ApplyError> {
     let now = scope.now;
-    decide(scope, repository, digest, |since| since.unwrap_or(now))
+    decide(
+        scope,
+        repository,
+        digest,
+        |since| since.unwrap_or(now),
+        None,
+    )
+}
+
+/// The subject of the manifest came, or vanished for good.
+pub(super) fn referrer(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    subject: &Digest,
+    digest: &Digest,
+) -> Result<(), ApplyError> {
+    let now = scope.now;
+    let is_lost = !is_subject_there(scope, repository, subject)?;
+    let since = |since: Option<LogTime>| since.unwrap_or(now);
+    decide(scope, repository, digest, since, Some(is_lost))
 }
 
 fn decide(
@@ -194,6 +213,7 @@ fn decide(
     repository: RepositoryId,
     digest: &Digest,
     since: impl Fn(Option<LogTime>) -> LogTime,
+    lost_subject: Option<bool>,
 ) -> Result<(), ApplyError> {
     let Some(before) = scope.load::<ManifestRecord>(&key::manifest(repository, digest))? else {
         return Ok(());
@@ -201,6 +221,7 @@ fn decide(
     let is_needed = is_manifest_needed(scope, repository, digest, &before)?;
     let after = ManifestRecord {
         unneeded_since: (!is_needed).then(|| since(before.unneeded_since)),
+        lost_subject: lost_subject.unwrap_or(before.lost_subject),
         ..before.clone()
     };
     index::put_manifest(scope, repository, digest, Some(&before), Some(&after))
@@ -236,10 +257,18 @@ pub(super) fn is_manifest_needed(
         return Ok(true);
     }
     match &record.subject {
-        Some(subject) => Ok(scope.exists(&key::manifest(repository, subject))?
-            || scope.exists(&key::deleted_manifest(repository, subject))?),
+        Some(subject) => is_subject_there(scope, repository, subject),
         None => Ok(false),
     }
+}
+
+fn is_subject_there(
+    scope: &Scope<'_, '_>,
+    repository: RepositoryId,
+    subject: &Digest,
+) -> Result<bool, ApplyError> {
+    Ok(scope.exists(&key::manifest(repository, subject))?
+        || scope.exists(&key::deleted_manifest(repository, subject))?)
 }
 
 /// The subject appeared or vanished for good. It may have any number of referrers, so they are looked at later, in

@@ -187,6 +187,7 @@ fn encode_manifest(record: &ManifestRecord) -> pb::Manifest {
         pushed_at: record.pushed_at.0,
         unneeded_since_ms: record.unneeded_since.map(|since| since.0),
         allows_missing_manifests: record.allows_missing_manifests,
+        lost_subject: record.lost_subject,
     }
 }
 
@@ -199,6 +200,7 @@ fn decode_manifest(m: &pb::Manifest) -> Result<ManifestRecord, CodecError> {
         pushed_at: LogIndex(m.pushed_at),
         unneeded_since: m.unneeded_since_ms.map(LogTime),
         allows_missing_manifests: m.allows_missing_manifests,
+        lost_subject: m.lost_subject,
     })
 }
 

@@ -46,6 +46,13 @@ impl PlacementTerms {
         self.regions.is_empty() || self.regions.iter().any(|named| named == region)
     }
 
+    /// Whether copies may be wherever the others allow them.
+    pub fn covers(&self, others: &PlacementTerms) -> bool {
+        let is_anywhere = self.regions.is_empty();
+        let mut regions = others.regions.iter();
+        is_anywhere || (!others.regions.is_empty() && regions.all(|region| self.has(region)))
+    }
+
     /// Names are short, few and in order, and "per region" names some.
     fn is_sound(&self) -> bool {
         let is_name = |region: &String| (1..=MAX_PLACE_BYTES).contains(&region.len());

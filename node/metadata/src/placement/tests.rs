@@ -237,3 +237,30 @@ proptest! {
         prop_assert_eq!(topology.choose(&rules, &holders, &order), []);
     }
 }
+
+#[test]
+fn a_rule_covers_another_whose_regions_are_all_its_own() {
+    let majority = Acknowledgement::Majority;
+    let rules = [
+        terms(&["eu"], 0, majority),
+        terms(&["eu", "us"], 0, majority),
+    ];
+    let topology = topology(&[("eu", "a")], &rules);
+    let [eu, both] = [1, 2].map(RuleId);
+    let covered = [
+        (eu, eu, true),
+        (eu, both, false),
+        (eu, RuleId::DEFAULT, false),
+        (both, eu, true),
+        (RuleId::DEFAULT, both, true),
+    ];
+    for (rule, other, covers) in covered {
+        assert_eq!(
+            topology.covers(&[rule], other),
+            covers,
+            "{rule:?} {other:?}"
+        );
+    }
+    assert!(topology.covers(&[eu, RuleId::DEFAULT], both));
+    assert!(!topology.covers(&[], eu));
+}

@@ -61,6 +61,10 @@ pub struct ExplainedManifest {
     pub repository: RepositoryName,
     /// Since when nothing needs it.
     pub unneeded_since: Option<LogTime>,
+    /// What it refers to.
+    pub subject: Option<Digest>,
+    /// Whether that was deleted for good.
+    pub lost_subject: bool,
     /// When and why it was deleted.
     pub deleted: Option<Deletion>,
     /// The tags that point to it; of a deleted one, those that did.
@@ -203,6 +207,8 @@ fn explain_manifest(
         return Ok(Some(ExplainedManifest {
             repository,
             unneeded_since: record.unneeded_since,
+            subject: record.subject,
+            lost_subject: record.lost_subject,
             deleted: None,
             tags,
         }));
@@ -212,6 +218,8 @@ fn explain_manifest(
     Ok(deleted.map(|deleted| ExplainedManifest {
         repository,
         unneeded_since: None,
+        subject: deleted.manifest.subject,
+        lost_subject: false,
         deleted: Some(Deletion {
             at: deleted.deleted_at,
             index: deleted.deleted_index,

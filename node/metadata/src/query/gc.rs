@@ -6,7 +6,9 @@ use super::{Collected, blob, is_referenced, repository_name, time};
 use crate::command::{CondemnedBlob, GcLimits, UnneededManifest};
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
-use crate::record::{DeletedManifestRecord, GcRecord, PurgedManifestRecord, TotalsRecord};
+use crate::record::{
+    DeletedManifestRecord, GcRecord, ManifestRecord, PurgedManifestRecord, TotalsRecord,
+};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
@@ -129,13 +131,17 @@ pub fn condemned_blobs(
     Ok(condemned.into_iter().take_while(due).collect())
 }
 
-/// A manifest that nothing needs, and the name of its repository.
+/// A manifest that nothing needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unneeded {
     /// Where.
     pub repository: RepositoryName,
     /// What `CollectManifests` takes.
     pub manifest: UnneededManifest,
+    /// Length of its body.
+    pub size_bytes: u64,
+    /// Whether it referred to a manifest that was deleted.
+    pub lost_subject: bool,
 }
 
 /// Manifests that nothing has needed for `min_age_ms`, longest first, after `after`: what `CollectManifests` may name.
@@ -162,9 +168,14 @@ pub fn unneeded_manifests(
             unneeded_since,
         };
         let name = repository_name(view, repository)?;
-        Ok(name.map(|repository| Unneeded {
+        let record: Option<ManifestRecord> =
+            scan::load(view, &key::manifest(repository, &manifest.digest))?;
+        let found = name.zip(record);
+        Ok(found.map(|(repository, record)| Unneeded {
             repository,
             manifest,
+            size_bytes: record.size_bytes,
+            lost_subject: record.lost_subject,
         }))
     })?;
     let due = |item: &Unneeded| item.manifest.unneeded_since.plus_ms(min_age_ms) <= now;

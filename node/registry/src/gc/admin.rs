@@ -61,8 +61,6 @@ pub enum Candidate {
     Untagged {
         /// Which and where.
         unneeded: Unneeded,
-        /// Its length.
-        size_bytes: u64,
         /// When it is deleted.
         due_at: LogTime,
     },
@@ -211,12 +209,9 @@ impl Registry {
             });
             let mut items = Vec::new();
             for unneeded in page {
-                let name = &unneeded.repository;
-                let rule = rules.iter().find(|rule| rule.pattern.matches(name));
-                let manifest = query::manifest(view, name, &unneeded.manifest.digest)?;
-                if let (Some(rule), Some(manifest)) = (rule, manifest) {
+                let (name, lost_subject) = (&unneeded.repository, unneeded.lost_subject);
+                if let Some(rule) = rules.iter().find(|rule| rule.matches(name, lost_subject)) {
                     items.push(Candidate::Untagged {
-                        size_bytes: manifest.size_bytes,
                         due_at: unneeded.manifest.unneeded_since.plus_ms(rule.min_age_ms),
                         unneeded,
                     });

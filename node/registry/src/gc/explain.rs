@@ -141,12 +141,21 @@ impl Words<'_> {
             return format!("{place}: kept, {}", reasons.join("; "));
         }
         let Some(since) = manifest.unneeded_since else {
-            return format!("{place}: kept, an index or a subject needs it");
+            return match &manifest.subject {
+                Some(subject) => format!("{place}: kept, it refers to {subject}"),
+                None => format!("{place}: kept, a deleted index needs it that can be restored"),
+            };
+        };
+        let why = match &manifest.subject {
+            Some(subject) if manifest.lost_subject => {
+                format!("it referred to {subject}, which was deleted")
+            }
+            _ => "untagged and needed by nothing".to_owned(),
         };
         let mut rules = self.options.untagged.iter();
-        match rules.find(|rule| rule.pattern.matches(&manifest.repository)) {
+        match rules.find(|rule| rule.matches(&manifest.repository, manifest.lost_subject)) {
             Some(rule) => format!(
-                "{place}: untagged and needed by nothing; deleted {}",
+                "{place}: {why}; deleted {}",
                 self.when(since, rule.min_age_ms)
             ),
             None => format!(

@@ -32,16 +32,25 @@ pub use admin::{Candidate, GcStatus, Listed, Local, LocalCopy, OpenTicket};
 pub use error::GcError;
 pub use explain::Explanation;
 pub use metadata::pattern::RepositoryPattern;
+use oci::RepositoryName;
 
 use crate::Registry;
 
-/// Untagged manifests of matching repositories are collected.
+/// Manifests of matching repositories that nothing needs are collected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UntaggedRule {
     /// Which repositories.
     pub pattern: RepositoryPattern,
     /// How long a manifest must have been without a tag, in milliseconds of log time.
     pub min_age_ms: u64,
+    /// Only those whose subject was deleted, such as signatures.
+    pub only_referrers: bool,
+}
+
+impl UntaggedRule {
+    pub(crate) fn matches(&self, repository: &RepositoryName, lost_subject: bool) -> bool {
+        (lost_subject || !self.only_referrers) && self.pattern.matches(repository)
+    }
 }
 
 /// What one round did. Bytes are those of blobs.

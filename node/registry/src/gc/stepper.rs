@@ -275,7 +275,8 @@ impl Registry {
                 })?;
                 let last = page.last().map(|last| last.manifest);
                 *after = last.filter(|_| page.len() == UNNEEDED_PAGE);
-                let matches = |found: &Unneeded| rule.pattern.matches(&found.repository);
+                let matches =
+                    |found: &Unneeded| rule.matches(&found.repository, found.lost_subject);
                 let found: Vec<UnneededManifest> = page
                     .into_iter()
                     .filter(matches)

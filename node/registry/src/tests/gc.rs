@@ -8,10 +8,10 @@ use metadata::query;
 use oci::{Digest, Reference};
 
 use super::fixture::*;
-use crate::gc::{Candidate, GcError, GcRound, RepositoryPattern, UntaggedRule};
+use crate::gc::{Candidate, GcError, GcRound};
 use crate::{GcOptions, RegistryError, RegistryOptions};
 
-const HOUR_MS: u64 = 60 * 60 * 1000;
+pub(super) const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// Everything is due at once; the sweepers look often.
 pub(super) fn at_once() -> RegistryOptions {
@@ -67,7 +67,7 @@ pub(super) async fn gone_from_disks(cluster: &Cluster, digests: &[Digest]) {
     }
 }
 
-async fn run(cluster: &Cluster) -> GcRound {
+pub(super) async fn run(cluster: &Cluster) -> GcRound {
     cluster.registry(1).gc_run().await.unwrap()
 }
 
@@ -326,55 +326,6 @@ async fn lists_of_deleted_manifests_have_pages_over_repositories() {
     assert_eq!(one.await.unwrap().items.len(), 3);
     let odd = registry.deleted_manifests(None, Some(b"odd"), 10).await;
     assert!(matches!(odd, Err(GcError::Refused(_))));
-}
-
-#[tokio::test]
-async fn untagged_manifests_go_only_where_asked_and_never_what_is_needed() {
-    let mut options = at_once();
-    options.gc.untagged = vec![UntaggedRule {
-        pattern: RepositoryPattern::parse("team/a*").unwrap(),
-        min_age_ms: HOUR_MS,
-    }];
-    let cluster = Cluster::with_options(1, 1, 1, options);
-    let registry = cluster.registry(1);
-    let mut bodies = Vec::new();
-    for name in [repository(), other_repository()] {
-        let old = push_image(registry, &name, "v1", 1).await;
-        let child = push_image(registry, &name, "v2", 2).await;
-        let list = index(&[&child], "");
-        put(registry, &name, &by_tag("list"), &list).await.unwrap();
-        let subject = descriptor(oci::media_type::OCI_MANIFEST, &child);
-        let [config, layer] = blobs_of(2);
-        let referrer = image(&config, &[&layer], &format!(r#","subject":{subject}"#));
-        let by_digest = Reference::Digest(sha256(&referrer));
-        put(registry, &name, &by_digest, &referrer).await.unwrap();
-        for text in ["v1", "v2"] {
-            registry
-                .delete_tag(&caller(), &name, &tag(text), Default::default())
-                .await
-                .unwrap();
-        }
-        bodies.push((name, old, vec![child, list, referrer]));
-    }
-    assert_eq!(run(&cluster).await.collected_manifests, 0, "too young");
-    let listed = registry.gc_candidates(None, 100).await.unwrap();
-    let untagged = listed.items.iter().filter(|item| {
-        matches!(item, Candidate::Untagged { unneeded, .. } if unneeded.repository == repository())
-    });
-    assert_eq!((untagged.count(), listed.items.len()), (1, 1));
-    cluster.log.advance_ms(HOUR_MS).unwrap();
-    let round = run(&cluster).await;
-    assert_eq!((round.collected_manifests, round.purged_manifests), (1, 1));
-    for (name, old, needed) in bodies {
-        let by_digest = Reference::Digest(sha256(&old));
-        let found = registry.manifest(&caller(), &name, &by_digest).await;
-        assert_eq!(found.is_ok(), name == other_repository(), "{name}");
-        for body in needed {
-            let by_digest = Reference::Digest(sha256(&body));
-            let found = registry.manifest(&caller(), &name, &by_digest).await;
-            assert_eq!(found.unwrap().value.1, body);
-        }
-    }
 }
 
 #[tokio::test]

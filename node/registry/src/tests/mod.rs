@@ -24,4 +24,5 @@ mod referrers;
 mod regions;
 mod surplus;
 mod tags;
+mod untagged;
 mod uploads;

@@ -167,7 +167,7 @@ fn deleting_a_blob_reads_no_references() {
     let mut world = World::new();
     world.push_blob("a", "child");
     world.push(manifest("b", "child", &[], &[]));
-    for n in 0..50 {
+    for n in 0..150 {
         let mut index = manifest("b", &format!("index {n}"), &[], &[&format!("v{n}")]);
         index.facts.manifests = vec![reference("child")];
         world.push(index);
@@ -193,5 +193,5 @@ fn deleting_a_blob_reads_no_references() {
     let response = apply(&mut Overlay::new(&view), at, &entry).unwrap();
     assert!(matches!(response, Response::BlobsDeleted(deleted) if deleted.digests.len() == 1));
     let reads = view.reads();
-    assert!(reads < 50 + 30, "{reads} reads for 50 edges");
+    assert!(reads < 100 + 30, "{reads} reads for 150 edges");
 }

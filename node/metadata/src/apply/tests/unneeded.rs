@@ -111,6 +111,28 @@ fn referrers_are_reviewed_in_pieces_when_their_subject_comes_or_goes() {
 }
 
 #[test]
+fn a_subject_is_lost_when_it_was_there_and_is_gone_for_good() {
+    let lost = |world: &World| -> Vec<bool> {
+        let found = query::unneeded_manifests(&world.view, 0, None, 100).unwrap();
+        found.into_iter().map(|item| item.lost_subject).collect()
+    };
+    let mut world = World::new();
+    world.push(referrer("signature", "m"));
+    world.step(0, 100);
+    assert_eq!(lost(&world), [false], "it was never there");
+    world.push(manifest("a", "m", &[], &["v1"]));
+    world.step(0, 100);
+    world.delete_manifest("a", "m");
+    world.step(0, 100);
+    assert_eq!(lost(&world), [true]);
+    // Whoever pushes or restores it now wants it without its subject.
+    let gone = unneeded(&world);
+    assert_eq!(collected(&mut world, gone), 1);
+    world.push(referrer("signature", "m"));
+    assert_eq!(lost(&world), [false]);
+}
+
+#[test]
 fn only_what_was_proposed_and_is_old_enough_is_collected() {
     let mut world = World::new();
     world.push(manifest("a", "m", &[], &[]));

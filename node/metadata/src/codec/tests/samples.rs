@@ -368,6 +368,7 @@ fn repository_records() -> Vec<(&'static str, Vec<u8>)> {
         pushed_at: LogIndex(4),
         unneeded_since: Some(LogTime(77)),
         allows_missing_manifests: true,
+        lost_subject: true,
     };
     let references = ReferencesRecord {
         blobs: vec![digest("blob")],
