@@ -94,6 +94,7 @@ impl StartupError {
             StartupError::Storage(_) | StartupError::Blobs(_) | StartupError::Failed(_) => true,
             StartupError::Consensus(error) => match error {
                 StartError::DiskReplaced { .. }
+                | StartError::DiskWentBack { .. }
                 | StartError::StateTooOld { .. }
                 | StartError::LogLost { .. }
                 | StartError::Storage(_)
@@ -203,6 +204,7 @@ pub(crate) fn raft_options(config: &Config, directory: &DataDir, dialer: &Dialer
     options.election_timeout_max = Duration::from_millis(raw.raft.election_max_ms);
     options.snapshot_after_entries = raw.raft.snapshot_entries;
     options.keep_entries = raw.raft.keep_entries;
+    options.log_max_bytes = raw.raft.log_max_bytes;
     options.snapshot_resume = Duration::from_millis(raw.raft.snapshot_resume_ms);
     options.ready_lag_entries = raw.raft.ready_lag_entries;
     options.sync_max = Duration::from_millis(raw.raft.sync_max_ms);

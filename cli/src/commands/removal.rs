@@ -153,7 +153,10 @@ async fn remove_until(
         let removed = client.remove_member(client::request_until(message, deadline));
         Ok(removed.await?.into_inner())
     };
-    let reply = client::insist(endpoints, deadline, attempt).await?;
+    let reply = tokio::select! {
+        reply = client::insist(endpoints, deadline, attempt) => reply?,
+        never = tell_copies(endpoints, node) => never,
+    };
     match format {
         Format::Json => println!("{:#}", removed_as_json(node, &reply)),
         Format::Table => {
@@ -171,6 +174,19 @@ async fn remove_until(
     }
     voters::advise(endpoints, &reply.voters);
     Ok(())
+}
+
+/// A node with millions of copies does not go at once: the log gives them up in pieces.
+async fn tell_copies(endpoints: &Endpoints, node: u64) -> ! {
+    let mut told = None;
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let copies = ask(endpoints, node, None).await.map(|now| now.blobs).ok();
+        if let Some(copies) = copies.filter(|_| copies != told) {
+            eprintln!("node {node}: {copies} copies are still counted on it");
+            told = Some(copies);
+        }
+    }
 }
 
 async fn ask(

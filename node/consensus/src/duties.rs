@@ -55,6 +55,10 @@ impl RaftNode {
             node.watch_disk_until_closed().await
         });
         let node = self.clone();
+        self.tasks.spawn("raft log size", async move {
+            node.shorten_log_until_closed().await
+        });
+        let node = self.clone();
         self.tasks
             .spawn("raft ticks", async move { node.tick_until_closed().await });
         let node = self.clone();
@@ -128,13 +132,9 @@ impl RaftNode {
             self.hand_over(Instant::now() + DEADLINE).await;
             return Ok(!self.is_leader());
         }
+        // Before it may have to wait for a leader: a voter whose disk was emptied is told by this that its vote is void.
+        self.cluster.peers.set_disks(&facts::nodes(&*self.state)?);
         self.register().await?;
-        let nodes = facts::nodes(&*self.state)?;
-        self.cluster.peers.set_disks(
-            nodes
-                .iter()
-                .map(|known| (known.node, known.disk_id.as_str())),
-        );
         if self.is_leader() {
             self.resume_change(Instant::now() + DEADLINE).await?;
             self.resume_removals(Instant::now() + DEADLINE).await?;

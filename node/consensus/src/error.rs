@@ -22,6 +22,15 @@ pub enum StartError {
         /// This node.
         node: NodeId,
     },
+    /// The disk is an older state of itself: it lacks entries that this node has acknowledged (fault F-33).
+    #[error(
+        "the disk of node {node} was put back to an older state, such as a snapshot: it lacks what the node has acknowledged; \
+         replace the node"
+    )]
+    DiskWentBack {
+        /// This node.
+        node: NodeId,
+    },
     /// The cluster removed a node with this number. An empty disk under it could vote before it is out.
     #[error("node {node} was removed from the cluster; a number is never used again")]
     Removed {

@@ -22,6 +22,7 @@ mod feature_level;
 mod forward;
 mod incarnation;
 mod leadership;
+mod log_size;
 mod log_store;
 mod membership;
 mod network;
@@ -44,6 +45,7 @@ mod tests;
 
 pub use backup::{StatePart, export_backup};
 pub use error::{MembershipError, RestoreError, StartError};
+pub use log_store::last_term;
 pub use network::server::{Service, service};
 pub use node::RaftNode;
 pub use obstacle::DutyObstacle;

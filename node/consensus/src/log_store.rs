@@ -18,6 +18,7 @@ use storage::log::{LogEnds, LogStore};
 use storage::state::{Applied, StateStore};
 
 use crate::error::StartError;
+use crate::log_size::LogSize;
 use crate::network::convert;
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
@@ -37,12 +38,23 @@ const COMMITTED: &str = "committed";
 pub(crate) struct LogAdapter {
     log: Arc<dyn LogStore>,
     state: Arc<dyn StateStore>,
+    size: Arc<LogSize>,
 }
 
 impl LogAdapter {
-    /// `state` is flushed before entries are purged.
-    pub(crate) fn new(log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> LogAdapter {
-        LogAdapter { log, state }
+    /// `state` is flushed before entries are purged. More than `max_bytes` of entries are an excess.
+    pub(crate) fn new(
+        log: Arc<dyn LogStore>,
+        state: Arc<dyn StateStore>,
+        max_bytes: u64,
+    ) -> LogAdapter {
+        let size = Arc::new(LogSize::new(max_bytes));
+        LogAdapter { log, state, size }
+    }
+
+    /// Through which entry to purge when the log is longer than `times` its limit.
+    pub(crate) fn excess(&self, times: u64) -> Option<u64> {
+        self.size.excess(times)
     }
 
     /// The newest vote. It shows from the moment it is written, which is before it is synced and before any candidate
@@ -66,6 +78,13 @@ impl LogAdapter {
     pub(crate) fn has_entries(&self) -> Result<bool, StorageError> {
         let ends = self.log.ends()?;
         Ok(ends.purged.is_some() || ends.last.is_some())
+    }
+
+    /// The last entry, purged or not; 0 when there is none.
+    pub(crate) fn last_index(&self) -> io::Result<u64> {
+        let ends = self.log.ends().map_err(io::Error::other)?;
+        let last = ends.last.or(ends.purged);
+        Ok(last.map_or(0, |(index, _)| index))
     }
 
     /// Through which entry the log was purged.
@@ -126,6 +145,31 @@ impl LogAdapter {
             .map(|(_, bytes)| convert::decode_entry(bytes))
             .collect()
     }
+}
+
+fn log_state(ends: &LogEnds) -> io::Result<LogState<TypeConfig>> {
+    let purged = match &ends.purged {
+        Some((_, marker)) => convert::decode_log_id(marker)?,
+        None => None,
+    };
+    let last = match &ends.last {
+        Some((_, entry)) => Some(convert::decode_entry(entry.clone())?.log_id),
+        None => purged,
+    };
+    Ok(LogState {
+        last_purged_log_id: purged,
+        last_log_id: last,
+    })
+}
+
+/// The term in which a log ends; 0 when it never had an entry. Of two logs the one of the higher term has what was
+/// acknowledged, and among equals the longer one.
+///
+/// # Errors
+/// The last entry cannot be read.
+pub fn last_term(ends: &LogEnds) -> io::Result<u64> {
+    let last = log_state(ends)?.last_log_id;
+    Ok(last.map_or(0, |last| last.leader_id.term))
 }
 
 /// Runs what waits for a disk away from the async threads.
@@ -204,20 +248,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let ends = self.log.ends().map_err(io::Error::other)?;
-        let purged = match ends.purged {
-            Some((_, marker)) => convert::decode_log_id(&marker)?,
-            None => None,
-        };
-        let last = ends
-            .last
-            .map(|(_, bytes)| convert::decode_entry(bytes))
-            .transpose()?;
-        let last = last.map(|entry| entry.log_id);
-        Ok(LogState {
-            last_purged_log_id: purged,
-            last_log_id: last.or(purged),
-        })
+        log_state(&self.log.ends().map_err(io::Error::other)?)
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -254,6 +285,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             .map(|entry| (entry.index(), convert::encode_entry(&entry)))
             .collect();
         let size_bytes: usize = entries.iter().map(|(_, bytes)| bytes.len()).sum();
+        if let Some((last_index, _)) = entries.last() {
+            self.size.add(*last_index, size_bytes as u64);
+        }
         let synced = Box::new(move |result: Result<(), StorageError>| {
             callback.io_completed(result.map_err(io::Error::other));
         });
@@ -277,6 +311,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             state.flush()?;
             log.purge_through(through.index, convert::encode_log_id(&through))
         })
-        .await
+        .await?;
+        self.size.purged(through.index);
+        Ok(())
     }
 }

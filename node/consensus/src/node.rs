@@ -43,7 +43,7 @@ const RETRY: Duration = Duration::from_millis(20);
 const LONGEST_RETRY: Duration = Duration::from_millis(320);
 
 /// While other nodes receive the state the log may get so many times as long as otherwise.
-const LONG_LOG: u64 = 10;
+pub(crate) const LONG_LOG: u64 = 10;
 
 /// A node of the cluster. Implements [`MetadataLog`].
 ///
@@ -69,6 +69,10 @@ pub struct RaftNode {
     joined: AtomicBool,
     /// Set when a peer knows this node with another disk.
     pub(crate) disk_refused: watch::Sender<bool>,
+    /// Why it was refused: it lacks what this node has acknowledged.
+    pub(crate) disk_went_back: AtomicBool,
+    /// A leader found everything in the log that this node had acknowledged to it.
+    pub(crate) log_confirmed: AtomicBool,
     /// Set when another cluster knows this node with another disk.
     pub(crate) claimed: AtomicBool,
     /// Set when a peer says that this node was removed.
@@ -98,7 +102,9 @@ impl RaftNode {
         incoming::prepare_directory(&options.snapshot_directory)?;
         let peers = Arc::new(Peers::new(options.dialer.clone(), &options.members));
         peers.set_found(options.node, &options.grpc_address);
-        let log = LogAdapter::new(log, state.clone());
+        // Calls of Raft begin before this node has joined.
+        peers.set_disks(&facts::nodes(&*state)?);
+        let log = LogAdapter::new(log, state.clone(), options.log_max_bytes);
         log.check_covered_by_state()?;
         let known_level = options.profile.feature_level;
         if let Some(cluster) = facts::cluster(&*state)? {
@@ -140,6 +146,8 @@ impl RaftNode {
             recent_tags,
             joined: AtomicBool::new(false),
             disk_refused: watch::Sender::new(false),
+            disk_went_back: AtomicBool::new(false),
+            log_confirmed: AtomicBool::new(false),
             claimed: AtomicBool::new(false),
             removed: AtomicBool::new(false),
             duty_obstructed: AtomicBool::new(false),

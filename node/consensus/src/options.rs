@@ -67,6 +67,8 @@ pub struct RaftOptions {
     pub snapshot_after_entries: u64,
     /// Entries kept behind a snapshot, for followers that lag a little.
     pub keep_entries: u64,
+    /// Bytes of entries after which older ones are purged, however few they are. Half of it is kept.
+    pub log_max_bytes: u64,
     /// How long both sides keep what a broken transfer of the state needs to go on.
     pub snapshot_resume: Duration,
     /// A node that has applied all but this many committed entries is ready.
@@ -102,6 +104,7 @@ impl RaftOptions {
             election_timeout_max: Duration::from_millis(1200),
             snapshot_after_entries: 20_000,
             keep_entries: 5_000,
+            log_max_bytes: 1 << 30,
             snapshot_resume: Duration::from_secs(300),
             ready_lag_entries: 1_000,
             sync_max: Duration::from_secs(3),

@@ -1,4 +1,5 @@
-//! What peers say of this node that it cannot know itself: that it was removed, or that they know it with another disk.
+//! What peers say of this node that it cannot know itself: that it was removed, that they know it with another disk, or that its
+//! disk went back in time.
 
 use std::sync::atomic::Ordering;
 
@@ -7,10 +8,10 @@ use crate::facts;
 use crate::node::RaftNode;
 
 impl RaftNode {
-    /// A peer knows this node with another disk.
+    /// A peer knows this node with another disk, or with a later state of this one.
     pub(crate) fn refuse_disk(&self) {
         if !self.disk_refused.send_replace(true) {
-            tracing::error!(error = %self.disk_replaced(), "a peer knows this node with another disk");
+            tracing::error!(error = %self.disk_replaced(), "a peer knows more of this node than its disk");
         }
     }
 
@@ -47,9 +48,39 @@ impl RaftNode {
         self.claimed.load(Ordering::Acquire)
     }
 
+    /// Whether this log lacks entries that a leader heard acknowledged in `term`: the disk was put back to an older moment, as a
+    /// whole, so that nothing on it tells. The leader goes on counting them, and one more loss could cost what only this node
+    /// and the lost one had. Within a term nothing that was acknowledged is ever cut off.
+    ///
+    /// Only a start can come with another disk, so the first answer is enough.
+    pub(crate) fn went_back(&self, term: u64, acknowledged: u64) -> std::io::Result<bool> {
+        if acknowledged == 0 || self.log_confirmed.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        // A state that was just taken over may be ahead of the log.
+        let last = self.log.last_index()?.max(self.applied().0);
+        // A leader that was deposed meanwhile speaks of what its successor may have cut off. The vote is read last: it is
+        // written before anything is cut.
+        let voted = self.log.saved_vote()?.map_or(0, |vote| vote.leader_id.term);
+        if term < voted {
+            return Ok(false);
+        }
+        let went_back = last < acknowledged;
+        match went_back {
+            true => {
+                self.disk_went_back.store(true, Ordering::Release);
+                self.refuse_disk();
+            }
+            false => self.log_confirmed.store(true, Ordering::Release),
+        }
+        Ok(went_back)
+    }
+
     pub(crate) fn disk_replaced(&self) -> StartError {
-        StartError::DiskReplaced {
-            node: self.options.node,
+        let node = self.options.node;
+        match self.disk_went_back.load(Ordering::Acquire) {
+            true => StartError::DiskWentBack { node },
+            false => StartError::DiskReplaced { node },
         }
     }
 

@@ -37,7 +37,7 @@ pub async fn take_over(
     (survivor, grpc_address): (NodeId, &str),
     lost: &BTreeSet<NodeId>,
 ) -> Result<(), StartError> {
-    let mut adapter = LogAdapter::new(log.clone(), state.clone());
+    let mut adapter = LogAdapter::new(log.clone(), state.clone(), u64::MAX);
     adapter.check_covered_by_state()?;
     let failed = |error: std::io::Error| StartError::Raft(error.to_string());
     let applied = state.applied()?;
@@ -45,8 +45,15 @@ pub async fn take_over(
         .map_err(failed)?
         .membership()
         .clone();
-    let ends = adapter.get_log_state().await.map_err(failed)?;
-    let last = ends.last_log_id;
+    let mut last = (adapter.get_log_state().await.map_err(failed)?).last_log_id;
+    // The node died while it took over a state, before its log began behind that. The next start would mend it, but not
+    // once there is an entry of a later term.
+    if let Some(applied) = convert::decode_log_id(&applied.log_id).map_err(failed)?
+        && last.is_none_or(|last| last.index < applied.index)
+    {
+        adapter.purge(applied).await.map_err(failed)?;
+        last = Some(applied);
+    }
     // The first entry has number 0, and names the members. A power cut can take all of a young state.
     let first = match applied.log_id.is_empty() {
         true => 0,
@@ -129,13 +136,22 @@ impl RaftNode {
     /// Drops the log through `index`: a new node that replayed it would take itself for one of the old cluster before it
     /// comes to the new name. It gets a snapshot instead.
     async fn compact(&self, index: u64, deadline: Instant) -> Result<(), MembershipError> {
-        let fatal = |error: Fatal<TypeConfig>| MembershipError::Fatal(error.to_string());
-        let raft = &self.cluster.raft;
-        let mut metrics = raft.metrics();
         // A copy for others would keep the log.
         let outgoing = self.outgoing.clone();
         let given_up = crate::log_store::blocking(move || outgoing.give_up()).await;
         given_up.map_err(|error| MembershipError::Fatal(error.to_string()))?;
+        self.purge_log(index, deadline).await
+    }
+
+    /// Drops the log through `index`, once the state has that.
+    pub(crate) async fn purge_log(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let fatal = |error: Fatal<TypeConfig>| MembershipError::Fatal(error.to_string());
+        let raft = &self.cluster.raft;
+        let mut metrics = raft.metrics();
         raft.trigger().snapshot().await.map_err(fatal)?;
         let mut asked = false;
         loop {

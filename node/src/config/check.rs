@@ -13,6 +13,8 @@ const MANIFEST_CEILING_BYTES: u64 = 8 << 20;
 
 /// Largest `raft.tick_ms`: more than that is not counted of one tick, so log time would fall behind.
 const LONGEST_TICK_MS: u64 = metadata::apply::MAX_TICK_MS;
+/// An entry may have most of it.
+const SHORTEST_LOG_BYTES: u64 = 16 << 20;
 
 /// Why a configuration is refused.
 #[derive(Debug, thiserror::Error)]
@@ -231,6 +233,10 @@ fn check_raft(raw: &RawConfig) -> Result<(), ConfigError> {
     }
     if raft.snapshot_entries < 100 {
         return invalid("raft", "snapshot_entries", "must be at least 100");
+    }
+    if raft.log_max_bytes < SHORTEST_LOG_BYTES {
+        let message = format!("must be at least {SHORTEST_LOG_BYTES}");
+        return invalid("raft", "log_max_bytes", message);
     }
     Ok(())
 }

@@ -182,6 +182,8 @@ pub struct RaftSection {
     pub snapshot_entries: u64,
     /// Log entries kept behind a snapshot, so that a short absence needs no snapshot.
     pub keep_entries: u64,
+    /// Bytes of log entries after which older ones are dropped, however few they are.
+    pub log_max_bytes: u64,
     /// A state that is sent to another node goes on where it broke off for so long; then both sides forget it.
     pub snapshot_resume_ms: u64,
     /// A node whose applied index is further behind is not ready.
@@ -200,6 +202,7 @@ impl Default for RaftSection {
             election_max_ms: 900,
             snapshot_entries: 20_000,
             keep_entries: 2_000,
+            log_max_bytes: 1 << 30,
             snapshot_resume_ms: 300_000,
             ready_lag_entries: 1_000,
             sync_max_ms: 3_000,

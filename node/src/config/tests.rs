@@ -163,6 +163,17 @@ fn garbage_collection_is_checked() {
     let config = gc("grace_ms = 0\nuntagged = [{ pattern = \"ci/*\", min_age_ms = 5 }]");
     let options = config.expect("valid").gc;
     assert_eq!((options.grace_ms, options.untagged[0].min_age_ms), (0, 5));
+    let only_referrers = |options: &registry::GcOptions| -> Vec<bool> {
+        let rules = options.untagged.iter();
+        rules.map(|rule| rule.only_referrers).collect()
+    };
+    assert_eq!(only_referrers(&options), [false, true]);
+    let kept = gc("referrers = false").expect("valid").gc;
+    assert_eq!(only_referrers(&kept), [false; 0]);
+    let log = |bytes: u64| from_text(&format!("[raft]\nlog_max_bytes = {bytes}\n"));
+    assert!(log(16 << 20).is_ok());
+    let error = log((16 << 20) - 1).expect_err("refused").to_string();
+    assert!(error.contains("raft.log_max_bytes"), "{error}");
     for tick_ms in [0, 20_001] {
         let error = from_text(&format!("[raft]\ntick_ms = {tick_ms}\n")).expect_err("refused");
         assert!(error.to_string().contains("raft.tick_ms"), "{error}");

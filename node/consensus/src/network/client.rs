@@ -149,14 +149,21 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         };
         let shortened = shorten(&mut request.entries);
         let last = request.entries.last().map(|entry| entry.log_id);
+        let matched = last.or(request.prev_log_id);
+        let term = request.vote.leader_id.term;
+        let acknowledged = self.peers.acknowledged(self.target, term);
         let response = call!(
             self,
             self.lane,
             append,
-            convert::append_to_wire(request),
+            convert::append_to_wire(request, acknowledged),
             timeout
         )?;
         let response = convert::append_response_from_wire(response).map_err(malformed)?;
+        if let (AppendEntriesResponse::Success, Some(matched)) = (&response, matched) {
+            self.peers
+                .note_acknowledged(self.target, term, matched.index);
+        }
         Ok(match response {
             AppendEntriesResponse::Success if shortened => {
                 AppendEntriesResponse::PartialSuccess(last)

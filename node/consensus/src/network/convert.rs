@@ -143,12 +143,16 @@ pub(crate) fn entry_from_wire(entry: wire::LogEntry) -> Result<LogEntry, Malform
     Ok(LogEntry { log_id, payload })
 }
 
-pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
+pub(crate) fn append_to_wire(
+    request: AppendEntriesRequest<TypeConfig>,
+    acknowledged: u64,
+) -> wire::AppendRequest {
     wire::AppendRequest {
         vote: Some(vote_to_wire(&request.vote)),
         previous: optional_log_id(&request.prev_log_id),
         entries: request.entries.iter().map(entry_to_wire).collect(),
         committed: optional_log_id(&request.leader_commit),
+        acknowledged,
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
+use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
 use runtime::{REQUEST_ID_HEADER, RequestScope};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -56,6 +57,8 @@ pub(crate) struct Peers {
     cluster: OnceLock<MetadataValue<Ascii>>,
     /// The disks registered for the nodes, as far as this node has looked.
     disks: RwLock<HashMap<u64, MetadataValue<Ascii>>>,
+    /// What each node has acknowledged to this one: a term and the last entry.
+    acknowledged: Mutex<HashMap<u64, (u64, u64)>>,
     /// With the edition of the credentials that they connect with.
     channels: Mutex<HashMap<Way, (u64, Channel)>>,
 }
@@ -72,6 +75,7 @@ impl Peers {
             found: RwLock::default(),
             cluster: OnceLock::new(),
             disks: RwLock::default(),
+            acknowledged: Mutex::default(),
             channels: Mutex::default(),
         }
     }
@@ -84,9 +88,27 @@ impl Peers {
     }
 
     /// From now on calls to these nodes say which disk is meant.
-    pub(crate) fn set_disks<'a>(&self, disks: impl Iterator<Item = (NodeId, &'a str)>) {
-        let disks = disks.filter_map(|(node, disk_id)| Some((node.0, disk_id.parse().ok()?)));
+    pub(crate) fn set_disks(&self, nodes: &[NodeRecord]) {
+        let disks = nodes
+            .iter()
+            .filter_map(|known| Some((known.node.0, known.disk_id.parse().ok()?)));
         *self.disks.write().unwrap_or_else(PoisonError::into_inner) = disks.collect();
+    }
+
+    /// The last entry that the node has acknowledged to this one in the term in which this one leads; 0: none.
+    pub(crate) fn acknowledged(&self, node: NodeId, term: u64) -> u64 {
+        let acknowledged = self.acknowledged.lock();
+        let acknowledged = acknowledged.unwrap_or_else(PoisonError::into_inner);
+        let of_term = acknowledged.get(&node.0).filter(|(of, _)| *of == term);
+        of_term.map_or(0, |(_, index)| *index)
+    }
+
+    pub(crate) fn note_acknowledged(&self, node: NodeId, term: u64, index: u64) {
+        let acknowledged = self.acknowledged.lock();
+        let mut acknowledged = acknowledged.unwrap_or_else(PoisonError::into_inner);
+        let known = acknowledged.entry(node.0).or_default();
+        // Answers come in any order.
+        *known = (*known).max((term, index));
     }
 
     /// The name of this cluster, once known.

@@ -130,8 +130,16 @@ impl Raft for Service {
     async fn append(&self, request: Request<wire::AppendRequest>) -> Answer<wire::AppendResponse> {
         self.check_joined(&request)?;
         let bearer = Self::bearer(&request);
-        let request = convert::append_from_wire(request.into_inner()).map_err(malformed)?;
+        let request = request.into_inner();
+        let acknowledged = request.acknowledged;
+        let request = convert::append_from_wire(request).map_err(malformed)?;
         speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
+        let term = request.vote.leader_id.term;
+        if self.node.went_back(term, acknowledged).map_err(stopped)? {
+            return Err(Status::failed_precondition(
+                "this node lost what it had acknowledged",
+            ));
+        }
         let response = self
             .node
             .cluster

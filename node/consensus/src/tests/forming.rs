@@ -87,6 +87,82 @@ async fn a_wiped_disk_that_knows_nobody_to_ask_is_told_by_those_who_call() {
     assert!(log.is_empty().unwrap(), "it took no entry and gave no vote");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
+    let mut cluster = TestCluster::formed(3).await;
+    put(cluster.node(1), "before").await.unwrap();
+    let leader = cluster.leader().await;
+    let other = cluster.follower().await;
+    let data = cluster.seat(other).directory.path().to_owned();
+    let snapshot = tempfile::tempdir().unwrap();
+    let copy = |from: &std::path::Path, to: &std::path::Path| {
+        let copied = std::process::Command::new("cp")
+            .args(["-a", &format!("{}/.", from.display())])
+            .arg(to)
+            .status();
+        assert!(copied.unwrap().success());
+    };
+    cluster.stop(other).await;
+    copy(&data, snapshot.path());
+    cluster.start(other).await.unwrap();
+    for number in 0..10 {
+        put(cluster.node(leader), &format!("t{number}"))
+            .await
+            .unwrap();
+    }
+    eventually("acknowledged", || has_tag(cluster.node(other), "t9")).await;
+    // In order, a restart is nothing to complain of.
+    cluster.stop(other).await;
+    cluster.start(other).await.unwrap();
+    put(cluster.node(other), "again").await.unwrap();
+    cluster.stop(other).await;
+    cluster.lose_disk(other);
+    copy(snapshot.path(), &data);
+    let refused = match cluster.start(other).await {
+        Err(refused) => refused.to_string(),
+        Ok(()) => {
+            let failed = tokio::time::timeout(super::PATIENCE, cluster.node(other).failed());
+            failed.await.unwrap().to_string()
+        }
+    };
+    assert!(refused.contains("put back to an older state"), "{refused}");
+    assert!(!has_tag(cluster.node(other), "t9"));
+    put(cluster.node(leader), "goes-on").await.unwrap();
+}
+
+/// Node 1 and the lost disk had what was acknowledged last. Node 3 has to tell the empty one before it has a leader to register
+/// with.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wiped_disk_gives_no_vote_to_a_node_that_comes_back_changed() {
+    let mut cluster = TestCluster::formed(3).await;
+    for node in cluster.running() {
+        eventually("all registered", || {
+            let nodes = metadata::log::read(&**node, metadata::query::nodes);
+            nodes.unwrap().len() == 3
+        })
+        .await;
+    }
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    cluster.lose_disk(2);
+    cluster.adjust = |options| {
+        options.http_address = "elsewhere:1".into();
+        if options.node == NodeId(2) {
+            options.disk_id = "disk-2-new".into();
+            options.formation = Formation::Manual;
+            options.members.clear();
+        }
+    };
+    // It may be told at once, or later.
+    let _ = cluster.start(2).await;
+    cluster.start(3).await.unwrap();
+    tokio::time::sleep(5 * cluster.seat(3).options().election_timeout_max).await;
+    assert!(!cluster.node(3).is_leader());
+    let log = &cluster.node(2).log;
+    assert!(log.is_empty().unwrap(), "it took no entry and gave no vote");
+}
+
 /// One node by itself. The others, which do not run yet, wait to be added; nobody has a list of members.
 pub(super) async fn alone(seats: u64) -> TestCluster {
     let mut cluster = TestCluster::seats(seats).await;

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use metadata::query;
+use storage::log::LogStore as _;
+use storage::state::StateStore as _;
 
 use super::{TestCluster, has_tag, open_stores, put, put_manifest, soon};
 use crate::{StartError, facts, take_over};
@@ -57,6 +59,33 @@ async fn what_is_left_of_a_cluster_goes_on_alone() {
     assert!(old.is_err(), "{old:?}");
     put(&node, "goes-on").await.unwrap();
     assert_eq!(node.status().members.len(), 1);
+}
+
+/// The node died while it took over a state: its log ends before that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_has_a_state_ahead_of_its_log_goes_on_behind_the_state() {
+    let mut cluster = TestCluster::formed(3).await;
+    for name in ["a", "b", "c"] {
+        put(cluster.node(1), name).await.unwrap();
+    }
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    {
+        let (log, state) = open_stores(cluster.seat(1).directory.path());
+        let applied = state.applied().unwrap().index.0;
+        log.truncate_from(applied - 1).unwrap();
+        let lost = BTreeSet::from([NodeId(2), NodeId(3)]);
+        let taken = take_over(log.clone(), state, (NodeId(1), "alone:1"), &lost).await;
+        taken.unwrap();
+        let (last, _) = log.ends().unwrap().last.unwrap();
+        assert_eq!(last, applied + 1);
+    }
+    cluster.start(1).await.unwrap();
+    let node = cluster.node(1);
+    node.rename_cluster(soon()).await.unwrap();
+    put(node, "after").await.unwrap();
+    assert!(has_tag(node, "c"));
 }
 
 /// A power cut takes what is not synced of the state, which is all of it in a young cluster. The log has everything.

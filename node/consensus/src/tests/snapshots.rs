@@ -65,6 +65,25 @@ fn log_length(node: &crate::RaftNode) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_few_large_entries_are_purged_like_many_small_ones() {
+    let mut cluster = TestCluster::seats(3).await;
+    cluster.adjust = |options| options.log_max_bytes = 1 << 20;
+    cluster.start_all().await;
+    cluster.settled().await;
+    for number in 0_u8..40 {
+        let body = Bytes::from(vec![number; 64 << 10]);
+        let large = put_manifest("same", body);
+        cluster.node(1).propose(large, "", soon()).await.unwrap();
+    }
+    for node in cluster.running() {
+        // 2.5 MiB, of which the last half to one and a half stay.
+        eventually("a short log", || log_length(node) <= 24).await;
+        assert!(log_length(node) >= 7, "nothing is kept");
+    }
+    put(cluster.node(2), "goes-on").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_stays_short_while_a_member_is_away_and_a_crash_leaves_nothing() {
     let mut cluster = TestCluster::seats(3).await;
     cluster.adjust = purge_early;

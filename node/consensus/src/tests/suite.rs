@@ -48,7 +48,7 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachine, tempfile::TempDir> for B
         let (log, state) = self.0(directory.path());
         let outgoing = Arc::new(Outgoing::new(state.clone(), Duration::MAX, u64::MAX));
         let machine = StateMachine::new(state.clone(), received, outgoing, 1).unwrap();
-        Ok((directory, LogAdapter::new(log, state), machine))
+        Ok((directory, LogAdapter::new(log, state, u64::MAX), machine))
     }
 }
 
