@@ -10,7 +10,7 @@ use clap::{ArgMatches, Command};
 use crate::client::CommandError;
 
 /// The flags that say which cluster is meant, and who asks.
-const CLUSTER_FLAGS: [&str; 3] = ["endpoints", "secret_file", "identity"];
+const CLUSTER_FLAGS: [&str; 4] = ["endpoints", "secret_file", "identity", "socket"];
 
 /// Reads the command line. Where help or the version is asked for, it is printed and the program ends.
 ///

@@ -26,6 +26,7 @@ use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
 use crate::grpc;
 use crate::http::{self, Front, FrontOptions, Metrics, Readiness, ServeOptions};
+use crate::local_socket::LocalSocket;
 use crate::{credentials, descriptors, floors, fronts, metrics, readiness};
 
 /// Time for tasks, consensus and the gRPC front to end, each.
@@ -67,10 +68,10 @@ pub enum StartupError {
     #[error("joining: {0}")]
     Join(String),
     /// An address cannot be listened on.
-    #[error("{section}.listen = {address:?}: {source}")]
+    #[error("{key} = {address:?}: {source}")]
     Listen {
-        /// Section of the configuration.
-        section: &'static str,
+        /// Where the configuration names it.
+        key: &'static str,
         /// The address.
         address: String,
         /// Why.
@@ -226,11 +227,11 @@ fn snapshot_directory(data: &Path) -> std::path::PathBuf {
     data.join("snapshots")
 }
 
-async fn listen(section: &'static str, address: &str) -> Result<TcpListener, StartupError> {
+async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
     TcpListener::bind(address).await.map_err(|source| {
         let address = address.to_owned();
         StartupError::Listen {
-            section,
+            key,
             address,
             source,
         }
@@ -248,8 +249,9 @@ impl Node {
         let opening = config.clone();
         let stores = tokio::task::spawn_blocking(move || open_stores(&opening));
         let stores = stores.await.map_err(|_| StartupError::Interrupted)??;
-        let http_listener = listen("http", &raw.http.listen).await?;
-        let grpc_listener = listen("grpc", &raw.grpc.listen).await?;
+        let http_listener = listen("http.listen", &raw.http.listen).await?;
+        let grpc_listener = listen("grpc.listen", &raw.grpc.listen).await?;
+        let socket = LocalSocket::open(config)?;
         let credentials = credentials::of(config, &stores.directory.disk_id()).await?;
         let dialer = Dialer::live(&credentials);
         let mut options = raft_options(config, &stores.directory, &dialer);
@@ -259,6 +261,9 @@ impl Node {
         tend_reserve(stores.reserve, &work);
         let keeper = Keeper::new(config, &credentials);
         keeper.tend(&work);
+        if let Some(socket) = socket {
+            socket.serve(&raft, &credentials, &work);
+        }
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work);
         let grpc_stop = CancellationToken::new();

@@ -16,6 +16,7 @@ mod fronts;
 pub mod fsck;
 pub mod grpc;
 pub mod http;
+mod local_socket;
 mod metrics;
 pub mod readiness;
 pub mod recover;

@@ -35,16 +35,25 @@ def recovered():
         # What node 1 has not heard of it cannot miss.
         expect(first.registry().blob("team/app", digest, "HEAD"), 200)
         old_name = status(first)["cluster_id"]
-        check("in use" in recover(first, "2", "3").stderr or recover(first, "2", "3").returncode == 1, "while it runs")
-        for node in (second, third, first):
+        check("another process uses it" in recover(first, "2", "3").stderr, "while it runs")
+        for node in (second, third):
+            early = clusterctl(first, "recover", check=False)
+            check(early.returncode == 1 and "the quorum is not lost" in early.stderr, f"{early}")
             node.stop()
+        wait_for(lambda: "argosy recover --config FILE --without 2,3" in clusterctl(first, "recover"), "a plan", 30)
+        # It has the same to say after a start without a quorum.
+        first.restart()
+        first.wait_answers()
+        plan = json.loads(clusterctl(first, "--output", "json", "recover"))
+        check((plan["node"], plan["silent"]) == (1, [2, 3]) and plan["last_log_index"] > len(images), f"{plan}")
+        first.stop()
         # Nobody but the lost nodes has this one.
         for path in blob_files(first):
             if path.name == sha256(lost).split(":")[1]:
                 path.unlink()
         shutil.rmtree(third.directory / "data")
         checked = run(binary(), "fsck", "--quick", "--data", str(first.directory / "data"), check=False)
-        check("log: ends in term" in checked.stdout + checked.stderr, f"the book compares this: {checked}")
+        check("log: ends in term" in checked.stdout + checked.stderr, f"{checked}")
         wrong = recover(first, "2")
         check(wrong.returncode == 1 and "the other voters are 2,3" in wrong.stderr, f"{wrong}")
         done = recover(first, "2", "3")

@@ -15,7 +15,7 @@ from harness.report import run_side_by_side, total  # noqa: E402
 from scenarios import TABLE  # noqa: E402
 
 import guide, tools, balanced, nginx, rolling, versions, wide, addresses, storms, interrupted, stops, sick, book  # noqa: E401, E402, F401
-import consistency, edges, faults, backups, buckets, disks, damage, endless, listing, mounts, moving, container, joining, service, local, operating, trusting, rotating, leading, leaving, recovering, regions, settings, tags, garbage, healing, logs, repairs  # noqa: E401, E402, F401
+import consistency, edges, faults, backups, buckets, disks, damage, endless, listing, mounts, moving, container, joining, service, local, operating, trusting, rotating, sockets, leading, leaving, recovering, regions, settings, tags, garbage, healing, logs, repairs  # noqa: E401, E402, F401
 
 
 def main():

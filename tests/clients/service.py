@@ -84,7 +84,7 @@ def service():
         ready = "curl -s -o /dev/null -w %{http_code} http://127.0.0.1:5000/readyz"
         wait_for(lambda: machine.answers(ready, "200"), "the service is ready", 30)
         # The rest of /etc is read-only for the node.
-        machine.type("export CLUSTERCTL_SECRET_FILE=/etc/argosy.secret; clusterctl certs rotate && clusterctl certs status")
+        machine.type("clusterctl certs rotate --secret-file /etc/argosy.secret && clusterctl certs status")
         places = machine.type("cat /proc/$(systemctl show argosy --property MainPID --value)/mountinfo").splitlines()
         modes = {place.split()[4]: place.split()[5].split(",")[0] for place in places}
         check((modes.get("/etc"), modes.get("/etc/argosy.secret")) == ("ro", "rw"), f"what it may write: {modes}")

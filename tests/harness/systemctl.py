@@ -77,11 +77,12 @@ class Unit:
         while not self.keeper.exists():  # Written by who started this.
             time.sleep(0.01)
         user = pwd.getpwnam(self.value("User", "root"))
-        if self.value("StateDirectory"):
-            state = Path("/var/lib") / self.value("StateDirectory")
-            state.mkdir(exist_ok=True)
-            state.chmod(int(self.value("StateDirectoryMode", "0755"), 8))
-            os.chown(state, user.pw_uid, user.pw_gid)
+        for key, parent in (("StateDirectory", "/var/lib"), ("RuntimeDirectory", "/run")):
+            if self.value(key):
+                directory = Path(parent) / self.value(key)
+                directory.mkdir(exist_ok=True)
+                directory.chmod(int(self.value(f"{key}Mode", "0755"), 8))
+                os.chown(directory, user.pw_uid, user.pw_gid)
         if self.value("LimitNOFILE"):
             # Not more than the machine under the machines allows.
             _, most = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -11,6 +11,7 @@ pub(crate) mod leader;
 pub(crate) mod manifest;
 pub(crate) mod member;
 pub(crate) mod placement;
+pub(crate) mod recover;
 mod removal;
 pub(crate) mod repair;
 pub(crate) mod scrub;

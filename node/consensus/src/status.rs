@@ -39,6 +39,8 @@ pub struct Status {
     pub term: u64,
     /// Last entry in this node's log.
     pub last_log_index: Option<LogIndex>,
+    /// The term of that entry; 0 without one.
+    pub last_log_term: u64,
     /// Last entry known to be committed.
     pub committed: Option<LogIndex>,
     /// Last entry applied here.
@@ -70,12 +72,14 @@ impl RaftNode {
     /// The cluster as this node sees it.
     pub fn status(&self) -> Status {
         let metrics = self.metrics();
+        let last = self.cluster.raft.data_metrics().borrow_watched().last_log;
         Status {
             node: self.options.node,
             leader: metrics.current_leader.map(NodeId),
             role: role(metrics.state),
             term: metrics.current_term,
             last_log_index: metrics.last_log_index.map(LogIndex),
+            last_log_term: last.map_or(0, |id| id.leader_id.term),
             committed: metrics.cluster_committed.map(|id| LogIndex(id.index)),
             applied: self.applied(),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),

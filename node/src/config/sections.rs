@@ -114,6 +114,8 @@ pub struct GrpcSection {
     /// `host:port` told to other nodes; empty: the listen address, and when that is 0.0.0.0 the one in `cluster.members`. A
     /// node that listens on 0.0.0.0 and waits to be added has to say it here.
     pub advertise: String,
+    /// A Unix socket by which root and the node's user run `clusterctl` without naming secret or nodes; empty: none.
+    pub socket_file: PathBuf,
     /// Certificates of an authority of the operator's own, instead of the secret of the cluster. PEM, as the two below.
     pub authorities_file: PathBuf,
     /// This node's certificate, for `node-<id>.argosy` and `node.argosy`.
@@ -127,6 +129,7 @@ impl Default for GrpcSection {
         GrpcSection {
             listen: "127.0.0.1:5100".into(),
             advertise: String::new(),
+            socket_file: PathBuf::new(),
             authorities_file: PathBuf::new(),
             certificate_file: PathBuf::new(),
             key_file: PathBuf::new(),

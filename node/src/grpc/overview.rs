@@ -96,6 +96,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         leader_id: raft.leader.map(|leader| leader.0),
         term: raft.term,
         last_log_index: index(raft.last_log_index),
+        last_log_term: raft.last_log_term,
         committed_index: index(raft.committed),
         applied_index: raft.applied.0,
         received_bytes: raft.received_bytes,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use trust::{ClusterSecret, TrustError};
+use trust::{Bearer, ClusterSecret, Credentials, TrustError};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
@@ -60,7 +60,9 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     match command {
         Command::New { out, if_missing } => new_secret(out.as_deref(), if_missing),
-        Command::Operator { out } => endpoints()?.credentials().save_bundle(&out).map_err(failed),
+        Command::Operator { out } => {
+            save_operator(endpoints()?.credentials(), &out).map_err(failed)
+        }
         Command::Rotate => {
             let file = secret_file.ok_or_else(|| {
                 CommandError::Usage("name the secret to be replaced with --secret-file".into())
@@ -68,6 +70,14 @@ pub(crate) async fn run(
             rotate::run(&endpoints()?, file, format).await
         }
         Command::Status => status(&endpoints()?, format).await,
+    }
+}
+
+/// With an authority of the operator's own the local socket lends the node's certificate, which must stay on its machine.
+fn save_operator(credentials: &Credentials, out: &Path) -> Result<(), TrustError> {
+    match credentials.bearer()? {
+        Bearer::Operator => credentials.save_bundle(out),
+        Bearer::Node(_) => Err(TrustError::NoSecret),
     }
 }
 

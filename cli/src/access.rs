@@ -1,0 +1,184 @@
+//! Which cluster is meant, and who asks it.
+
+use std::io::{self, Read as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{ArgMatches, Args};
+use prost::Message as _;
+use proto::admin::LocalAccess;
+use trust::{Bearer, ClusterSecret, Credentials, TrustError};
+
+use crate::client::{CommandError, Endpoints};
+use crate::invocation::{self, Invocation};
+
+/// In the data directory of a node that was started without configuration, below where it was started.
+const OWN_SECRET: &str = "argosy-data/secret";
+/// Of a node that `deploy/argosy.service` runs.
+const SERVICE_SOCKET: &str = "/run/argosy/admin.sock";
+/// How long a node may take to answer there; one that starts does so when it has read its log.
+const SOCKET_TIME: Duration = Duration::from_secs(15);
+/// Far more than certificates and addresses take.
+const ACCESS_MAX_BYTES: u64 = 1 << 20;
+
+/// The flags that say so.
+#[derive(Debug, Args)]
+pub(crate) struct Access {
+    /// gRPC addresses of nodes, host:port; the first that answers is used. A socket tells them by itself.
+    #[arg(
+        long,
+        global = true,
+        env = "CLUSTERCTL_ENDPOINTS",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:5100"
+    )]
+    endpoints: Vec<String>,
+
+    /// An operator's certificate with its key and the authorities, as `clusterctl certs operator` writes it.
+    #[arg(long, global = true, env = "CLUSTERCTL_IDENTITY", value_name = "FILE")]
+    identity: Option<PathBuf>,
+
+    /// The secret of the cluster, instead of --identity. When nothing is named: argosy-data/secret, where it exists.
+    #[arg(
+        long,
+        global = true,
+        env = "CLUSTERCTL_SECRET_FILE",
+        value_name = "FILE"
+    )]
+    secret_file: Option<PathBuf>,
+
+    /// The local socket of a node on this machine, instead of both. When there is nothing else: /run/argosy/admin.sock.
+    #[arg(long, global = true, env = "CLUSTERCTL_SOCKET", value_name = "FILE")]
+    socket: Option<PathBuf>,
+}
+
+/// Where a certificate comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source<'a> {
+    Identity(&'a Path),
+    Secret(&'a Path),
+    Socket(&'a Path),
+}
+
+impl Access {
+    /// Where the secret of the cluster is, if there is one here.
+    pub(crate) fn secret_file(&self) -> Option<&Path> {
+        self.secret_file.as_deref().or_else(|| existing(OWN_SECRET))
+    }
+
+    /// The nodes, and a certificate for them.
+    ///
+    /// # Errors
+    /// There is nothing to make one of, or it cannot be read.
+    pub(crate) fn endpoints(&self, matches: &ArgMatches) -> Result<Endpoints, CommandError> {
+        let unusable = |error: TrustError| CommandError::Usage(error.to_string());
+        let mut invocation = Invocation::of(matches);
+        let mut addresses = self.endpoints.clone();
+        let credentials = match self.source(matches) {
+            Some(Source::Identity(file)) => Credentials::load_bundle(file).map_err(unusable)?,
+            Some(Source::Secret(file)) => ClusterSecret::load(file)
+                .and_then(|secret| Credentials::issue(&secret, Bearer::Operator))
+                .map_err(unusable)?,
+            Some(Source::Socket(file)) => {
+                let (members, credentials) = ask_node(file)?;
+                if std::mem::take(&mut invocation.has_default_endpoints) {
+                    addresses = members;
+                }
+                credentials
+            }
+            None => {
+                return Err(CommandError::Usage(format!(
+                    "no node runs here that answers you on {SERVICE_SOCKET}: name the cluster's secret with --secret-file, or \
+                     an operator's certificate with --identity"
+                )));
+            }
+        };
+        Ok(Endpoints::new(addresses, credentials, invocation))
+    }
+
+    /// What is typed beats the environment, which beats what is found.
+    fn source(&self, matches: &ArgMatches) -> Option<Source<'_>> {
+        let named = [
+            ("identity", self.identity.as_deref().map(Source::Identity)),
+            (
+                "secret_file",
+                self.secret_file.as_deref().map(Source::Secret),
+            ),
+            ("socket", self.socket.as_deref().map(Source::Socket)),
+        ];
+        let typed = named
+            .iter()
+            .filter(|(flag, _)| invocation::is_typed(matches, flag));
+        typed
+            .chain(&named)
+            .find_map(|(_, source)| *source)
+            .or_else(|| existing(OWN_SECRET).map(Source::Secret))
+            .or_else(|| existing(SERVICE_SOCKET).map(Source::Socket))
+    }
+}
+
+fn existing(path: &str) -> Option<&Path> {
+    Some(Path::new(path)).filter(|path| path.exists())
+}
+
+/// The addresses of all members and a certificate, from the node that listens on `socket`.
+fn ask_node(socket: &Path) -> Result<(Vec<String>, Credentials), CommandError> {
+    let ask = || -> io::Result<LocalAccess> {
+        let node = UnixStream::connect(socket)?;
+        node.set_read_timeout(Some(SOCKET_TIME))?;
+        let mut answer = Vec::new();
+        match node.take(ACCESS_MAX_BYTES).read_to_end(&mut answer)? {
+            0 => Err(io::ErrorKind::PermissionDenied.into()),
+            _ => Ok(LocalAccess::decode(answer.as_slice())?),
+        }
+    };
+    let access = ask().map_err(|error| {
+        let socket = socket.display();
+        match error.kind() {
+            io::ErrorKind::PermissionDenied => CommandError::Denied(format!(
+                "{socket} answers only root and the user that runs the node"
+            )),
+            _ => CommandError::Unreachable(format!("{socket}: {error}")),
+        }
+    })?;
+    let credentials = Credentials {
+        authorities_pem: access.authorities_pem,
+        certificate_pem: access.certificate_pem,
+        key_pem: access.key_pem,
+        secret: None,
+    };
+    Ok((access.endpoints, credentials))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use clap::{CommandFactory as _, FromArgMatches as _};
+
+    use super::*;
+    use crate::Arguments;
+
+    #[test]
+    fn what_is_typed_beats_the_environment() {
+        // Variables cannot be set safely in a test; a default stands for one.
+        let program = Arguments::command().mut_arg("identity", |arg| arg.default_value("other"));
+        let [other, mine] = ["other", "mine"].map(Path::new);
+        for (line, wanted) in [
+            ("clusterctl status", Source::Identity(other)),
+            ("clusterctl status --identity mine", Source::Identity(mine)),
+            (
+                "clusterctl status --identity mine --secret-file s",
+                Source::Identity(mine),
+            ),
+            ("clusterctl status --secret-file mine", Source::Secret(mine)),
+            ("clusterctl status --socket mine", Source::Socket(mine)),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let matches = invocation::read(&program, &words).expect(line);
+            let arguments = Arguments::from_arg_matches(&matches).expect(line);
+            assert_eq!(arguments.access.source(&matches), Some(wanted), "{line}");
+        }
+    }
+}

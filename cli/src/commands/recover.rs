@@ -1,0 +1,143 @@
+//! `clusterctl recover`: which node goes on after the quorum was lost, and at what cost.
+//!
+//! It changes nothing. The step that cannot be undone needs the directory of a stopped node, and so is `argosy recover`
+//! (decision 17).
+
+use proto::admin::StatusReply;
+use serde::Serialize;
+
+use super::status;
+use crate::client::{CommandError, Endpoints};
+use crate::output::Format;
+
+/// What to do.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Plan {
+    /// The node that goes on.
+    node: u64,
+    /// Where its log ends. What was acknowledged later is lost.
+    last_log_index: u64,
+    /// Blobs that have no copy on it.
+    blobs_elsewhere: u64,
+    /// Voters that do not answer.
+    silent: Vec<u64>,
+    /// All other voters.
+    without: Vec<u64>,
+}
+
+/// Asks all members, and prints the plan.
+pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let plan = plan(&status::of_all(endpoints).await?).map_err(CommandError::Refused)?;
+    if format == Format::Json {
+        println!("{:#}", serde_json::json!(plan));
+        return Ok(());
+    }
+    let (node, silent) = (plan.node, listed(&plan.silent));
+    println!("voters that do not answer: {silent}. Start them if you can: then nothing is lost.");
+    println!(
+        "Else node {node} can go on alone. Lost is what was acknowledged after log entry {}, and {} blobs without a copy there.",
+        plan.last_log_index, plan.blobs_elsewhere
+    );
+    println!(
+        "Stop all nodes, the others for good. Then type on the machine of node {node}, as the user of the node:"
+    );
+    println!(
+        "    argosy recover --config FILE --without {}",
+        listed(&plan.without)
+    );
+    Ok(())
+}
+
+/// Chooses among those that answered as an election would: the log that ends in the highest term, then the longest (Raft,
+/// section 5.4.1).
+fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
+    if let Some(ready) = replies.iter().find(|reply| reply.ready) {
+        let node = ready.node_id;
+        return Err(format!("the quorum is not lost: node {node} is ready"));
+    }
+    let voters = |reply: &StatusReply| -> Vec<u64> {
+        let voting = reply.members.iter().filter(|member| member.voter);
+        voting.map(|member| member.id).collect()
+    };
+    let best = replies
+        .iter()
+        .filter(|reply| voters(reply).contains(&reply.node_id))
+        .max_by_key(|reply| (reply.last_log_term, reply.last_log_index, reply.local_blobs))
+        .ok_or("no voter of a cluster answers; start one, or restore a backup")?;
+    let all = voters(best);
+    let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
+    let (answering, silent): (Vec<u64>, Vec<u64>) = all.iter().copied().partition(answers);
+    if answering.len() > silent.len() {
+        return Err(format!(
+            "the quorum is not lost: voters {} answer; see that they reach each other",
+            listed(&answering)
+        ));
+    }
+    let blobs = best.totals.map_or(0, |totals| totals.blobs);
+    Ok(Plan {
+        node: best.node_id,
+        last_log_index: best.last_log_index,
+        blobs_elsewhere: blobs.saturating_sub(best.local_blobs),
+        silent,
+        without: all.into_iter().filter(|id| *id != best.node_id).collect(),
+    })
+}
+
+fn listed(nodes: &[u64]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
+    nodes.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::{Member, Totals};
+
+    use super::*;
+
+    /// Of five voters and a learner, node 6.
+    fn reply(node_id: u64, last_log_term: u64, last_log_index: u64) -> StatusReply {
+        let member = |id| Member {
+            id,
+            voter: id < 6,
+            ..Member::default()
+        };
+        StatusReply {
+            node_id,
+            last_log_term,
+            last_log_index,
+            members: (1..=6).map(member).collect(),
+            local_blobs: 7,
+            totals: Some(Totals {
+                blobs: 10,
+                ..Totals::default()
+            }),
+            ..StatusReply::default()
+        }
+    }
+
+    #[test]
+    fn a_later_term_beats_a_longer_log_and_learners_do_not_go_on() {
+        let wanted = Plan {
+            node: 2,
+            last_log_index: 50,
+            blobs_elsewhere: 3,
+            silent: vec![3, 4, 5],
+            without: vec![1, 3, 4, 5],
+        };
+        let replies = [reply(1, 1, 90), reply(2, 2, 50), reply(6, 2, 60)];
+        assert_eq!(plan(&replies), Ok(wanted));
+        assert!(plan(&replies[2..]).unwrap_err().contains("no voter"));
+    }
+
+    #[test]
+    fn a_quorum_that_lives_is_not_left() {
+        let majority = [1, 2, 4].map(|node| reply(node, 1, 9));
+        assert!(plan(&majority).unwrap_err().contains("voters 1,2,4 answer"));
+        // The operator reaches only one node, but that one reaches the others.
+        let ready = StatusReply {
+            ready: true,
+            ..reply(1, 1, 9)
+        };
+        assert!(plan(&[ready]).unwrap_err().contains("node 1 is ready"));
+    }
+}
