@@ -3,11 +3,13 @@
 //! It changes nothing. The step that cannot be undone needs the directory of a stopped node, and so is `argosy recover`
 //! (decision 17).
 
-use proto::admin::StatusReply;
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use proto::admin::{Member, StatusReply};
 use serde::Serialize;
 
-use super::status;
-use crate::client::{CommandError, Endpoints};
+use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
 
 /// What to do.
@@ -27,7 +29,7 @@ struct Plan {
 
 /// Asks all members, and prints the plan.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let plan = plan(&status::of_all(endpoints).await?).map_err(CommandError::Refused)?;
+    let plan = plan(&ask_all(endpoints).await?).map_err(CommandError::Refused)?;
     if format == Format::Json {
         println!("{:#}", serde_json::json!(plan));
         return Ok(());
@@ -48,7 +50,30 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
     Ok(())
 }
 
-/// Chooses among those that answered as an election would: the log that ends in the highest term, then the longest (Raft,
+/// Asks every member that any of them knows: the first one may have been away for long.
+async fn ask_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError> {
+    let first = client::status(endpoints).await?;
+    let cluster_id = first.cluster_id.clone();
+    let ask = async |member: &Member| {
+        let reply = client::status(&endpoints.at(&member.grpc_address)).await;
+        // Something else may run at its address, such as a node with an empty disk.
+        reply
+            .ok()
+            .filter(|reply| reply.node_id == member.id && reply.cluster_id == cluster_id)
+    };
+    let mut asked = BTreeSet::from([first.node_id]);
+    let mut replies = vec![first];
+    loop {
+        let members = replies.iter().flat_map(|reply| &reply.members);
+        let new = join_all(members.filter(|member| asked.insert(member.id)).map(&ask)).await;
+        if new.is_empty() {
+            return Ok(replies);
+        }
+        replies.extend(new.into_iter().flatten());
+    }
+}
+
+/// Chooses among those that answered as an election would: the log that ends with the latest leader, then the longest (Raft,
 /// section 5.4.1).
 fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     if let Some(ready) = replies.iter().find(|reply| reply.ready) {
@@ -62,7 +87,10 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     let best = replies
         .iter()
         .filter(|reply| voters(reply).contains(&reply.node_id))
-        .max_by_key(|reply| (reply.last_log_term, reply.last_log_index, reply.local_blobs))
+        .max_by_key(|reply| {
+            let leader = (reply.last_log_term, reply.last_log_leader);
+            (leader, reply.last_log_index, reply.local_blobs)
+        })
         .ok_or("no voter of a cluster answers; start one, or restore a backup")?;
     let all = voters(best);
     let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
@@ -90,7 +118,7 @@ fn listed(nodes: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{Member, Totals};
+    use proto::admin::Totals;
 
     use super::*;
 
@@ -127,6 +155,11 @@ mod tests {
         let replies = [reply(1, 1, 90), reply(2, 2, 50), reply(6, 2, 60)];
         assert_eq!(plan(&replies), Ok(wanted));
         assert!(plan(&replies[2..]).unwrap_err().contains("no voter"));
+        let successor = StatusReply {
+            last_log_leader: 3,
+            ..reply(2, 1, 50)
+        };
+        assert_eq!(plan(&[successor, reply(1, 1, 90)]).unwrap().node, 2);
     }
 
     #[test]

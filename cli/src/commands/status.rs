@@ -87,15 +87,6 @@ async fn look(endpoints: &Endpoints) -> Result<(StatusReply, Vec<Row>), CommandE
     Ok((first, rows))
 }
 
-/// What the members say that answer. Whatever else runs at the address of one, such as a node with an empty disk, is none.
-pub(crate) async fn of_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError> {
-    let (first, rows) = look(endpoints).await?;
-    let replies = rows.into_iter().filter_map(|Row { member, reply }| {
-        reply.filter(|reply| reply.node_id == member.id && reply.cluster_id == first.cluster_id)
-    });
-    Ok(replies.collect())
-}
-
 async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row {
     let reply = if member.id == first.node_id {
         Some(first.clone())

@@ -48,10 +48,12 @@ impl RaftNode {
     ///
     /// # Errors
     /// [`StartError::DiskReplaced`]: the disk of this node is not the one the cluster knows.
+    /// [`StartError::DiskWentBack`]: it is an older state of that one.
     /// [`StartError::MembersDiffer`]: the disk is empty, and another member is configured with other members.
     pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
         let registered = facts::registered(&*self.state, self.options.node)?;
-        if registered.is_some_and(|record| record.disk_id != self.options.disk_id) {
+        let is_another = registered.is_some_and(|record| record.disk_id != self.options.disk_id);
+        if is_another || self.log.went_back()? {
             return Err(self.disk_replaced());
         }
         if let Some(cluster) = facts::cluster(&*self.state)? {

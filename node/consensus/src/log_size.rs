@@ -1,6 +1,6 @@
 //! Keeps the log short in bytes. Raft purges by number, and large manifests would fill a disk long before.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::node::{LONG_LOG, RaftNode};
@@ -9,50 +9,63 @@ use crate::node::{LONG_LOG, RaftNode};
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a purge may wait for somebody who is being sent these entries, before it is asked for again.
 const PURGE_TIME: Duration = Duration::from_secs(10);
+/// So many segments make the limit.
+const SEGMENTS: u64 = 16;
 
 /// Counts what is appended. It knows nothing of what was there at the start, so a restart may add as much again.
 #[derive(Debug)]
 pub(crate) struct LogSize {
     max_bytes: u64,
-    counted: Mutex<Counted>,
+    /// Oldest first.
+    segments: Mutex<Vec<Segment>>,
 }
 
-#[derive(Debug, Default)]
-struct Counted {
-    bytes: u64,
-    /// The entry with which half of the limit was reached, and the bytes through it. What comes behind it is kept for those
-    /// who are a little behind.
-    half: Option<(u64, u64)>,
+/// Entries that are purged together.
+#[derive(Debug)]
+struct Segment {
+    last_index: u64,
+    size_bytes: u64,
 }
 
 impl LogSize {
     pub(crate) fn new(max_bytes: u64) -> LogSize {
         LogSize {
             max_bytes,
-            counted: Mutex::default(),
+            segments: Mutex::default(),
         }
     }
 
-    pub(crate) fn add(&self, last_index: u64, bytes: u64) {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        counted.bytes = counted.bytes.saturating_add(bytes);
-        if counted.half.is_none() && counted.bytes >= self.max_bytes / 2 {
-            counted.half = Some((last_index, counted.bytes));
-        }
+    pub(crate) fn add(&self, last_index: u64, size_bytes: u64) {
+        let mut segments = self.segments();
+        let open = segments.pop_if(|last| last.size_bytes < self.max_bytes / SEGMENTS);
+        segments.push(Segment {
+            last_index,
+            size_bytes: size_bytes + open.map_or(0, |open| open.size_bytes),
+        });
     }
 
     pub(crate) fn purged(&self, through: u64) {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, bytes)) = counted.half.take_if(|(index, _)| *index <= through) {
-            counted.bytes -= bytes;
-        }
+        self.segments()
+            .retain(|segment| segment.last_index > through);
     }
 
-    /// Through which entry to purge when the log is longer than `times` its limit.
+    /// Through which entry to purge when the log is longer than `times` its limit. Half of the limit is kept, for those who
+    /// are a little behind.
     pub(crate) fn excess(&self, times: u64) -> Option<u64> {
-        let counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_long = counted.bytes > self.max_bytes.saturating_mul(times);
-        counted.half.filter(|_| is_long).map(|(index, _)| index)
+        let segments = self.segments();
+        let mut left_bytes: u64 = segments.iter().map(|segment| segment.size_bytes).sum();
+        if left_bytes <= self.max_bytes.saturating_mul(times) {
+            return None;
+        }
+        let old = segments.iter().take_while(|segment| {
+            left_bytes -= segment.size_bytes;
+            left_bytes >= self.max_bytes / 2
+        });
+        old.last().map(|segment| segment.last_index)
+    }
+
+    fn segments(&self) -> MutexGuard<'_, Vec<Segment>> {
+        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,7 +83,7 @@ impl RaftNode {
                 false => 1,
             };
             if let Some(index) = self.log.excess(times)
-                && let Err(error) = self.purge_log(index, Instant::now() + PURGE_TIME).await
+                && let Err(error) = self.compact(index, Instant::now() + PURGE_TIME).await
             {
                 tracing::debug!(%error, "the log is not purged yet");
             }
@@ -91,13 +104,12 @@ mod tests {
         assert_eq!(size.excess(1), None, "at the limit");
         size.add(11, 1);
         assert_eq!((size.excess(1), size.excess(2)), (Some(5), None));
-        size.purged(4);
-        assert_eq!(size.excess(1), Some(5));
         size.purged(5);
         assert_eq!(size.excess(1), None);
-        size.add(12, 49);
-        assert_eq!(size.excess(1), None);
-        size.add(13, 1);
-        assert_eq!(size.excess(1), Some(12));
+        // However much came between two looks.
+        for index in 12..=40 {
+            size.add(index, 10);
+        }
+        assert_eq!(size.excess(2), Some(35));
     }
 }

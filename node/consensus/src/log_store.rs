@@ -32,6 +32,7 @@ const INLINE_APPEND_BYTES: usize = 256 << 10;
 
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
+const WENT_BACK: &str = "went back";
 
 /// The log of this node, as openraft wants it. Clones share the log.
 #[derive(Clone)]
@@ -85,6 +86,18 @@ impl LogAdapter {
         let ends = self.log.ends().map_err(io::Error::other)?;
         let last = ends.last.or(ends.purged);
         Ok(last.map_or(0, |(index, _)| index))
+    }
+
+    /// Whether this log was found to lack what it had acknowledged.
+    pub(crate) fn went_back(&self) -> Result<bool, StorageError> {
+        let mark = self.log.hard_state(WENT_BACK)?;
+        Ok(mark.is_some_and(|mark| *mark == [1]))
+    }
+
+    /// Durably: the next leader would not know, and this node might have elected it.
+    pub(crate) fn set_went_back(&self, went_back: bool) -> Result<(), StorageError> {
+        let mark = Bytes::copy_from_slice(&[went_back.into()]);
+        self.log.set_hard_state(WENT_BACK, mark, true)
     }
 
     /// Through which entry the log was purged.
@@ -162,8 +175,7 @@ fn log_state(ends: &LogEnds) -> io::Result<LogState<TypeConfig>> {
     })
 }
 
-/// The term in which a log ends; 0 when it never had an entry. Of two logs the one of the higher term has what was
-/// acknowledged, and among equals the longer one.
+/// The term in which a log ends; 0 when it never had an entry.
 ///
 /// # Errors
 /// The last entry cannot be read.

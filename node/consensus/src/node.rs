@@ -69,8 +69,6 @@ pub struct RaftNode {
     joined: AtomicBool,
     /// Set when a peer knows this node with another disk.
     pub(crate) disk_refused: watch::Sender<bool>,
-    /// Why it was refused: it lacks what this node has acknowledged.
-    pub(crate) disk_went_back: AtomicBool,
     /// A leader found everything in the log that this node had acknowledged to it.
     pub(crate) log_confirmed: AtomicBool,
     /// Set when another cluster knows this node with another disk.
@@ -146,7 +144,6 @@ impl RaftNode {
             recent_tags,
             joined: AtomicBool::new(false),
             disk_refused: watch::Sender::new(false),
-            disk_went_back: AtomicBool::new(false),
             log_confirmed: AtomicBool::new(false),
             claimed: AtomicBool::new(false),
             removed: AtomicBool::new(false),

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::error::StartError;
 use crate::facts;
 use crate::node::RaftNode;
+use crate::types::LeaderId;
 
 impl RaftNode {
     /// A peer knows this node with another disk, or with a later state of this one.
@@ -48,12 +49,12 @@ impl RaftNode {
         self.claimed.load(Ordering::Acquire)
     }
 
-    /// Whether this log lacks entries that a leader heard acknowledged in `term`: the disk was put back to an older moment, as a
+    /// Whether this log lacks entries that `leader` heard acknowledged: the disk was put back to an older moment, as a
     /// whole, so that nothing on it tells. The leader goes on counting them, and one more loss could cost what only this node
-    /// and the lost one had. Within a term nothing that was acknowledged is ever cut off.
+    /// and the lost one had. Under one leader nothing that was acknowledged is ever cut off.
     ///
     /// Only a start can come with another disk, so the first answer is enough.
-    pub(crate) fn went_back(&self, term: u64, acknowledged: u64) -> std::io::Result<bool> {
+    pub(crate) fn went_back(&self, leader: LeaderId, acknowledged: u64) -> std::io::Result<bool> {
         if acknowledged == 0 || self.log_confirmed.load(Ordering::Acquire) {
             return Ok(false);
         }
@@ -61,14 +62,16 @@ impl RaftNode {
         let last = self.log.last_index()?.max(self.applied().0);
         // A leader that was deposed meanwhile speaks of what its successor may have cut off. The vote is read last: it is
         // written before anything is cut.
-        let voted = self.log.saved_vote()?.map_or(0, |vote| vote.leader_id.term);
-        if term < voted {
+        let voted = self.log.saved_vote()?;
+        if voted.is_some_and(|vote| leader < vote.leader_id) {
             return Ok(false);
         }
         let went_back = last < acknowledged;
         match went_back {
             true => {
-                self.disk_went_back.store(true, Ordering::Release);
+                self.log
+                    .set_went_back(true)
+                    .map_err(std::io::Error::other)?;
                 self.refuse_disk();
             }
             false => self.log_confirmed.store(true, Ordering::Release),
@@ -78,7 +81,7 @@ impl RaftNode {
 
     pub(crate) fn disk_replaced(&self) -> StartError {
         let node = self.options.node;
-        match self.disk_went_back.load(Ordering::Acquire) {
+        match self.log.went_back().unwrap_or_default() {
             true => StartError::DiskWentBack { node },
             false => StartError::DiskReplaced { node },
         }

@@ -83,6 +83,8 @@ pub async fn take_over(
             others.join(",")
         )));
     }
+    // It is all there is now, whatever it has forgotten.
+    adapter.set_went_back(false)?;
     let vote = adapter.read_vote().await.map_err(failed)?;
     let voted = vote.map_or(0, |vote| vote.leader_id.term);
     let term = voted.max(last.map_or(0, |last| last.leader_id.term)) + 1;
@@ -129,26 +131,22 @@ impl RaftNode {
             survivor: self.options.node,
         });
         let index = self.decided(command, deadline).await?;
+        // A new node that replayed the log would take itself for one of the old cluster before it comes to the new name.
+        // It gets a snapshot instead.
         self.compact(index.0, deadline).await?;
         Ok(cluster_id)
     }
 
-    /// Drops the log through `index`: a new node that replayed it would take itself for one of the old cluster before it
-    /// comes to the new name. It gets a snapshot instead.
-    async fn compact(&self, index: u64, deadline: Instant) -> Result<(), MembershipError> {
-        // A copy for others would keep the log.
-        let outgoing = self.outgoing.clone();
-        let given_up = crate::log_store::blocking(move || outgoing.give_up()).await;
-        given_up.map_err(|error| MembershipError::Fatal(error.to_string()))?;
-        self.purge_log(index, deadline).await
-    }
-
     /// Drops the log through `index`, once the state has that.
-    pub(crate) async fn purge_log(
+    pub(crate) async fn compact(
         &self,
         index: u64,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
+        // A copy for others would keep the log.
+        let outgoing = self.outgoing.clone();
+        let given_up = crate::log_store::blocking(move || outgoing.give_up()).await;
+        given_up.map_err(|error| MembershipError::Fatal(error.to_string()))?;
         let fatal = |error: Fatal<TypeConfig>| MembershipError::Fatal(error.to_string());
         let raft = &self.cluster.raft;
         let mut metrics = raft.metrics();

@@ -41,6 +41,8 @@ pub struct Status {
     pub last_log_index: Option<LogIndex>,
     /// The term of that entry; 0 without one.
     pub last_log_term: u64,
+    /// Who made it. One term may have several leaders, with rising numbers.
+    pub last_log_leader: Option<NodeId>,
     /// Last entry known to be committed.
     pub committed: Option<LogIndex>,
     /// Last entry applied here.
@@ -80,6 +82,7 @@ impl RaftNode {
             term: metrics.current_term,
             last_log_index: metrics.last_log_index.map(LogIndex),
             last_log_term: last.map_or(0, |id| id.leader_id.term),
+            last_log_leader: last.map(|id| NodeId(id.leader_id.node_id)),
             committed: metrics.cluster_committed.map(|id| LogIndex(id.index)),
             applied: self.applied(),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),

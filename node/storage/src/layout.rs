@@ -33,7 +33,7 @@ const FORMAT_PREFIX: &str = "argosy data format ";
 
 /// The format this version reads and writes. Before the first release 1 counted copies without placement rules, and 2 had
 /// other commands for copies and for the states of nodes.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 /// What the format file of a sound directory says.
 pub fn format_line() -> String {

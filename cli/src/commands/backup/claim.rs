@@ -105,7 +105,7 @@ pub(super) async fn needed(
     let claimed: BTreeSet<&String> = first.values().map(|(id, _)| id).collect();
     let mut needed = BTreeSet::new();
     let began = Instant::now();
-    while needed.len() < claimed.len() && began.elapsed() < PATIENCE {
+    while claimed.iter().any(|id| !needed.contains(*id)) && began.elapsed() < PATIENCE {
         tokio::time::sleep(PAUSE).await;
         let now = written(place, ids).await?;
         let moved = now

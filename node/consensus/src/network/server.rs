@@ -134,8 +134,8 @@ impl Raft for Service {
         let acknowledged = request.acknowledged;
         let request = convert::append_from_wire(request).map_err(malformed)?;
         speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
-        let term = request.vote.leader_id.term;
-        if self.node.went_back(term, acknowledged).map_err(stopped)? {
+        let leader = request.vote.leader_id;
+        if self.node.went_back(leader, acknowledged).map_err(stopped)? {
             return Err(Status::failed_precondition(
                 "this node lost what it had acknowledged",
             ));

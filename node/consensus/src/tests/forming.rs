@@ -105,6 +105,7 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
     cluster.stop(other).await;
     copy(&data, snapshot.path());
     cluster.start(other).await.unwrap();
+    cluster.hold_leader(leader);
     for number in 0..10 {
         put(cluster.node(leader), &format!("t{number}"))
             .await
@@ -114,6 +115,7 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
     // In order, a restart is nothing to complain of.
     cluster.stop(other).await;
     cluster.start(other).await.unwrap();
+    cluster.hold_leader(leader);
     put(cluster.node(other), "again").await.unwrap();
     cluster.stop(other).await;
     cluster.lose_disk(other);
@@ -128,6 +130,12 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
     assert!(refused.contains("put back to an older state"), "{refused}");
     assert!(!has_tag(cluster.node(other), "t9"));
     put(cluster.node(leader), "goes-on").await.unwrap();
+    // It remembers, when nobody is left who could tell it.
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    let again = cluster.start(other).await.unwrap_err();
+    assert!(matches!(again, StartError::DiskWentBack { .. }), "{again}");
 }
 
 /// Node 1 and the lost disk had what was acknowledged last. Node 3 has to tell the empty one before it has a leader to register

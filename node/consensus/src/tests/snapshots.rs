@@ -76,7 +76,7 @@ async fn a_few_large_entries_are_purged_like_many_small_ones() {
         cluster.node(1).propose(large, "", soon()).await.unwrap();
     }
     for node in cluster.running() {
-        // 2.5 MiB, of which the last half to one and a half stay.
+        // 2.5 MiB, of which the last half or whole one stays.
         eventually("a short log", || log_length(node) <= 24).await;
         assert!(log_length(node) >= 7, "nothing is kept");
     }

@@ -13,7 +13,7 @@ use oci::Digest;
 use storage::blob::TrashUsage;
 
 use super::stepper::limits;
-use super::{GcError, GcRound, PROPOSAL_TIMEOUT};
+use super::{GcError, GcRound, PROPOSAL_TIMEOUT, UntaggedRule};
 use crate::{GcOptions, Registry};
 
 /// How garbage collection is doing.
@@ -210,7 +210,7 @@ impl Registry {
             let mut items = Vec::new();
             for unneeded in page {
                 let (name, lost_subject) = (&unneeded.repository, unneeded.lost_subject);
-                if let Some(rule) = rules.iter().find(|rule| rule.matches(name, lost_subject)) {
+                if let Some(rule) = UntaggedRule::soonest(rules, name, lost_subject) {
                     items.push(Candidate::Untagged {
                         due_at: unneeded.manifest.unneeded_since.plus_ms(rule.min_age_ms),
                         unneeded,

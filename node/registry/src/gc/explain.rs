@@ -8,7 +8,7 @@ use metadata::query::{
 };
 use oci::{Digest, RepositoryName, Tag};
 
-use super::GcError;
+use super::{GcError, UntaggedRule};
 use crate::{GcOptions, Registry};
 
 /// Repositories and reasons told of; more are only said to exist.
@@ -152,8 +152,8 @@ impl Words<'_> {
             }
             _ => "untagged and needed by nothing".to_owned(),
         };
-        let mut rules = self.options.untagged.iter();
-        match rules.find(|rule| rule.matches(&manifest.repository, manifest.lost_subject)) {
+        let rules = &self.options.untagged;
+        match UntaggedRule::soonest(rules, &manifest.repository, manifest.lost_subject) {
             Some(rule) => format!(
                 "{place}: {why}; deleted {}",
                 self.when(since, rule.min_age_ms)

@@ -51,6 +51,18 @@ impl UntaggedRule {
     pub(crate) fn matches(&self, repository: &RepositoryName, lost_subject: bool) -> bool {
         (lost_subject || !self.only_referrers) && self.pattern.matches(repository)
     }
+
+    /// Every rule is followed, so of those that match the one counts that waits least.
+    pub(crate) fn soonest<'a>(
+        rules: &'a [UntaggedRule],
+        repository: &RepositoryName,
+        lost_subject: bool,
+    ) -> Option<&'a UntaggedRule> {
+        let matching = rules
+            .iter()
+            .filter(|rule| rule.matches(repository, lost_subject));
+        matching.min_by_key(|rule| rule.min_age_ms)
+    }
 }
 
 /// What one round did. Bytes are those of blobs.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::key::{self, Table};
 use metadata::query;
-use oci::{Digest, Reference};
+use oci::Digest;
 
 use super::fixture::*;
 use crate::gc::{Candidate, GcError, GcRound};

@@ -161,8 +161,8 @@ fn a_second_process_is_refused() {
 fn another_format_is_refused() {
     let dir = temp();
     drop(open(&dir));
-    std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 4\n").expect("written");
-    assert!(refusal(&dir, NODE).contains("it has format 4, and this version knows 3; run a newer"));
+    std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 5\n").expect("written");
+    assert!(refusal(&dir, NODE).contains("it has format 5, and this version knows 4; run a newer"));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 2\n").expect("written");
     assert!(refusal(&dir, NODE).contains("it has format 2, of before the first release"));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format one\n").expect("written");
