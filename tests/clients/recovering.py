@@ -52,8 +52,6 @@ def recovered():
             if path.name == sha256(lost).split(":")[1]:
                 path.unlink()
         shutil.rmtree(third.directory / "data")
-        checked = run(binary(), "fsck", "--quick", "--data", str(first.directory / "data"), check=False)
-        check("log: ends in term" in checked.stdout + checked.stderr, f"{checked}")
         wrong = recover(first, "2")
         check(wrong.returncode == 1 and "the other voters are 2,3" in wrong.stderr, f"{wrong}")
         done = recover(first, "2", "3")

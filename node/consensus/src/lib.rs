@@ -45,7 +45,6 @@ mod tests;
 
 pub use backup::{StatePart, export_backup};
 pub use error::{MembershipError, RestoreError, StartError};
-pub use log_store::last_term;
 pub use network::server::{Service, service};
 pub use node::RaftNode;
 pub use obstacle::DutyObstacle;

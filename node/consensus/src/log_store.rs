@@ -160,30 +160,6 @@ impl LogAdapter {
     }
 }
 
-fn log_state(ends: &LogEnds) -> io::Result<LogState<TypeConfig>> {
-    let purged = match &ends.purged {
-        Some((_, marker)) => convert::decode_log_id(marker)?,
-        None => None,
-    };
-    let last = match &ends.last {
-        Some((_, entry)) => Some(convert::decode_entry(entry.clone())?.log_id),
-        None => purged,
-    };
-    Ok(LogState {
-        last_purged_log_id: purged,
-        last_log_id: last,
-    })
-}
-
-/// The term in which a log ends; 0 when it never had an entry.
-///
-/// # Errors
-/// The last entry cannot be read.
-pub fn last_term(ends: &LogEnds) -> io::Result<u64> {
-    let last = log_state(ends)?.last_log_id;
-    Ok(last.map_or(0, |last| last.leader_id.term))
-}
-
 /// Runs what waits for a disk away from the async threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
@@ -260,7 +236,20 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        log_state(&self.log.ends().map_err(io::Error::other)?)
+        let ends = self.log.ends().map_err(io::Error::other)?;
+        let purged = match ends.purged {
+            Some((_, marker)) => convert::decode_log_id(&marker)?,
+            None => None,
+        };
+        let last = ends
+            .last
+            .map(|(_, bytes)| convert::decode_entry(bytes))
+            .transpose()?;
+        let last = last.map(|entry| entry.log_id);
+        Ok(LogState {
+            last_purged_log_id: purged,
+            last_log_id: last.or(purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {

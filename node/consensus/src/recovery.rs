@@ -45,15 +45,9 @@ pub async fn take_over(
         .map_err(failed)?
         .membership()
         .clone();
-    let mut last = (adapter.get_log_state().await.map_err(failed)?).last_log_id;
-    // The node died while it took over a state, before its log began behind that. The next start would mend it, but not
-    // once there is an entry of a later term.
-    if let Some(applied) = convert::decode_log_id(&applied.log_id).map_err(failed)?
-        && last.is_none_or(|last| last.index < applied.index)
-    {
-        adapter.purge(applied).await.map_err(failed)?;
-        last = Some(applied);
-    }
+    let last = end_of_log(&mut adapter, &applied.log_id)
+        .await
+        .map_err(failed)?;
     // The first entry has number 0, and names the members. A power cut can take all of a young state.
     let first = match applied.log_id.is_empty() {
         true => 0,
@@ -117,6 +111,19 @@ fn append(log: &dyn LogStore, entry: &LogEntry) -> Result<(), StorageError> {
     });
     log.append(entries, told)?;
     outcome.recv().unwrap_or(Err(StorageError::Closed))
+}
+
+/// The last entry. A node that died while it took over a state has a log that ends before `applied`: the next start would mend
+/// that, but not once there is an entry of a later term.
+async fn end_of_log(log: &mut LogAdapter, applied: &[u8]) -> std::io::Result<Option<LogId>> {
+    let last = log.get_log_state().await?.last_log_id;
+    match convert::decode_log_id(applied)? {
+        Some(applied) if last.is_none_or(|last| last.index < applied.index) => {
+            log.purge(applied).await?;
+            Ok(Some(applied))
+        }
+        _ => Ok(last),
+    }
 }
 
 impl RaftNode {

@@ -133,7 +133,7 @@ fn against_log(
     taken_over: Option<LogIndex>,
     report: &mut Report,
 ) -> bool {
-    let purged = log.ends.purged.as_ref().map_or(0, |(index, _)| *index);
+    let purged = log.purged_through.unwrap_or(0);
     if applied.0 < purged {
         report.error(
             path,
@@ -144,17 +144,10 @@ fn against_log(
         );
         return false;
     }
-    let term = match consensus::last_term(&log.ends) {
-        Ok(term) => term,
-        Err(error) => {
-            report.error(path, format!("log: {error}"));
-            return false;
-        }
-    };
     report.note(
         path,
         format!(
-            "log: ends in term {term} before entry {}, applied through {applied}",
+            "log: ends before entry {}, applied through {applied}",
             log.end
         ),
     );

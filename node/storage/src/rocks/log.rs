@@ -129,7 +129,22 @@ impl RocksLog {
 
 impl LogStore for RocksLog {
     fn ends(&self) -> Result<LogEnds, StorageError> {
-        self.tail().ends(&self.database)
+        let tail = self.tail();
+        let last = match tail.entries.clone().next_back() {
+            None => None,
+            Some(index) => {
+                let entry = self
+                    .database
+                    .get_cf(&family(&self.database, ENTRIES), index.to_be_bytes())
+                    .map_err(StorageError::database("read the last log entry"))?
+                    .ok_or_else(|| self.corrupt("the last entry is missing"))?;
+                Some((index, Bytes::from(entry)))
+            }
+        };
+        Ok(LogEnds {
+            purged: tail.purged.clone(),
+            last,
+        })
     }
 
     fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<(u64, Bytes)>, StorageError> {
@@ -287,26 +302,6 @@ impl LogStore for RocksLog {
 }
 
 impl Tail {
-    pub(super) fn ends(&self, database: &Database) -> Result<LogEnds, StorageError> {
-        let last = match self.entries.clone().next_back() {
-            None => None,
-            Some(index) => {
-                let entry = database
-                    .get_cf(&family(database, ENTRIES), index.to_be_bytes())
-                    .map_err(StorageError::database("read the last log entry"))?
-                    .ok_or_else(|| StorageError::Corrupt {
-                        path: database.path().to_path_buf(),
-                        what: "the last entry is missing",
-                    })?;
-                Some((index, Bytes::from(entry)))
-            }
-        };
-        Ok(LogEnds {
-            purged: self.purged.clone(),
-            last,
-        })
-    }
-
     /// Reads every entry once: a hole must be found now, not when Raft needs what is missing.
     pub(super) fn load(database: &Database, path: &Path) -> Result<Tail, StorageError> {
         let corrupt = |what| StorageError::Corrupt {
@@ -354,6 +349,10 @@ impl Tail {
     /// The index after the last entry, purged ones included.
     pub(super) fn end(&self) -> u64 {
         self.entries.end
+    }
+
+    pub(super) fn purged_through(&self) -> Option<u64> {
+        self.purged.as_ref().map(|(index, _)| *index)
     }
 
     /// The range of entries once `new` is appended; `None` when there is nothing to append.

@@ -15,14 +15,13 @@ use super::owner::Owner;
 use super::state::{RocksView, owner_of};
 use super::{Database, StorageOptions, family};
 use crate::error::StorageError;
-use crate::log::LogEnds;
 use crate::state::Applied;
 
 /// What the log of a node holds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSummary {
-    /// Where it begins and what it ends with.
-    pub ends: LogEnds,
+    /// Entries through this index are gone on purpose.
+    pub purged_through: Option<u64>,
     /// The index after the last entry, purged ones included.
     pub end: u64,
     /// How far the high-water mark says that the log got.
@@ -46,7 +45,7 @@ pub fn inspect_log(dir: &Path, options: &StorageOptions) -> Result<LogSummary, S
     let mark = HighWater::load(&mark_path)?.map(|high_water| high_water.mark());
     compare_with_mark(&mark_path, found, mark)?;
     Ok(LogSummary {
-        ends: tail.ends(&database)?,
+        purged_through: tail.purged_through(),
         end: found.end,
         mark_end: mark.unwrap_or_default().end,
     })
