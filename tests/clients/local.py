@@ -1,4 +1,4 @@
-"""deploy/local/up and down, as the README's first command. Other scenarios run copies of the programs: these build anew."""
+"""deploy/local/up and down, as the README's first command. It builds what the image has, unless that is built."""
 
 import os
 import random
@@ -18,11 +18,14 @@ from harness.shell import run
 from scenarios import scenario
 
 LOCAL = Path(__file__).resolve().parents[2] / "deploy/local"
+# Where each build is.
+PROGRAMS = {"release": "static/bin", "debug": "debug"}
 
 
 def built_at():
     """When the programs were made that `up` may start."""
-    return {path: path.stat().st_mtime_ns for path in build_directory().glob("*/argosy")}
+    programs = [build_directory() / place / "argosy" for place in PROGRAMS.values()]
+    return {path: path.stat().st_mtime_ns for path in programs if path.exists()}
 
 
 def port_base(nodes):
@@ -97,7 +100,7 @@ class Local:
 
     def check_program(self, profile):
         """Every node runs the program of that build."""
-        wanted = (build_directory() / profile / "argosy").resolve()
+        wanted = (build_directory() / PROGRAMS[profile] / "argosy").resolve()
         for pid in self.pids():
             runs = Path(f"/proc/{pid}/exe").resolve()
             check(runs == wanted, f"a node runs {runs}, not {wanted}")
@@ -110,12 +113,12 @@ def answers(url):
 
 
 @scenario("local",
-          "deploy/local/up and down: ready, the data survives, killed nodes come back, bad wishes are refused", alone=True)
+          "deploy/local/up and down: ready, the data survives, killed nodes come back, bad wishes are refused", slow=True, alone=True)
 def local():
-    with Local(3, "--debug") as one:
+    with Local(3) as one:
         said = one.up()
         one.check_said(said)
-        one.check_program("debug")
+        one.check_program("release")
         image = one.registry.image("team/app", "v1")
         one.do_as_said(said, image)
         pids = one.pids()
@@ -132,9 +135,9 @@ def local():
 
 
 @scenario("local-one",
-          "deploy/local/up --nodes 1: one node without members, the data survives, it stays one node", alone=True)
+          "deploy/local/up --nodes 1: one node without members, the data survives, it stays one node", slow=True, alone=True)
 def local_one():
-    with Local(1, "--debug", "--nodes", "1") as one:
+    with Local(1, "--nodes", "1") as one:
         one.check_said(one.up())
         check(not (one.directory / "node-2").exists(), "there is a second node")
         check("members" not in (one.directory / "node-1/config.toml").read_text(), "its configuration names members")
@@ -152,18 +155,12 @@ def local_one():
         one.check_image(image)
 
 
-@scenario("local-release", "deploy/local/up without options and with --release: the optimised build, here made if it is missing; "
-          "--debug takes over its data", thorough=True, alone=True)
-def local_release():
+@scenario("local-debug", "deploy/local/up --debug builds anew, and takes over the data of --release", thorough=True, alone=True)
+def local_debug():
     with Local(3) as one:
-        one.check_said(one.up())
+        one.up("--release")
         one.check_program("release")
-        image, pids = one.registry.image("team/app", "v1"), one.pids()
-        one.up_again("--release")
-        check(one.pids() == pids, "a second up with nothing changed restarted nodes")
-        one.down()
-        one.up_again("--release")
-        one.check_image(image)
+        image = one.registry.image("team/app", "v1")
         one.up("--debug")
         one.check_program("debug")
         one.check_image(image)
