@@ -25,6 +25,7 @@ from tools import pulled
 
 SHIPPED = Path(__file__).resolve().parents[2] / "deploy/haproxy.cfg"
 UPLOADS = 1000
+FRONTEND = "frontend registry\n"
 
 
 def configuration(cluster, port, socket_path):
@@ -73,12 +74,12 @@ class Balancer:
 
 
 @contextlib.contextmanager
-def balancer(cluster):
-    """HAProxy in front of the cluster."""
+def balancer(cluster, frontend=FRONTEND):
+    """HAProxy in front of the cluster; `frontend` takes the place of the first line of that section."""
     with tempfile.TemporaryDirectory(prefix="argosy-haproxy-") as directory:
         port, = free_ports(1)
         path = Path(directory) / "haproxy.cfg"
-        path.write_text(configuration(cluster, port, f"{directory}/stats"))
+        path.write_text(configuration(cluster, port, f"{directory}/stats").replace(FRONTEND, frontend))
         run("haproxy", "-c", "-q", "-f", path)
         with open(Path(directory) / "log", "wb") as log:
             process = subprocess.Popen(["haproxy", "-db", "-f", path], stdout=log, stderr=log)
@@ -92,7 +93,21 @@ def balancer(cluster):
 
 
 def served_by(url):
-    return {Client([url]).request("GET", "/v2/").header("X-Served-By") for _ in range(6)}
+    return {Client([url]).request("GET", "/healthz").header("X-Served-By") for _ in range(6)}
+
+
+@scenario("balanced-password", "HAProxy asks for a password as the operator's book has it: skopeo gets in with it, and not without")
+def balanced_password():
+    lines = re.search(r"(?s)```haproxy\n(userlist .*?)```", SHIPPED.with_name("README.md").read_text())[1]
+    lines = lines.replace("$5$...", run("openssl", "passwd", "-5", "sesame"))
+    with Cluster() as cluster, balancer(cluster, lines) as front:
+        layout, image = cluster.directory / "layout", f"docker://{front.host}/team/app:v1"
+        digest = write_layout(layout, [tar_of({"file": b"content"})])
+        run("skopeo", "copy", "--dest-tls-verify=false", "--dest-creds=ci:sesame", f"oci:{layout}:v1", image)
+        inspect = ("skopeo", "inspect", "--tls-verify=false", "--format={{.Digest}}", image)
+        check(run(*inspect, "--creds=ci:sesame") == digest, "another image")
+        check(run(*inspect, "--creds=ci:barley", check=False).returncode != 0, "any password will do")
+        check(Client([front.url]).request("GET", "/v2/team/app/manifests/v1").status == 401, "none is needed")
 
 
 @scenario("balanced-uploads", f"{UPLOADS} uploads whose POST, PATCHes and PUT each land on another node", slow=True)
