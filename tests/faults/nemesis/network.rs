@@ -122,11 +122,11 @@ fn weather(stage: &Stage<'_>, rng: &mut Rng, weather: Weather) -> String {
     }
 }
 
-/// The newest term that a node knows: each election begins one.
-fn term(stage: &Stage<'_>) -> u64 {
+/// The newest term that a node knows: each election begins one. Right after a power cut none answers.
+fn term(stage: &Stage<'_>) -> Option<u64> {
     let nodes = stage.cluster.nodes.iter();
     let terms = nodes.filter_map(|node| Some(stage.cluster.status(node.id)?.term));
-    terms.max().unwrap_or(0)
+    terms.max()
 }
 
 pub(super) fn slow(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
@@ -142,7 +142,10 @@ pub(super) fn slow(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
     };
     let before = term(stage);
     let where_to = weather(stage, rng, wanted);
-    let elections = term(stage).saturating_sub(before);
+    let elections = match (before, term(stage)) {
+        (Some(before), Some(after)) => after.saturating_sub(before).to_string(),
+        _ => "uncounted".to_owned(),
+    };
     Ok(format!(
         "slow {where_to}: {delay_ms:?} ms late, {bytes_per_second} bytes a second; {elections} elections"
     ))
