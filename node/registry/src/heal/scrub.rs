@@ -16,6 +16,9 @@ use crate::{Registry, Result};
 /// Blobs between two notes of the progress: what a restart reads again.
 const NOTE_BLOBS: usize = 16;
 
+/// What a read counts at least: a disk takes as long to find a few bytes.
+const READ_MIN_BYTES: u64 = 64 << 10;
+
 /// Manifests read at once, and their bytes.
 const MANIFESTS: usize = 256;
 const MANIFESTS_BYTES: usize = 8 << 20;
@@ -93,7 +96,9 @@ impl Registry {
     }
 
     async fn scrub_blob(self: &Arc<Self>, digest: &Digest) -> bool {
-        let pace = |bytes| -> BoxFuture<'_, ()> { Box::pin(self.heal.scrub_pacer.take(bytes)) };
+        let pace = |bytes| -> BoxFuture<'_, ()> {
+            Box::pin(self.heal.scrub_pacer.take(READ_MIN_BYTES.max(bytes)))
+        };
         match self.blobs.verify(digest, &pace).await {
             Ok(verdict) => self.judge(digest, &verdict).await,
             Err(error) => {

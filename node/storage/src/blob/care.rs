@@ -9,7 +9,7 @@ use oci::Digest;
 use super::BlobStat;
 use crate::error::BlobError;
 
-/// Waits after so many bytes were read, so that whoever looks after copies leaves the disk to requests.
+/// Waits before so many bytes are read, so that whoever looks after copies leaves the disk to requests.
 pub type Pace<'a> = &'a (dyn Fn(u64) -> BoxFuture<'a, ()> + Send + Sync);
 
 /// How well the blob directory is.

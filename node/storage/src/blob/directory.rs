@@ -375,11 +375,8 @@ impl BlobStore for DirectoryBlobs {
         let verified = loop {
             match step {
                 Step::More(scan) => {
-                    let before = scan.offset();
+                    pace(scan.step_bytes()).await;
                     step = self.blocking(move |_| Ok(scan.step())).await?;
-                    if let Step::More(scan) = &step {
-                        pace(scan.offset() - before).await;
-                    }
                 }
                 Step::Done(verified) => break verified,
             }

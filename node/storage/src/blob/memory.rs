@@ -328,7 +328,10 @@ impl BlobStore for MemoryBlobs {
         Ok(TrashUsage { files, bytes })
     }
 
-    async fn verify(&self, digest: &Digest, _pace: Pace<'_>) -> Result<Verified, BlobError> {
+    async fn verify(&self, digest: &Digest, pace: Pace<'_>) -> Result<Verified, BlobError> {
+        if let Some(stat) = self.stat(digest).await? {
+            pace(stat.size_bytes).await;
+        }
         Ok(self.lock().verify(digest))
     }
 

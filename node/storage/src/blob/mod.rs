@@ -170,7 +170,7 @@ pub trait BlobStore: Send + Sync + 'static {
     async fn trash_usage(&self) -> Result<TrashUsage, BlobError>;
 
     /// Reads all of a blob again, from the disk, and compares it with its digest and its checksums. `pace` waits
-    /// after every few megabytes. May be dropped at any time; holds no lock: a verdict other than
+    /// before every few megabytes. May be dropped at any time; holds no lock: a verdict other than
     /// `Verified::Sound` is to be confirmed by [`BlobStore::quarantine`]. Fails when the disk gives nothing at all: that
     /// says nothing of this blob.
     async fn verify(&self, digest: &Digest, pace: Pace<'_>) -> Result<Verified, BlobError>;

@@ -119,9 +119,9 @@ impl Scan {
         }
     }
 
-    /// How many bytes were read.
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
+    /// How much the next step reads.
+    pub(super) fn step_bytes(&self) -> u64 {
+        STEP_BYTES.min(self.found_bytes - self.offset)
     }
 
     /// Reads on.
@@ -159,7 +159,7 @@ impl Scan {
             }
             Source::File(file) => {
                 let mut buffer = vec![0; BUFFER_BYTES];
-                let end = self.found_bytes.min(self.offset + STEP_BYTES);
+                let end = self.offset + self.step_bytes();
                 while self.offset < end {
                     let read = read_blob(file, self.offset, &mut buffer)?;
                     if read == 0 {

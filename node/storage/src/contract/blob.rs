@@ -66,6 +66,7 @@ contracts!(
     tending::an_unlinked_blob_can_be_adopted_again,
     tending::trash_is_emptied_when_it_is_old,
     tending::sound_blobs_stay,
+    tending::every_byte_that_is_verified_waits_for_its_turn,
     tending::what_is_here_is_compared_with_what_should_be,
     tending::a_scrub_remembers_how_far_it_got,
     tending::notes_are_kept_by_name,

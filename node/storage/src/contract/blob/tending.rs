@@ -1,5 +1,6 @@
 //! Looking after copies: trash, adoption, verification, quarantine, comparison.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
@@ -27,6 +28,20 @@ pub(crate) async fn unlinked(store: &dyn BlobStore, size: usize, seed: u64) -> B
     let unlink = store.unlink_if_unneeded(&stat.digest, &cluster.log).await;
     assert_eq!(unlink.expect("decided"), Unlink::Removed);
     stat
+}
+
+pub(super) async fn every_byte_that_is_verified_waits_for_its_turn(store: &dyn BlobStore) {
+    for size_bytes in [1, 700_000, 4 << 20, (4 << 20) + 1] {
+        let stat = put(store, &bytes(size_bytes, 5), ticket(1)).await;
+        let paced_bytes = AtomicU64::new(0);
+        let pace = |bytes| {
+            paced_bytes.fetch_add(bytes, Ordering::Relaxed);
+            std::future::ready(()).boxed()
+        };
+        let verified = store.verify(&stat.digest, &pace).await.expect("read");
+        assert_eq!(verified, Verified::Sound(stat));
+        assert_eq!(paced_bytes.into_inner(), stat.size_bytes);
+    }
 }
 
 pub(super) async fn an_unlinked_blob_can_be_adopted_again(store: &dyn BlobStore) {
