@@ -7,12 +7,14 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+import urllib.request
 
 from servers import start_argosy
 
@@ -59,6 +61,12 @@ def ask(bench, server, *arguments, nodes=None):
     if done.returncode != 0:
         sys.exit(f"clusterctl {' '.join(arguments)}: {done.stderr.strip()}; logs in {server.home}")
     return json.loads(done.stdout) if done.stdout.lstrip().startswith(("{", "[")) else done.stdout
+
+
+def missing_copies(server):
+    """As the first node counts them. Not by clusterctl: ten starts of it a second take a tenth of the machine."""
+    with urllib.request.urlopen(f"http://{server.endpoints[0]}/metrics", timeout=60) as answer:
+        return int(re.search(rb"^argosy_heal_missing_copies (\d+)$", answer.read(), re.MULTILINE)[1])
 
 
 def until(condition, what, seconds=300, pause=0.2):
@@ -118,7 +126,12 @@ def commits(bench):
             many = bench.load(server, "push", clients=64, count=6400, size=4096)
             say(f"push of 4 KiB, {nodes} nodes, 1 and 64 clients{disk}",
                 f"{one['ops']:,.0f}/s and {many['ops']:,.0f}/s: {many['ops'] / one['ops']:.1f}x "
-                f"(p99 {one['p99']:.1f} and {many['p99']:.1f} ms)")
+                f"(p99 {one['p99']:.1f} and {many['p99']:.1f} ms; "
+                f"the nodes keep {busy_cores(one):.1f} and {busy_cores(many):.1f} of {os.cpu_count()} cores busy)")
+
+
+def busy_cores(run):
+    return run["ops"] * run["cpu_op"] / 1e6
 
 
 def digests_of_tags(server, repository, tags):
@@ -217,11 +230,7 @@ def repair(bench):
     for count, size in ((192, 16 * MIB), (4000, 16 * 1024)):
         with argosy(bench, 4, settings) as server:
             bench.load(server, "push", clients=8, count=count, size=size)
-
-            def missing(nodes):
-                return max(node["missing_copies"] for node in ask(bench, server, "repair", "status", nodes=nodes)["nodes"])
-
-            until(lambda: missing(None) == 0, "three copies of each")
+            until(lambda: missing_copies(server) == 0, "three copies of each")
             repaired = [node["repaired"] + node["adopted"] for node in ask(bench, server, "repair", "status")["nodes"]]
             with tempfile.TemporaryDirectory(prefix="argosy-source-", dir=bench.options.dir) as directory:
                 # Blobs of up to 128 KiB are no files of their own.
@@ -229,12 +238,12 @@ def repair(bench):
                 speed = copy_speed(bench, held, 12)
             server.kill(3)
             rest = [0, 1, 2]
-            until(lambda: missing(rest) > 0, "the node down", 60, 0.05)
-            lost = missing(rest)
+            until(lambda: missing_copies(server) > 0, "the node down", 60, 0.05)
+            lost = missing_copies(server)
             indexes = applied(ask(bench, server, "status", nodes=rest))
-            until(lambda: missing(rest) < lost, "the first copy", 60, 0.1)
-            begun, first = time.monotonic(), missing(rest)
-            until(lambda: missing(rest) == 0, "all copies", 300, 0.1)
+            until(lambda: missing_copies(server) < lost, "the first copy", 60, 0.1)
+            begun, first = time.monotonic(), missing_copies(server)
+            until(lambda: missing_copies(server) == 0, "all copies", 300, 0.1)
             seconds = max(time.monotonic() - begun, 0.001)
             entries = applied(ask(bench, server, "status", nodes=rest)) - indexes
             rate = first * size / seconds
@@ -279,11 +288,7 @@ def tending(bench):
             bench.load(server, "images", clients=2, count=30, size=4 * MIB, repository="bench/kept")
             bench.load(server, "images", clients=4, count=200, size=160 * 1024, repository="bench/gone")
             path = pushed_layer(server, "bench/kept")
-
-            def missing():
-                return max(node["missing_copies"] for node in ask(bench, server, "repair", "status")["nodes"])
-
-            until(lambda: missing() == 0, "three copies of each")
+            until(lambda: missing_copies(server) == 0, "three copies of each")
             if title == "quiet":
                 without = foreground(bench, server, path)
                 continue
@@ -293,10 +298,10 @@ def tending(bench):
                 with contextlib.suppress(FileNotFoundError):
                     os.remove(file)
             ask(bench, server, "scrub", "start")
-            until(lambda: missing() > 0, "the loss is seen", 60, 0.05)
-            start = missing()
+            until(lambda: missing_copies(server) > 0, "the loss is seen", 60, 0.05)
+            start = missing_copies(server)
             during = foreground(bench, server, path)
-            end = missing()
+            end = missing_copies(server)
             rounds = ask(bench, server, "gc", "status")["collected"]
             say("tended meanwhile", f"missing copies {start} at the start, {end} at the end of {FOREGROUND_SECONDS} s; "
                 f"{len(lost)} files lost; {rounds['blobs']} blobs collected")
