@@ -22,7 +22,7 @@ use crate::error::{no_answer, unreadable};
 use crate::{Result, Seen};
 
 /// How many tickets are left when the next block is opened: enough for the uploads that start meanwhile.
-const LOW_WATER: usize = 16;
+const LOW_WATER: usize = 56;
 
 /// How long opening a block may take. It goes on when the request that needed it first has given up.
 const REFILL_TIMEOUT: Duration = Duration::from_secs(10);

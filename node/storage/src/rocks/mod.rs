@@ -153,6 +153,9 @@ impl StorageOptions {
             DBCompressionType::Lz4,
             &table,
         );
+        // Most keys that a push asks for are new, or old and never written: a filter spares the search of the write buffer.
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.02);
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
         options.set_enable_blob_files(true);
         options.set_min_blob_size(self.large_value_bytes);
