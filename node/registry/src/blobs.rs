@@ -11,6 +11,7 @@ use metadata::response::Response;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use replication::error::PeerError;
+use replication::peers::Flow;
 use tokio::time::timeout;
 
 use crate::error::{About, RegistryError};
@@ -218,7 +219,9 @@ impl Registry {
             return self.is_damaged(&blob.digest).await;
         }
         // From the end on: no bytes, but an answer.
-        let asked = self.peers.fetch(*last, &blob.digest, blob.size_bytes);
+        let asked = self
+            .peers
+            .fetch(*last, &blob.digest, blob.size_bytes, Flow::Eager);
         let answer = timeout(COPY_PATIENCE, asked).await;
         matches!(answer, Ok(Err(PeerError::Absent { .. })))
     }

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::error::PeerError;
 use crate::follow::{Follower, Step};
-use crate::peers::{BlobPeers, Fetched, PushEnd, UploadAnswer, UploadRequest};
+use crate::peers::{BlobPeers, Fetched, Flow, PushEnd, UploadAnswer, UploadRequest};
 use crate::server::UploadHandler;
 
 /// Nodes of one process and the links between them.
@@ -310,6 +310,7 @@ impl BlobPeers for MemoryPeers {
         node: NodeId,
         digest: &Digest,
         offset_bytes: u64,
+        _flow: Flow,
     ) -> Result<Fetched, PeerError> {
         *self.network.lock().fetches.entry(node).or_default() += 1;
         let blobs = self.reach(node).await?;

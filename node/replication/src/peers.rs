@@ -27,6 +27,15 @@ pub struct PushEnd {
     pub ticket: TicketId,
 }
 
+/// How the bytes of a stream are taken. What is not taken waits in the transport, and must not stand in the way of others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    /// As fast as this node can.
+    Eager,
+    /// At a rate, or as a client reads them, which may be not at all.
+    Paced,
+}
+
 /// A blob on its way from a peer.
 pub struct Fetched {
     /// Length of the whole blob.
@@ -157,6 +166,7 @@ pub trait BlobPeers: Send + Sync + 'static {
         node: NodeId,
         digest: &Digest,
         offset_bytes: u64,
+        flow: Flow,
     ) -> Result<Fetched, PeerError>;
 
     /// Asks the owner of an upload session.

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::PeerError;
 use crate::memory::{MemoryNetwork, MemoryPeers};
-use crate::peers::{BlobPeers, Fetched, PushEnd, UploadAnswer, UploadRequest};
+use crate::peers::{BlobPeers, Fetched, Flow, PushEnd, UploadAnswer, UploadRequest};
 use crate::{Replication, ReplicationOptions};
 
 pub(crate) const ONE: NodeId = NodeId(1);
@@ -243,8 +243,9 @@ impl BlobPeers for Watched {
         node: NodeId,
         digest: &Digest,
         offset: u64,
+        flow: Flow,
     ) -> Result<Fetched, PeerError> {
-        self.inner.fetch(node, digest, offset).await
+        self.inner.fetch(node, digest, offset, flow).await
     }
 
     async fn upload(

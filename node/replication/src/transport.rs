@@ -10,6 +10,8 @@ use tonic::transport::{Channel, Server};
 use tonic::{Request, Status};
 use trust::{Bearer, Dialer};
 
+use crate::peers::Flow;
+
 /// Largest message; tonic's own default of 4 MiB is less than one legal manifest (protocols.md 10.6).
 pub(crate) const MESSAGE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
@@ -18,6 +20,10 @@ const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// The same for all streams of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+
+/// The largest window there is (RFC 9113, 6.9.1). Paced streams share none: two that stand still would fill it and stop
+/// all others. Each holds its own window at most, and a peer serves only so many at once.
+const WINDOW_MAX_BYTES: u32 = (1 << 31) - 1;
 
 /// A data message in few frames instead of sixteen.
 const FRAME_MAX_BYTES: u32 = 256 * 1024;
@@ -56,13 +62,17 @@ pub(crate) fn client(
     dialer: &Dialer,
     node: NodeId,
     address: &str,
+    flow: Flow,
 ) -> Result<Client, tonic::transport::Error> {
     let endpoint = dialer
         .endpoint(address, Bearer::Node(node.0).name())?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(match flow {
+            Flow::Eager => CONNECTION_WINDOW_BYTES,
+            Flow::Paced => WINDOW_MAX_BYTES,
+        })
         .max_frame_size(FRAME_MAX_BYTES)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use metadata::ids::NodeId;
 use trust::Dialer;
 
+use crate::peers::Flow;
 use crate::transport::{self, Client};
 
 /// Failures in a row after which a peer counts as unreachable. One alone may be a connection that broke while idle.
@@ -20,7 +21,8 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Of the credentials that it connects with.
     pub(super) edition: u64,
-    bulk: Client,
+    eager: Client,
+    paced: Client,
     control: Client,
     health: Mutex<Health>,
     /// As of its last ping.
@@ -44,14 +46,14 @@ impl Connection {
     ) -> Result<Connection, tonic::transport::Error> {
         // Read first: credentials that are replaced meanwhile make a new connection, not one that is kept for ever.
         let edition = dialer.edition();
-        let client = || transport::client(dialer, node, &address);
-        let (bulk, control) = (client()?, client()?);
+        let client = |flow| transport::client(dialer, node, &address, flow);
         Ok(Connection {
             node,
-            address,
             edition,
-            bulk,
-            control,
+            eager: client(Flow::Eager)?,
+            paced: client(Flow::Paced)?,
+            control: client(Flow::Eager)?,
+            address,
             health: Mutex::default(),
             serves_clients: AtomicBool::new(false),
             refuses_copies: AtomicBool::new(false),
@@ -59,8 +61,11 @@ impl Connection {
     }
 
     /// For streams of bytes.
-    pub(super) fn bulk(&self) -> Client {
-        self.bulk.clone()
+    pub(super) fn bulk(&self, flow: Flow) -> Client {
+        match flow {
+            Flow::Eager => self.eager.clone(),
+            Flow::Paced => self.paced.clone(),
+        }
     }
 
     /// For small calls.

@@ -25,7 +25,7 @@ use trust::Dialer;
 
 use self::connection::Connection;
 use crate::error::PeerError;
-use crate::peers::{BlobPeers, Fetched, PushEnd, UploadAnswer, UploadRequest};
+use crate::peers::{BlobPeers, Fetched, Flow, PushEnd, UploadAnswer, UploadRequest};
 use crate::{convert, state};
 
 /// How often round trips are measured.
@@ -237,13 +237,14 @@ impl BlobPeers for GrpcPeers {
         node: NodeId,
         digest: &Digest,
         offset_bytes: u64,
+        flow: Flow,
     ) -> Result<Fetched, PeerError> {
         let connection = self.connection(node)?;
         let request = wire::FetchBlobRequest {
             digest: convert::digest_to_wire(digest),
             offset_bytes,
         };
-        let reply = connection.bulk().fetch_blob(request).await;
+        let reply = connection.bulk(flow).fetch_blob(request).await;
         let failure = |status: Status| match status.code() {
             Code::NotFound | Code::DataLoss => PeerError::Absent {
                 node,

@@ -19,7 +19,7 @@ use super::{GrpcPeers, outcome, unexpected};
 use crate::convert;
 use crate::error::PeerError;
 use crate::follow::{Follower, Step};
-use crate::peers::{BlobPeers, PushEnd};
+use crate::peers::{BlobPeers, Flow, PushEnd};
 
 /// Streams in a row that get no further than the ones before them, after which the push fails. With the delays below
 /// a dead peer is given up after some three seconds, and replaced by whoever spreads the blob.
@@ -137,7 +137,7 @@ async fn begin(
     connection: &Connection,
     requests: ReceiverStream<wire::PushBlobRequest>,
 ) -> Result<(Streaming<wire::PushBlobReply>, u64), PeerError> {
-    let replies = connection.bulk().push_blob(requests).await;
+    let replies = connection.bulk(Flow::Eager).push_blob(requests).await;
     let mut replies = outcome(connection, replies)?.into_inner();
     match next_reply(connection, &mut replies).await? {
         Reply::Standing(standing) => Ok((replies, standing.offset_bytes)),

@@ -14,7 +14,7 @@ use tokio::time::timeout_at;
 use super::connection::Connection;
 use super::{outcome, unexpected};
 use crate::error::PeerError;
-use crate::peers::{ByteStream, UploadAnswer, UploadRequest};
+use crate::peers::{ByteStream, Flow, UploadAnswer, UploadRequest};
 use crate::{COMMIT_TIMEOUT, convert};
 
 /// How long the owner may think after a body has ended, when the deadline of the caller comes sooner: the body may
@@ -41,7 +41,7 @@ pub(super) async fn ask(
     let first = stream::iter([message(Part::Header(header))]);
     let messages: BoxStream<'static, wire::UploadRequest> =
         first.chain(body_messages(body, sent)).boxed();
-    let mut client = connection.bulk();
+    let mut client = connection.bulk(Flow::Eager);
     let mut answer = client.upload(messages).boxed();
     let reply = tokio::select! {
         reply = &mut answer => reply,

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
-use crate::peers::ByteStream;
+use crate::peers::{ByteStream, Flow};
 
 /// What is read, and from whom it can be had.
 pub(super) struct Wanted {
@@ -131,7 +131,7 @@ impl Position {
         } = wanted;
         let bytes = wanted
             .replication
-            .fetch_from(node, digest, *size_bytes, self.offset)
+            .fetch_from(node, digest, *size_bytes, self.offset, Flow::Paced)
             .await?;
         self.receive_from(node, bytes, wanted).await
     }

@@ -35,7 +35,7 @@ pub use self::reader::FetchReader;
 use self::suspects::Suspects;
 use self::transfer::{Purpose, Transfer};
 use crate::error::{PeerError, ReplicationError};
-use crate::peers::ByteStream;
+use crate::peers::{ByteStream, Flow};
 use crate::{Replication, cache, state};
 
 /// Staged names of fetches start with this, then the boot, so that leftovers of an earlier boot are recognised.
@@ -250,8 +250,9 @@ impl Replication {
         digest: &Digest,
         size_bytes: u64,
         offset_bytes: u64,
+        flow: Flow,
     ) -> Result<ByteStream, PeerError> {
-        let fetched = self.peers.fetch(node, digest, offset_bytes);
+        let fetched = self.peers.fetch(node, digest, offset_bytes, flow);
         let patience = self.options.fetch_answer_timeout;
         let fetched = timeout(patience, fetched)
             .await

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::pace::START_BYTES;
 use super::{Failure, State};
 use crate::error::PeerError;
+use crate::peers::Flow;
 use crate::{Replication, state};
 
 /// Bytes that readers do not get before the digest of the whole is verified.
@@ -195,8 +196,17 @@ impl Transfer {
         staged: &mut StagedBlob,
     ) -> Result<(), Interruption> {
         let replication = self.replication.clone();
-        let fetched =
-            replication.fetch_from(node, &self.digest, self.size_bytes, self.received_bytes);
+        let flow = match self.purpose {
+            Purpose::Read => Flow::Eager,
+            Purpose::Repair => Flow::Paced,
+        };
+        let fetched = replication.fetch_from(
+            node,
+            &self.digest,
+            self.size_bytes,
+            self.received_bytes,
+            flow,
+        );
         let mut bytes = fetched.await?;
         self.keep_pace(node, START_BYTES).await;
         self.sources.push(node);

@@ -2,6 +2,7 @@
 
 mod hanging;
 mod link;
+mod stalled;
 mod uploads;
 
 use std::net::SocketAddr;
@@ -24,7 +25,7 @@ use super::*;
 use crate::ReplicationOptions;
 use crate::client::{Directory, GrpcPeers};
 use crate::error::PeerError;
-use crate::peers::{BlobPeers, PushEnd};
+use crate::peers::{BlobPeers, Flow, PushEnd};
 use crate::testing::{eventually, noise, sha256};
 
 const MIB: usize = 1024 * 1024;
@@ -129,7 +130,7 @@ async fn push(peers: &GrpcPeers, staged: &StagedBlob, end: PushEnd) -> Result<()
 }
 
 async fn fetch(peers: &GrpcPeers, digest: &Digest, offset: u64) -> Result<Vec<u8>, PeerError> {
-    let mut fetched = peers.fetch(PEER, digest, offset).await?;
+    let mut fetched = peers.fetch(PEER, digest, offset, Flow::Eager).await?;
     let mut body = Vec::new();
     while let Some(bytes) = fetched.bytes.next().await {
         let bytes = bytes?;
