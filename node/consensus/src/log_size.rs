@@ -12,7 +12,7 @@ const PURGE_TIME: Duration = Duration::from_secs(10);
 /// So many segments make the limit.
 const SEGMENTS: u64 = 16;
 
-/// Counts what is appended. It knows nothing of what was there at the start, so a restart may add as much again.
+/// Counts the bytes of the entries in the log.
 #[derive(Debug)]
 pub(crate) struct LogSize {
     max_bytes: u64,

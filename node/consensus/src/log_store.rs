@@ -53,6 +53,21 @@ impl LogAdapter {
         LogAdapter { log, state, size }
     }
 
+    /// Counts the entries from before this start; to be called before any is appended. Reads all of them.
+    pub(crate) fn count_entries(&self) -> Result<(), StorageError> {
+        let mut next = self.purged()?.0 + 1;
+        loop {
+            let entries = self.log.read(next..u64::MAX, READ_BYTES)?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            for (index, entry) in entries {
+                self.size.add(index, entry.len() as u64);
+                next = index + 1;
+            }
+        }
+    }
+
     /// Through which entry to purge when the log is longer than `times` its limit.
     pub(crate) fn excess(&self, times: u64) -> Option<u64> {
         self.size.excess(times)

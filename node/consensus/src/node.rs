@@ -104,6 +104,7 @@ impl RaftNode {
         peers.set_disks(&facts::nodes(&*state)?);
         let log = LogAdapter::new(log, state.clone(), options.log_max_bytes);
         log.check_covered_by_state()?;
+        log.count_entries()?;
         let known_level = options.profile.feature_level;
         if let Some(cluster) = facts::cluster(&*state)? {
             check_known(known_level, cluster.feature_level)?;

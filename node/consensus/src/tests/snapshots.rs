@@ -84,6 +84,22 @@ async fn a_few_large_entries_are_purged_like_many_small_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_from_before_a_restart_count_for_the_limit() {
+    let mut cluster = TestCluster::seats(1).await;
+    cluster.start_all().await;
+    cluster.settled().await;
+    for number in 0_u8..40 {
+        let large = put_manifest("same", Bytes::from(vec![number; 64 << 10]));
+        cluster.node(1).propose(large, "", soon()).await.unwrap();
+    }
+    cluster.stop(1).await;
+    cluster.adjust = |options| options.log_max_bytes = 1 << 20;
+    cluster.start(1).await.unwrap();
+    cluster.settled().await;
+    eventually("a short log", || log_length(cluster.node(1)) <= 24).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_stays_short_while_a_member_is_away_and_a_crash_leaves_nothing() {
     let mut cluster = TestCluster::seats(3).await;
     cluster.adjust = purge_early;
