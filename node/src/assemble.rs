@@ -200,6 +200,7 @@ pub(crate) fn raft_options(config: &Config, directory: &DataDir, dialer: &Dialer
     };
     options.copies = raw.replication.copies;
     options.write_copies = raw.replication.write_copies;
+    options.allows_weak_durability = raw.replication.allow_weak_durability;
     options.heartbeat = Duration::from_millis(raw.raft.heartbeat_ms);
     options.election_timeout_min = Duration::from_millis(raw.raft.election_min_ms);
     options.election_timeout_max = Duration::from_millis(raw.raft.election_max_ms);

@@ -153,7 +153,7 @@ impl RaftNode {
         }
     }
 
-    /// R and W: as configured, else following the number of voters, so that a cluster which grows keeps its promise
+    /// R and W: as configured, but no less than the number of voters asks for, so that a cluster which grows keeps its promise
     /// (protocols.md section 0: one more copy than the losses that consensus survives).
     ///
     /// Witnesses vote and hold nothing, so they count for the losses and not for the copies.
@@ -165,13 +165,14 @@ impl RaftNode {
             .count();
         let count = |nodes: usize| u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
         let (voters, holders) = (count(voters.len()), count(voters.len() - witnesses));
+        let safe_copies = ((voters - 1) / 2 + 1).min(holders);
         let write_copies = match self.options.write_copies {
-            0 => ((voters - 1) / 2 + 1).min(holders),
-            configured => configured,
+            configured @ 1.. if self.options.allows_weak_durability => configured,
+            configured => configured.max(safe_copies),
         };
         let copies = match self.options.copies {
             0 => holders.min(write_copies.max(3)),
-            configured => configured,
+            configured => configured.max(write_copies),
         };
         Ok((copies, write_copies))
     }

@@ -55,6 +55,8 @@ pub struct RaftOptions {
     pub copies: u32,
     /// Copies that must be durable before a push is acknowledged (W). 0 follows the voters.
     pub write_copies: u32,
+    /// Whether `write_copies` may be too few for the losses that consensus survives. Otherwise it is raised.
+    pub allows_weak_durability: bool,
     /// A directory of this crate alone, for snapshots on their way in.
     pub snapshot_directory: PathBuf,
     /// Between two heartbeats of the leader.
@@ -98,6 +100,7 @@ impl RaftOptions {
             formation: Formation::Static,
             copies: 1,
             write_copies: 1,
+            allows_weak_durability: true,
             snapshot_directory,
             heartbeat: Duration::from_millis(200),
             election_timeout_min: Duration::from_millis(600),

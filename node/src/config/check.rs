@@ -78,9 +78,7 @@ impl TryFrom<RawConfig> for Config {
         check_raft(&raw)?;
         check_certificates(&raw)?;
         check_limits(&raw)?;
-        if raw.registry.bounded_ms == 0 {
-            return invalid("registry", "bounded_ms", "must be at least 1");
-        }
+        check_times(&raw)?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
         let prefetch = edge::check(&raw)?;
@@ -156,6 +154,8 @@ fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
 /// R and W by the rule of protocols.md section 0: f+1 <= W <= R <= N and W <= N-f.
 fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> {
     let section = &raw.replication;
+    // How many others there are is not known before it is added. Consensus raises what is too little for them.
+    let is_size_known = !raw.cluster.members.is_empty() || !raw.cluster.waits_to_be_added();
     let losses = (nodes - 1) / 2;
     let write_copies = if section.write_copies == 0 {
         losses + 1
@@ -163,14 +163,18 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
         section.write_copies
     };
     let copies = if section.copies == 0 {
-        nodes.min(write_copies.max(3))
+        nodes.min(3).max(write_copies)
     } else {
         section.copies
     };
-    if copies > nodes {
+    if is_size_known && copies > nodes {
         return invalid(
             "replication",
-            "copies",
+            if section.copies == 0 {
+                "write_copies"
+            } else {
+                "copies"
+            },
             format!("{copies} copies need {copies} nodes, there are {nodes}"),
         );
     }
@@ -181,7 +185,7 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
             format!("{write_copies} is more than the {copies} copies"),
         );
     }
-    if section.allow_weak_durability {
+    if section.allow_weak_durability || !is_size_known {
         return Ok((copies, write_copies));
     }
     if write_copies <= losses {
@@ -237,6 +241,24 @@ fn check_raft(raw: &RawConfig) -> Result<(), ConfigError> {
     if raft.log_max_bytes < SHORTEST_LOG_BYTES {
         let message = format!("must be at least {SHORTEST_LOG_BYTES}");
         return invalid("raft", "log_max_bytes", message);
+    }
+    Ok(())
+}
+
+fn check_times(raw: &RawConfig) -> Result<(), ConfigError> {
+    if raw.registry.bounded_ms == 0 {
+        return invalid("registry", "bounded_ms", "must be at least 1");
+    }
+    if raw.replication.copies_timeout_ms == 0 {
+        return invalid("replication", "copies_timeout_ms", "must be at least 1");
+    }
+    // A ticket is opened for two lifetimes and renewed after a third of one, at most every second. No tick may leap over that.
+    let shortest_ms = 3 * raw.raft.tick_ms.max(1_000);
+    let longest_ms = metadata::apply::MAX_TICKET_TTL_MS / 2;
+    if !(shortest_ms..=longest_ms).contains(&raw.registry.upload_ttl_ms) {
+        let message =
+            format!("must be from {shortest_ms} (with this raft.tick_ms) to {longest_ms}");
+        return invalid("registry", "upload_ttl_ms", message);
     }
     Ok(())
 }

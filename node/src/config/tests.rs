@@ -39,6 +39,29 @@ fn copies_follow_the_number_of_members() {
 }
 
 #[test]
+fn a_node_that_waits_to_be_added_takes_the_copies_of_its_cluster() {
+    let waiting = "[cluster]\nwait_for_init = true\n[grpc]\nadvertise = \"a:1\"\n[replication]\n";
+    let with = |copies: &str| from_text(&format!("{waiting}{copies}"));
+    with("copies = 5\nwrite_copies = 3").expect("there may be five");
+    with("write_copies = 2").expect("there may be three");
+    with("copies = 2\nwrite_copies = 3").expect_err("in no cluster");
+}
+
+#[test]
+fn times_with_which_no_push_would_end_are_refused() {
+    for (ttl_ms, is_valid) in [
+        (29_999, false),
+        (30_000, true),
+        (302_400_000, true),
+        (302_400_001, false),
+    ] {
+        let checked = from_text(&format!("[registry]\nupload_ttl_ms = {ttl_ms}"));
+        assert_eq!(checked.is_ok(), is_valid, "{ttl_ms}");
+    }
+    from_text("[replication]\ncopies_timeout_ms = 0").expect_err("no time for a copy");
+}
+
+#[test]
 fn unsafe_copies_are_refused_unless_asked_for() {
     let weak = format!("{}[replication]\nwrite_copies = 1\n", members(3));
     let error = from_text(&weak)

@@ -231,3 +231,17 @@ async fn a_new_leader_finishes_the_change_that_was_left_halfway() {
     .await;
     put(cluster.node(new), "goes-on").await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn configured_copies_that_the_cluster_has_outgrown_are_raised() {
+    let mut cluster = TestCluster::seats(3).await;
+    cluster.adjust = |options| {
+        (options.copies, options.write_copies) = (1, 1);
+        options.allows_weak_durability = false;
+    };
+    cluster.form().await;
+    let in_force = crate::facts::cluster(&*cluster.node(1).state)
+        .unwrap()
+        .unwrap();
+    assert_eq!((in_force.copies, in_force.write_copies), (2, 2));
+}
