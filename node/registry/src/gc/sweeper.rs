@@ -27,7 +27,8 @@ use crate::sessions::ticket_of_name;
 /// Blobs or files looked at before a pause.
 const PAGE: usize = 256;
 
-/// Copies unlinked at the same time: they share the syncs of the index and of the file system's journal.
+/// Copies unlinked at the same time: they share the syncs of the index and of the file system's journal. While this
+/// node has clients they go one by one: nobody waits for them.
 const UNLINKS_AT_ONCE: usize = 8;
 
 /// The trash is looked at once in so many intervals: emptying lists it.
@@ -206,9 +207,10 @@ impl Registry {
 
     /// Tries all of them, so that one bad file does not hide the others.
     async fn sweep_blobs(&self, digests: Vec<Digest>) -> Result<(), GcError> {
+        let is_busy = self.peers.serves_clients(self.log.node_id());
         futures::stream::iter(digests)
             .map(|digest| async move { self.sweep_blob(&digest).await })
-            .buffer_unordered(UNLINKS_AT_ONCE)
+            .buffer_unordered(if is_busy { 1 } else { UNLINKS_AT_ONCE })
             .fold(Ok(()), |so_far, swept| ready(so_far.and(swept)))
             .await
     }
