@@ -299,7 +299,8 @@ impl Registry {
         manifests: &[UnneededManifest],
         round: &mut GcRound,
     ) -> Result<(), GcError> {
-        for batch in manifests.chunks(MAX_MANIFESTS_PER_COMMAND) {
+        let budget = (self.options.gc.step_budget as usize).clamp(1, MAX_MANIFESTS_PER_COMMAND);
+        for batch in manifests.chunks(budget) {
             let command = Command::CollectManifests(CollectManifests {
                 epoch,
                 min_age_ms,

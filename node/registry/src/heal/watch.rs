@@ -42,13 +42,13 @@ impl Watch {
             .retain(|node, _| nodes.iter().any(|seen| seen.node == *node));
         let mut changes = Vec::new();
         for seen in nodes {
-            let answers = seen.silence.is_some_and(|silence| silence < suspect_after);
+            let short_silence = seen.silence.filter(|silence| *silence < suspect_after);
             let answered_at = self.answered_at.entry(seen.node).or_insert(now_ms);
-            if answers {
-                *answered_at = now_ms;
+            if let Some(silence) = short_silence {
+                *answered_at = now_ms.saturating_sub(silence.as_secs() * 1_000);
             }
             let is_late = now_ms.saturating_sub(*answered_at) >= down_after_ms;
-            let is_down = !answers && (seen.is_down || is_late);
+            let is_down = short_silence.is_none() && (seen.is_down || is_late);
             if is_down != seen.is_down {
                 changes.push((seen.node, is_down));
             }
@@ -134,6 +134,7 @@ mod tests {
     fn a_node_is_down_after_the_delay_and_up_when_it_answers() {
         let mut watch = Watch::default();
         assert!(look(&mut watch, false, Some(1), 0).is_empty());
+        assert!(look(&mut watch, false, Some(29), 29).is_empty());
         assert!(look(&mut watch, false, Some(599), 599).is_empty());
         assert_eq!(look(&mut watch, false, Some(600), 600), [true]);
         assert!(look(&mut watch, true, Some(700), 700).is_empty());

@@ -97,9 +97,12 @@ impl Trash {
         files::sync_parent(path, disk)
     }
 
-    /// Moves a file here. False when the disk is too full even for that.
+    /// Moves a file here. False when it does not fit, or the disk is too full even for that.
     fn keep(&self, path: &Path, file: &File, digest: &Digest) -> Result<bool, BlobError> {
         let size_bytes = file.metadata().map_err(BlobError::io("stat", path))?.len();
+        if self.usage().bytes + size_bytes > self.max_bytes {
+            return Ok(false);
+        }
         let place = self.place(digest);
         let replaced = std::fs::symlink_metadata(&place).ok();
         // Losing the time to a power cut only makes the file look older.
@@ -165,7 +168,6 @@ impl Trash {
     fn has_room(&self, disk: &Disk) -> Result<bool, BlobError> {
         Ok(!self.ttl.is_zero()
             && self.usage().files < MAX_FILES
-            && self.usage().bytes < self.max_bytes
             && disk.usage()?.free_bytes >= self.min_free_bytes)
     }
 

@@ -55,7 +55,7 @@ async fn trash_survives_a_restart_and_is_bounded() {
     drop(store);
 
     let options = BlobOptions {
-        trash_max_bytes: FILE as u64,
+        trash_max_bytes: 2 * FILE as u64 - 1,
         ..options()
     };
     let store = DirectoryBlobs::open(directory.path(), options).expect("opens");
