@@ -67,7 +67,7 @@ def is_pushed(endpoint, body):
     return answer.status == 201
 
 
-def join(bench):
+def join(bench, launcher=()):
     """Pushes at a steady pace while a fourth node gets the state and its vote, against the same without that."""
     with argosy(bench, 3) as server:
         bench.load(server, "images", clients=16, count=BEFORE_IMAGES, size=IMAGE_BYTES, repository="bench/before")
@@ -77,7 +77,7 @@ def join(bench):
 
         def add():
             time.sleep(2)
-            number = start_waiting(bench, server)
+            number = start_waiting(bench, server, launcher)
             started = time.monotonic()
             ask(bench, server, "member", "add", f"{number}={server.waiting}", "--timeout", "120")
             joined.append(time.monotonic() - started)
@@ -93,13 +93,19 @@ def join(bench):
     say("  p99 during the join against without", f"{during['p99'] / without['p99']:.2f}x")
 
 
+def join_aside(bench):
+    """The same with a new node that gets only the processor time which the others leave: on a machine of its own it would
+    take none of theirs."""
+    join(bench, ["nice", "-n", "19"])
+
+
 def paced(bench, server, repository):
     """Images pushed through the first three nodes, at so many a second."""
     return bench.load(server, "images", clients=6, count=10_000, size=IMAGE_BYTES, repository=repository,
                       rate=IMAGES_PER_SECOND, seconds=SECONDS)
 
 
-def start_waiting(bench, server):
+def start_waiting(bench, server, launcher=()):
     """Starts a node that waits to be added; its number."""
     number, (http_port, grpc_port) = len(server.processes) + 1, free_ports(2)
     server.waiting = f"127.0.0.1:{grpc_port}"
@@ -107,8 +113,8 @@ def start_waiting(bench, server):
     with open(config, "w") as file:
         file.write(argosy_config(server.home, number, f"127.0.0.1:{http_port}", server.waiting)
                    + "[cluster]\nwait_for_init = true\n")
-    server.spawn([os.path.join(bench.options.binaries, "argosy"), "serve", "--config", config])
+    server.spawn([*launcher, os.path.join(bench.options.binaries, "argosy"), "serve", "--config", config])
     return number
 
 
-PARTS = {"failover": failover, "join": join}
+PARTS = {"failover": failover, "join": join, "join-aside": join_aside}
