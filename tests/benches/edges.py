@@ -2,10 +2,8 @@
 
 import contextlib
 import os
-import re
 import sys
 import time
-import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
@@ -14,7 +12,7 @@ from harness.http_raw import Client  # noqa: E402
 from harness.network import Network  # noqa: E402
 from harness.registry import Registry  # noqa: E402
 from servers import Place, argosy_config, free_ports  # noqa: E402
-from tending import argosy, ask, say, until  # noqa: E402
+from tending import argosy, ask, metric, say, until  # noqa: E402
 
 MIB = 1 << 20
 # 50 ms there and back, as between continents.
@@ -58,13 +56,6 @@ def warm(bench, server, endpoint, path):
     for count in (8, 64):
         result = bench.load(server, "pull", clients=8, count=count, endpoints=endpoint, path=path)
     return result
-
-
-def metric(endpoint, name):
-    """`None` for what an edge does not tell yet: it looks at its cache a moment after it started."""
-    with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=10) as page:
-        found = re.search(rf"^{name} (\d+)$", page.read().decode(), re.M)
-    return found and int(found.group(1))
 
 
 def start_edge(bench, server, network):

@@ -63,10 +63,16 @@ def ask(bench, server, *arguments, nodes=None):
     return json.loads(done.stdout) if done.stdout.lstrip().startswith(("{", "[")) else done.stdout
 
 
+def metric(endpoint, name):
+    """`None` for what an edge does not tell yet: it looks at its cache a moment after it started."""
+    with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=10) as page:
+        found = re.search(rf"^{name} (\d+)$", page.read().decode(), re.M)
+    return found and int(found.group(1))
+
+
 def missing_copies(server):
     """As the first node counts them. Not by clusterctl: ten starts of it a second take a tenth of the machine."""
-    with urllib.request.urlopen(f"http://{server.endpoints[0]}/metrics", timeout=60) as answer:
-        return int(re.search(rb"^argosy_heal_missing_copies (\d+)$", answer.read(), re.MULTILINE)[1])
+    return metric(server.endpoints[0], "argosy_heal_missing_copies")
 
 
 def until(condition, what, seconds=300, pause=0.2):
