@@ -43,6 +43,11 @@ fn write_aged(path: &Path, content: &[u8]) {
 
 #[tokio::test]
 async fn trash_survives_a_restart_and_is_bounded() {
+    trash_keeps_one_file(FILE as u64).await;
+    trash_keeps_one_file(2 * FILE as u64 - 1).await;
+}
+
+async fn trash_keeps_one_file(trash_max_bytes: u64) {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
     let [first, second] = [
@@ -55,7 +60,7 @@ async fn trash_survives_a_restart_and_is_bounded() {
     drop(store);
 
     let options = BlobOptions {
-        trash_max_bytes: 2 * FILE as u64 - 1,
+        trash_max_bytes,
         ..options()
     };
     let store = DirectoryBlobs::open(directory.path(), options).expect("opens");
