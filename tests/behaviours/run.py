@@ -6,6 +6,7 @@ The last line is a plain total; the exit code is 1 if any row failed.
 """
 
 import argparse
+import os
 import sys
 from pathlib import Path
 
@@ -14,6 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from harness.cluster import Cluster  # noqa: E402
 from harness.http_raw import Client  # noqa: E402
 from harness.registry import Registry, check  # noqa: E402
+from harness.repeatable import STABLE_LEADER  # noqa: E402
 from harness.report import run_all  # noqa: E402
 from rows import TABLE  # noqa: E402
 
@@ -47,6 +49,7 @@ def main():
         parser.error("give either --endpoint or --nodes")
     if options.endpoint:
         return run(parser, options, options.endpoint)
+    os.environ.update(STABLE_LEADER)
     with Cluster(options.nodes) as cluster:
         code = run(parser, options, [node.url for node in cluster.nodes])
         if code != 0:
@@ -64,7 +67,7 @@ def run(parser, options, endpoints):
     if not chosen:
         parser.error("no such row")
     if needy:
-        print(f"not in this run, they need more endpoints: {' '.join(row.id for row in needy)}")
+        print(f"left out: {' '.join(row.id for row in needy)}, which need more nodes")
 
     checks = [check_of(row, client) for row in chosen if row not in needy]
     return run_all(checks, options.failures)

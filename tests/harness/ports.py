@@ -31,7 +31,7 @@ def claim(port):
 def free_ports(count):
     """Distinct ports that nothing else uses until this process ends."""
     ports = []
-    for port in random.sample(RANGE, len(RANGE)):
+    for port in random.SystemRandom().sample(RANGE, len(RANGE)):
         if len(ports) == count:
             return ports
         if claim(port):

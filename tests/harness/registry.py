@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-import os
+import random
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -115,7 +115,7 @@ class Registry:
 
     def push_blob(self, repository, data=None, digest=None):
         """POST then PUT; returns the digest."""
-        data = os.urandom(1024) if data is None else data
+        data = random.randbytes(1024) if data is None else data
         digest = digest or sha256(data)
         expect(self.finish(self.start(repository), digest, data), 201)
         return digest
@@ -131,8 +131,8 @@ class Registry:
 
     def image(self, repository, tag=None, layers=1, push=True, **fields):
         """A small image with random layers; its blobs are pushed, and the manifest too unless told otherwise."""
-        config = encode({"architecture": "amd64", "os": "linux", "salt": secrets.token_hex(8)})
-        blobs = [os.urandom(512) for _ in range(layers)]
+        config = encode({"architecture": "amd64", "os": "linux", "salt": random.randbytes(8).hex()})
+        blobs = [random.randbytes(512) for _ in range(layers)]
         for data in [config, *blobs]:
             self.push_blob(repository, data)
         body = encode({

@@ -4,13 +4,15 @@ import multiprocessing
 import multiprocessing.connection
 import os
 import resource
-import sys
 import tempfile
 import time
 import traceback
 from pathlib import Path
 
 from .http_raw import Broken
+from .repeatable import TimedOut, seed, time_limit
+
+TIMEOUT_SECONDS = 600
 
 
 def reason_of(error):
@@ -24,13 +26,16 @@ def reason_of(error):
     return "".join(traceback.format_exception(error)).strip()
 
 
-def passes(title, function, only_failures=False):
+def passes(title, function, only_failures=False, timeout=TIMEOUT_SECONDS):
     """Runs one check, which fails by raising, and prints how it went."""
     started = time.monotonic()
+    seed(title.split()[0])
     try:
-        function()
-    except Exception as error:  # One check must never take the others with it.
-        print(f"FAIL  {title}\n      " + reason_of(error).replace("\n", "\n      "), flush=True)
+        with time_limit(timeout):
+            function()
+    except (Exception, TimedOut) as error:  # One check must never take the others with it.
+        reason = reason_of(error).replace("\n", "\n      ")
+        print(f"FAIL  {title} ({time.monotonic() - started:.1f} s)\n      {reason}", flush=True)
         return False
     if not only_failures:
         used = sum(resource.getrusage(who).ru_utime + resource.getrusage(who).ru_stime
@@ -51,7 +56,7 @@ def run_all(checks, only_failures=False):
 
 
 def run_side_by_side(checks, width):
-    """Runs (title, function) pairs, `width` at a time, each in a process of its own. Returns how many passed.
+    """Runs (title, function, timeout) triples, `width` at a time, each in a process of its own. Returns how many passed.
 
     What a check prints comes in one piece when it has ended.
     """
@@ -73,7 +78,9 @@ def run_side_by_side(checks, width):
     return passed
 
 
-def _pass_into(output, title, function):
+def _pass_into(output, title, function, timeout):
     for number in (1, 2):
         os.dup2(output.fileno(), number)
-    sys.exit(0 if passes(title, function) else 1)
+    if not passes(title, function, timeout=timeout):
+        # A normal exit would wait for threads that hang.
+        os._exit(1)
