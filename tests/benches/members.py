@@ -1,5 +1,6 @@
 """What clients feel when the leader dies and when a node joins."""
 
+import contextlib
 import hashlib
 import http.client
 import os
@@ -10,16 +11,18 @@ import time
 from servers import argosy_config, free_ports
 from tending import argosy, ask, say, until
 
+from harness.network import Network
+
 KILLS = 10
 IMAGES_PER_SECOND, IMAGE_BYTES, SECONDS = 20, 16 * 1024, 20
 # What a node that joins has to get.
 BEFORE_IMAGES = 2000
 
 
-def failover(bench):
+def failover(bench, settings="", network=None):
     """Kills the leader again and again, and takes the time until the others have acknowledged a new write."""
     outages = []
-    with argosy(bench, 3) as server:
+    with argosy(bench, 3, settings, network) as server:
         for _ in range(KILLS):
             leader = ask(bench, server, "status")["leader"] - 1
             time.sleep(1)
@@ -29,6 +32,12 @@ def failover(bench):
             until(lambda: all(node.get("ready") for node in ask(bench, server, "status")["nodes"]), "three nodes ready", 60)
     say(f"writes after the leader is killed, {KILLS} times",
         f"go on after {statistics.median(outages):.2f} s (median), {max(outages):.2f} s (max), {min(outages):.2f} s (min)")
+
+
+def failover_wide(bench):
+    """The same with a round-trip time of 150 ms and the manual's timeouts for that."""
+    with contextlib.closing(Network(0.075)) as network:
+        failover(bench, "[raft]\nheartbeat_ms = 300\nelection_min_ms = 2000\nelection_max_ms = 4000\n", network)
 
 
 def write_outage(server, dead):
@@ -117,4 +126,4 @@ def start_waiting(bench, server, launcher=()):
     return number
 
 
-PARTS = {"failover": failover, "join": join, "join-aside": join_aside}
+PARTS = {"failover": failover, "failover-wide": failover_wide, "join": join, "join-aside": join_aside}

@@ -2,7 +2,7 @@
 """Measures one-node and three-node Argosy against Debian's docker-registry, on the same disk, in the same run.
 
 Prints each figure and its ratio to docker-registry. The parts `commits`, `gc`, `repair`, `tending`, `cost`, `failover`,
-`join`, `join-aside`, `join-large`, `follower-reads` and `edge` measure Argosy against itself,
+`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads` and `edge` measure Argosy against itself,
 each with a cluster of its own (tending.py,
 members.py, large.py, following.py, edges.py). Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
 something.

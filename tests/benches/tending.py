@@ -42,9 +42,9 @@ int fdatasync(int file) { return slowly("fdatasync", file); }
 
 
 @contextlib.contextmanager
-def argosy(bench, nodes, settings=""):
+def argosy(bench, nodes, settings="", network=None):
     home = tempfile.mkdtemp(prefix="argosy-bench-", dir=bench.options.dir)
-    server = start_argosy(os.path.join(home, "nodes"), os.path.join(bench.options.binaries, "argosy"), nodes, settings)
+    server = start_argosy(os.path.join(home, "nodes"), os.path.join(bench.options.binaries, "argosy"), nodes, settings, network)
     try:
         time.sleep(2)
         yield server

@@ -210,6 +210,11 @@ class Traffic(Background):
         patched = expect(registry.patch(start.location(), data[:9000], "0-8999"), 202)
         expect(registry.finish(patched.location(), sha256(data), data[9000:]), 201)
 
+    def advance(self, when):
+        """Waits for more than 20 new operations, or for more failures than one kill explains."""
+        now = time.monotonic()
+        wait_for(lambda: len(self.failures) > 6 or sum(one[1] > now for one in self.done) > 20, f"traffic {when}", 30)
+
     def attempt(self, what, function):
         started = time.monotonic()
         try:
@@ -231,16 +236,18 @@ def killed_under_load(cluster, front):
     """Kills each node behind a balancer in turn: work that was not in flight then must not notice."""
     for node in cluster.nodes:
         with Traffic(front.url, threads=6) as traffic:
-            time.sleep(3)
+            traffic.advance("before the kill")
             alive = time.monotonic()
             node.kill()
             dead = time.monotonic()
+            # The outage outlasts the balancer's health checks.
             time.sleep(6)
+            traffic.advance("while the node is dead")
             node.start()
             node.wait_ready()
+            # The balancer takes the node back meanwhile.
             time.sleep(2)
-            wait_for(lambda: len(traffic.failures) > 6 or sum(one[1] > dead for one in traffic.done) > 20,
-                     "more than 20 pieces of work after the kill", 30)
+            traffic.advance("after the restart")
         late = [failure for failure in traffic.failures if failure[1] > dead or failure[2] < alive]
         check(not late, f"node {node.id}: {len(late)} failures of work that was not in flight: {late[:3]}")
         check(len(traffic.failures) <= 6, f"{len(traffic.failures)} failures for 6 threads")

@@ -16,17 +16,24 @@ from operating import clusterctl, complete, status
 from scenarios import scenario
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "node/docs/consistency.md"
-# What the others do while a node is cut off, and the answers of that node, have to fit into this on a busy machine, too.
-BOUND_SECONDS = 20
-SETTINGS = (f"[raft]\nheartbeat_ms = 100\nelection_min_ms = 500\nelection_max_ms = 1000\n\n"
-            f"[repair]\ninterval_ms = 200\n\n"
-            f"[registry]\nbounded_ms = {BOUND_SECONDS}000\noffline_reads_ms = {BOUND_SECONDS}000\n\n")
+# Situations within the staleness bound and past it get a cluster each, so that no request races the clock.
+USUAL_BOUND, UNREACHED_BOUND, PASSED_BOUND = 20, 3600, 5
 # For situations without a quorum: every write in them waits for its own.
 IMPATIENT = "[limits]\nrequest_deadline_ms = 4000\n\n[replication]\ncopies_timeout_ms = 2000\n"
 # A node is asked everything at once, so that it answers everything in the same situation.
 THREADS = 100
 LAG = re.compile(r"ms=(\d+|unknown); entries=(\d+|unknown)")
 LEVELS = ("linearizable", "bounded", "local")
+
+
+class Bounded(Cluster):
+    """A cluster that serves stale reads for `bound` seconds."""
+
+    def __init__(self, nodes, bound, settings="", **named):
+        super().__init__(nodes, "[raft]\nheartbeat_ms = 100\nelection_min_ms = 500\nelection_max_ms = 1000\n\n"
+                                "[repair]\ninterval_ms = 200\n\n"
+                                f"[registry]\nbounded_ms = {bound}000\noffline_reads_ms = {bound}000\n\n{settings}", **named)
+        self.bound = bound
 
 
 class Table:
@@ -45,8 +52,8 @@ class Table:
 class Things:
     """What the operations are about, in repositories of their own, pushed before the situation begins."""
 
-    def __init__(self, name, asked, through):
-        self.name, self.app, self.asked = name, f"{name}/app", asked
+    def __init__(self, name, asked, through, bound):
+        self.name, self.app, self.asked, self.bound = name, f"{name}/app", asked, bound
         registry = through.registry()
         self.old, self.kept, self.gone, self.scratch = (registry.image(self.app, tag) for tag in ("tag", "kept", "gone", "y"))
         registry.push_manifest(self.app, "x", self.kept.body)
@@ -191,9 +198,9 @@ class Asked:
         if situation == "restarted":
             is_right = age_ms is None
         elif situation.endswith("long"):
-            is_right = age_ms is not None and age_ms > BOUND_SECONDS * 1000
+            is_right = age_ms is not None and age_ms > self.things.bound * 1000
         else:
-            is_right = self.level == "local" or (age_ms is not None and age_ms <= BOUND_SECONDS * 1000)
+            is_right = self.level == "local" or (age_ms is not None and age_ms <= self.things.bound * 1000)
         return None if is_right else f"{what}: Argosy-Lag is {found[0]!r}"
 
 
@@ -220,7 +227,7 @@ def roles(cluster):
 
 def prepare(cluster, name, asked, through):
     """Everything is on all nodes, and the one that will be asked has just heard of a quorum."""
-    things = patiently(lambda: Things(name, asked, through))
+    things = patiently(lambda: Things(name, asked, through, cluster.bound))
     wait_for(lambda: complete(through, 3), "three copies of everything", 60)
     for node in cluster.nodes:
         patiently(lambda: node.registry().holds(things.app, things.blob, things.data))
@@ -274,18 +281,15 @@ def voter_cut_off(cluster, network, table, is_leader):
 
 
 def cut_off(cluster, network, table, name, things, through):
-    """The node that is asked reaches nobody, for less than the bounds and for longer; the others go on."""
+    """The node that is asked reaches nobody, for less than the bound or for longer; the others go on."""
     patiently(lambda: expect(things.asked.registry().tags(things.app), 200))
-    confirmed = time.monotonic()
     network.cut(things.asked)
-    alone = time.monotonic()
     try:
         things.change(through)
-        took = time.monotonic() - confirmed
-        check(took < BOUND_SECONDS - 4, f"the machine is too slow for this: {took:.0f} s until the first question")
+        if cluster.bound == PASSED_BOUND:
+            time.sleep(cluster.bound + 0.5)
+            name += " long"
         ask_everything(name, things, False, table)
-        time.sleep(max(0, alone + BOUND_SECONDS + 0.5 - time.monotonic()))
-        ask_everything(f"{name} long", things, False, table)
     finally:
         network.heal()
     cluster.wait_ready()
@@ -319,13 +323,16 @@ def removed(cluster, table):
 @scenario("consistency", "the partition table of node/docs/consistency.md: every row, level and situation")
 def consistency():
     table = Table()
-    with Cluster(3, SETTINGS) as cluster:
-        check_complete(table.rows, Things("complete", cluster.nodes[0], cluster.nodes[1]))
+    with Bounded(3, USUAL_BOUND) as cluster:
+        check_complete(table.rows, Things("complete", cluster.nodes[0], cluster.nodes[1], cluster.bound))
         healthy(cluster, table)
         counted(cluster)
         behind(cluster, table)
         leader_dies(cluster, table)
-    with contextlib.closing(Network()) as network, Cluster(3, SETTINGS + IMPATIENT, network=network) as cluster:
+    with contextlib.closing(Network()) as network, Bounded(3, PASSED_BOUND, IMPATIENT, network=network) as cluster:
+        voter_cut_off(cluster, network, table, is_leader=False)
+        voter_cut_off(cluster, network, table, is_leader=True)
+    with contextlib.closing(Network()) as network, Bounded(3, UNREACHED_BOUND, IMPATIENT, network=network) as cluster:
         voter_cut_off(cluster, network, table, is_leader=False)
         voter_cut_off(cluster, network, table, is_leader=True)
         no_leader(cluster, table)
@@ -335,7 +342,12 @@ def consistency():
 
 @scenario("consistency-edge", "an edge that is cut off answers as the same table says, at every level")
 def consistency_edge():
-    with contextlib.closing(Network()) as network, Cluster(4, SETTINGS + IMPATIENT, start=False, network=network) as cluster:
+    edge_cut_off(UNREACHED_BOUND)
+    edge_cut_off(PASSED_BOUND)
+
+
+def edge_cut_off(bound):
+    with contextlib.closing(Network()) as network, Bounded(4, bound, IMPATIENT, start=False, network=network) as cluster:
         *voters, edge = cluster.nodes
         first = voters[0]
         # All of them name the edge as a member, so that nobody reaches it but through the network. It must not form the cluster.

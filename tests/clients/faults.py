@@ -43,13 +43,10 @@ def patiently(action, passing=PASSING):
 
 
 def unavailable(registry, method, target, body=None):
-    """A clean refusal for want of a quorum, in time."""
-    started = time.monotonic()
+    """A clean refusal for want of a quorum."""
     headers = {"Content-Type": OCI_MANIFEST} if "/manifests/" in target and body else {}
     response = expect(registry.request(method, target, headers, body), 503)
     check(response.header("Retry-After"), f"{method} {target}: 503 without Retry-After")
-    took = time.monotonic() - started
-    check(took < DEADLINE_SECONDS, f"{method} {target} took {took:.0f} s")
 
 
 @scenario("acknowledged", "what any node acknowledged survives the kill of that node (C03)")
@@ -81,7 +78,7 @@ def no_quorum():
             for node in others:
                 node.pause()
             try:
-                minority(survivor.registry(), images, blob)
+                minority(survivor.registry(DEADLINE_SECONDS), images, blob)
             finally:
                 for node in others:
                     node.resume()

@@ -77,6 +77,10 @@ class Load(Background):
                     self.failures.append(f"skopeo: {error}")
                 self.pulls += 1
 
+    def advance(self):
+        """Waits for one restart's share of the load that `check` requires."""
+        images, pulls = len(self.images), self.pulls
+        wait_for(lambda: self.failures or (len(self.images) > images + 3 and self.pulls > pulls + 30), "more load", 60)
 
     def check(self, cluster, restarts):
         """Nothing failed meanwhile, and every node has everything."""
@@ -90,24 +94,24 @@ class Load(Background):
                 whole(node.registry(), name, image, tag)
 
 
-def restart(node, front):
+def restart(node, load):
     """It stops in order and comes back; returns when the balancer has it again."""
     code = node.stop()
     check(code == 0, f"exit code {code} of node {node.id}")
     node.start()
     node.wait_ready()
-    wait_for(front.has_all, f"node {node.id} back in the balancer", 20)
-    time.sleep(1)
+    wait_for(load.front.has_all, f"node {node.id} back in the balancer", 20)
+    load.advance()
 
 
 def rolling(rounds):
     """Each node in turn."""
     with Cluster() as cluster, balancer(cluster) as front:
         with Load(front) as load:
-            time.sleep(1)
+            load.advance()
             for _ in range(rounds):
                 for node in cluster.nodes:
-                    restart(node, front)
+                    restart(node, load)
         load.check(cluster, 3 * rounds)
 
 

@@ -78,14 +78,15 @@ def upgrade(previous, leader_last):
                 order = sorted(cluster.nodes, key=lambda node: (node.id == leader) == leader_last)
                 for node, program in ((order[0], None), (order[0], previous), *((node, None) for node in order)):
                     node.program = program
-                    restart(node, front)
+                    restart(node, load)
                 wait_for(lambda: level(order[0]) > 1, "the new features are in force", 20)
             load.check(cluster, 5)
         clusterctl(order[0], "check")
+        run(Path(previous).with_name("clusterctl"), "--endpoints", order[0].grpc, "check")
 
 
 @scenario("previous-version", "from the last release to this one, a node at a time, the leader last and first: no pull fails, "
-          "no push that is retried", slow=True, thorough=True)
+          "no push that is retried", slow=True)
 def previous_version():
     previous = run(PREVIOUS, seconds=3600)
     for leader_last in (True, False):

@@ -36,10 +36,9 @@ async fn mixed() -> TestCluster {
 async fn what_is_new_waits_until_every_node_is_upgraded() {
     let mut cluster = mixed().await;
     for node in cluster.running() {
-        let begun = Instant::now();
-        let refused = node.wait_in_force(FEATURE_LEVEL, begun + PATIENCE).await;
+        let waiting = node.wait_in_force(FEATURE_LEVEL, Instant::now() + PATIENCE);
+        let refused = futures::FutureExt::now_or_never(waiting).expect("it is refused at once");
         assert!(matches!(refused, Err(LogError::NotInForce { .. })));
-        assert!(begun.elapsed() < PATIENCE / 2, "it is refused at once");
         assert_eq!(node.level_in_force().unwrap(), 1);
         put(node, &format!("v{}", node.node_id())).await.unwrap();
     }

@@ -1,5 +1,3 @@
-use std::time::{Duration, Instant};
-
 use proptest::prelude::*;
 
 use super::*;
@@ -244,7 +242,7 @@ fn the_media_type_comes_from_the_body_or_the_request() {
     );
 }
 
-/// The limit is loose because tests run unoptimised on a shared machine; a quadratic reader takes minutes.
+/// A quadratic parser takes minutes, and runs into the timeout in `.config/nextest.toml`.
 #[test]
 fn large_manifests_parse_fast() {
     let layers = (0..10_000)
@@ -259,20 +257,13 @@ fn large_manifests_parse_fast() {
     let unknown = (0..300_000)
         .map(|i| format!(r#","k{i:06}":0"#))
         .collect::<String>();
-    for (what, body) in [
-        ("layers", many_layers),
-        ("annotation", image(&annotation)),
-        ("unknown fields", image(&unknown)),
+    let usual = parse(OCI_MANIFEST, &image("")).unwrap().blobs().count();
+    for (body, blobs) in [
+        (many_layers, 10_001),
+        (image(&annotation), usual),
+        (image(&unknown), usual),
     ] {
-        let started = Instant::now();
-        let manifest = parse(OCI_MANIFEST, &body).unwrap();
-        let elapsed = started.elapsed();
-        println!(
-            "{what}: {} bytes, {} blobs in {elapsed:?}",
-            body.len(),
-            manifest.blobs().count()
-        );
-        assert!(elapsed < Duration::from_secs(30), "{what}: {elapsed:?}");
+        assert_eq!(parse(OCI_MANIFEST, &body).unwrap().blobs().count(), blobs);
     }
 }
 
