@@ -227,6 +227,9 @@ fn settle(stage: &Stage<'_>, sabotage: Option<Sabotage>) -> Result<()> {
     if sabotage == Some(Sabotage::StaleTags) {
         read_behind(stage)?;
     }
+    if sabotage == Some(Sabotage::NoGrace) {
+        Client::new(5_001, world).push_after_collection()?;
+    }
     state::check_alive(world, &stage.report);
     state::check_copies(stage.cluster, &stage.report);
     if sabotage == Some(Sabotage::LoseBlobs) {

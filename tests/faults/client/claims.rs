@@ -6,7 +6,10 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::Client;
+use anyhow::{Context, Result, ensure};
+
+use super::push::manifest;
+use super::{Client, digest_of};
 use crate::history::Content;
 use crate::http::{self, Answer, Request};
 use crate::report::Check;
@@ -68,6 +71,27 @@ impl Client<'_> {
             digest: content.digest.clone(),
             until_ms: asked.now_ms + promised_ms,
         })
+    }
+
+    /// Pushes a manifest once its blob has been collected. The regular load meets that race only by chance.
+    pub(crate) fn push_after_collection(&mut self) -> Result<()> {
+        let content = |bytes: &[u8], is_blob| Content {
+            repository: "late".to_owned(),
+            digest: digest_of(bytes),
+            is_blob,
+        };
+        let bytes = self.rng.bytes(1024);
+        let blob = content(&bytes, true);
+        let claim = self.ensure_blob(&blob.repository, &bytes, &blob.digest);
+        let claim = claim.context("failed to push a blob")?;
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while self.find_blob(&blob).is_some() {
+            ensure!(Instant::now() < deadline, "the blob was not collected");
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        let body = manifest((&blob.digest, bytes.len()), &[], "late");
+        self.put_manifest(&content(&body, false), "late", &body, &[claim]);
+        Ok(())
     }
 
     /// A manifest was rejected. That is a finding when a blob is missing that was to be there until later; a client that
