@@ -1,0 +1,134 @@
+"""The names that programs depend on, one a line: commands, flags, variables, config keys, JSON keys and metrics."""
+
+import json
+import re
+from collections.abc import Iterator
+from functools import cache
+
+from compat.content import UPLOAD, admin, populate, stopped_cluster
+from harness import interface
+from harness.cluster import Cluster, Node, binary, wait_for
+from harness.registry import expect, sha256
+from harness.shell import run
+from operating import clusterctl
+from trusting import Authority, own_certificates
+
+
+def key_paths(value: object, path: str = "") -> Iterator[str]:
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield f"{path}.{key}"
+            yield from key_paths(inner, f"{path}.{key}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from key_paths(inner, f"{path}[]")
+
+
+def command_line() -> Iterator[str]:
+    for command, page in interface.help_pages().items():
+        yield f"cli {command}"
+        for flags in re.findall(r"^ {2,6}((?:-\w, )?--[\w-]+)", page, re.M):
+            yield from (f"cli {command} {flag}" for flag in flags.split(", ") if flag not in ("-h", "--help"))
+        yield from (f"cli {command.split()[0]} ${name}" for name in re.findall(r"\[env: (\w+)", page))
+
+
+class Tour:
+    """Takes a cluster from `init` to a lost quorum, through every command that prints JSON."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.node: Node = cluster.nodes[0]
+        self.names: set[str] = set()
+
+    def note(self, command: str, output: object) -> None:
+        self.names.update(f"json {command} {path}" for path in key_paths(output))
+
+    def call(self, command: str, *arguments: object) -> None:
+        self.note(command, admin(self.node, *command.split(), *arguments))
+
+    def form(self) -> None:
+        voters, edge = self.cluster.nodes[:3], self.cluster.nodes[3]
+        edge.environment["ARGOSY__NODE__BLOBS"] = "cache"
+        for node in self.cluster.nodes:
+            node.environment["ARGOSY__CLUSTER__WAIT_FOR_INIT"] = "true"
+            node.start()
+        for node in self.cluster.nodes:
+            node.wait_answers()
+        self.call("init", *(f"--member={node.id}={node.grpc}" for node in voters))
+        for node in voters:
+            node.wait_ready()
+        self.call("leader transfer", 1)
+        self.call("member add", f"4={edge.grpc}")
+        edge.wait_ready()
+        self.names.update(f"metric {name}" for node in (self.node, edge) for name in interface.metrics(node))
+
+    def inspect(self) -> None:
+        digests = sorted({path.rpartition("/")[2] for path in populate(self.node) if ":" in path})
+        registry = self.node.registry()
+        expect(registry.patch(registry.start("team/app"), UPLOAD), 202)
+        for digest in (*digests, sha256(UPLOAD)):
+            self.call("gc explain", digest)
+        self.call("placement explain", registry.push_blob("team/app"))
+        self.call("placement explain", "team/app")
+        self.call("placement set", self.node.directory / "rules.toml")
+        self.call("tag history", "team/app", "latest")
+        self.call("member token", 9)
+        for command in (
+            *("status", "check", "member list", "certs status", "placement rules", "placement status"),
+            *("gc dry-run", "gc run", "gc pause", "gc status", "gc resume"),
+            *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
+        ):
+            self.call(command)
+        self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
+        expect(registry.manifest("team/app", "latest", "DELETE"), 202)
+        self.call("tag restore", "team/app", "latest")
+
+    def back_up(self) -> None:
+        store = self.cluster.directory / "backups"
+        created = admin(self.node, "backup", "create", "--to", store)
+        self.note("backup create", created)
+        self.call("backup list", "--from", store)
+        self.note("backup restore", admin(self.cluster.nodes[5], "backup", "restore", created["id"], "--from", store))
+        for command in ("backup verify", "backup rules", "backup delete"):
+            self.call(command, created["id"], "--from", store)
+
+    def change_members(self) -> None:
+        self.call("member demote", 3, "--allow-few")
+        self.call("member promote", 3)
+        self.call("member drain", 4)
+        self.call("member remove", 4)
+        self.call("member replace", 3, f"5={self.cluster.nodes[4].grpc}")
+
+    def lose_quorum(self) -> None:
+        for node in self.cluster.nodes[1:]:
+            node.kill()
+        wait_for(lambda: clusterctl(self.node, "recover"), "a recovery plan", 30)
+        self.call("recover")
+        self.node.kill()
+        self.note("fsck", json.loads(run(binary(), "fsck", "--output", "json", "--data", self.node.directory / "data")))
+
+    def use_certificates(self) -> None:
+        with Cluster(1, start=False) as cluster:
+            node = cluster.nodes[0]
+            # A secret of its own: all other tests share one.
+            node.environment = {"ARGOSY__CLUSTER__SECRET_FILE": ""}
+            cluster.start()
+            self.note("certs rotate", admin(node, "certs", "rotate", "--secret-file", node.directory / "data/secret"))
+        with Cluster(1, start=False) as cluster:
+            own_certificates(cluster, Authority(cluster.directory, "ca"))
+            cluster.start()
+            self.names.update(f"metric {name}" for name in interface.metrics(cluster.nodes[0]))
+
+
+@cache
+def names() -> set[str]:
+    """Those of the binaries under test."""
+    with stopped_cluster(6, members=False) as cluster:
+        tour = Tour(cluster)
+        tour.form()
+        tour.inspect()
+        tour.back_up()
+        tour.change_members()
+        tour.lose_quorum()
+        tour.use_certificates()
+    return {*tour.names, *command_line(), *(f"config {key}" for key in interface.config_keys())}

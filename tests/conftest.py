@@ -1,0 +1,24 @@
+"""What every pytest test gets: a fixed seed, and no silent skip."""
+
+import pytest
+
+from harness import repeatable
+
+
+@pytest.fixture(autouse=True)
+def _seed(request):
+    repeatable.seed(request.node.name)
+
+
+def pytest_deselected(items):
+    if items:
+        reporter = items[0].config.pluginmanager.get_plugin("terminalreporter")
+        reporter.write_line("left out: " + ", ".join(item.name for item in items))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if report.skipped:
+        report.outcome, report.longrepr = "failed", f"a test that cannot run fails: {report.longrepr}"
+    return report
