@@ -1,7 +1,7 @@
 //! Three containers of the shipped image on a network of their own: one is killed, paused, and cut from the network.
 //!
 //! Needs a docker daemon and the image `argosy:latest` (deploy/build/image), hence ignored by a plain `cargo test`;
-//! `tests/run` builds the image and includes it.
+//! `tests/run` builds an image, names it in `ARGOSY_IMAGE` and includes the test.
 
 mod http;
 mod nodes;

@@ -34,6 +34,10 @@ pub(crate) struct Pushed {
     body: Vec<u8>,
 }
 
+fn image() -> String {
+    std::env::var("ARGOSY_IMAGE").unwrap_or_else(|_| "argosy:latest".to_owned())
+}
+
 fn docker(arguments: &[&str]) {
     let output = Command::new("docker")
         .args(arguments)
@@ -63,7 +67,7 @@ fn make_secret(network: &str) -> String {
         &mount,
         "--entrypoint",
         "/clusterctl",
-        "argosy:latest",
+        &image(),
         "certs",
         "new",
         "--out",
@@ -82,10 +86,12 @@ impl Cluster {
             .collect();
         let members = format!("[{}]", members.join(","));
         let secret = make_secret(&network);
+        let image = image();
+        let (repository, tag) = image.rsplit_once(':').expect("ARGOSY_IMAGE is NAME:TAG");
         let mut nodes = Vec::new();
         for (node, first_port) in (1..=3).zip([15_000, 16_000, 17_000]) {
             let (name, port) = (name(node), free_port(first_port));
-            let container = GenericImage::new("argosy", "latest")
+            let container = GenericImage::new(repository, tag)
                 .with_container_name(&name)
                 .with_network(&network)
                 .with_mapped_port(port, HTTP_PORT.tcp())
@@ -96,7 +102,7 @@ impl Cluster {
                 .with_mount(Mount::volume_mount(&secret, "/cluster"))
                 .start()
                 .await
-                .expect("the image argosy:latest starts; build it with deploy/build/image");
+                .expect("the image starts; build it with deploy/build/image");
             nodes.push(Node {
                 container,
                 name,

@@ -10,9 +10,10 @@ faults() {
         return
     fi
     source "$root/deploy/build/prepare"
-    (cd "$root" && cargo build --quiet --package tests --bin faults >&2)
+    (cd "$root" && cargo build --quiet --package tests --bin faults --config profile.dev.opt-level=1 >&2)
     if [ -z "${ARGOSY_BIN_DIR:-}" ]; then
-        (cd "$root" && cargo build --quiet --package node --package cli --bins --features node/failpoints >&2)
+        (cd "$root" && cargo build --quiet --package node --package cli --bins --features node/failpoints \
+            --config profile.dev.opt-level=1 >&2)
     fi
     printf '%s\n' "$CARGO_TARGET_DIR/debug/faults"
 }
