@@ -132,7 +132,7 @@ def on_another(machines, moving, image, before, why):
 
 def name_server_blocks():
     """The configuration and the zone of the manual."""
-    section = (DEPLOY / "README.md").read_text().split("### By name", 1)[1].split("\n## ", 1)[0]
+    section = (DEPLOY / "docs/load-balancing.md").read_text().split("## Route by region", 1)[1].split("\n## ", 1)[0]
     return re.findall(r"```(?:text|dns)\n(.*?)```", section, re.S)
 
 

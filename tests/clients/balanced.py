@@ -98,7 +98,7 @@ def served_by(url):
 
 @scenario("balanced-password", "HAProxy asks for a password as the operator's book has it: skopeo gets in with it, and not without")
 def balanced_password():
-    lines = re.search(r"(?s)```haproxy\n(userlist .*?)```", SHIPPED.with_name("README.md").read_text())[1]
+    lines = re.search(r"(?s)```haproxy\n(userlist .*?)```", SHIPPED.parent.joinpath("docs/load-balancing.md").read_text())[1]
     lines = lines.replace("$5$...", run("openssl", "passwd", "-5", "sesame"))
     with Cluster() as cluster, balancer(cluster, lines) as front:
         layout, image = cluster.directory / "layout", f"docker://{front.host}/team/app:v1"

@@ -1,4 +1,4 @@
-"""The operator's book, typed word by word on machines with its addresses."""
+"""The operations guide, typed word by word on machines with its addresses."""
 
 import re
 import shutil
@@ -12,18 +12,55 @@ from harness.shell import run
 from scenarios import scenario
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
-# Up to here the blocks are a story; behind it they are for looking things up.
-REFERENCE = "\n## One node\n"
+# Pages of deploy/docs and their sections. The order matters: each section uses the cluster that the previous one left.
+STORY = (
+    ("install.md", ["Build the packages", "From the tarball", "Configure", "Start", "Push and pull"]),
+    ("load-balancing.md", ["Set up HAProxy"]),
+    ("monitoring.md", ["Check the cluster", "Schedule backups and checks"]),
+    ("upgrades.md", ["Rolling upgrade"]),
+    ("backup.md", ["Create a backup"]),
+    ("garbage-collection.md", ["Delete an image", "Undo a delete"]),
+    ("troubleshooting.md", ["Free a full disk"]),
+    ("certificates.md", ["Rotate the secret"]),
+    ("membership.md", ["Change a node's address", "Add a node", "Replace a dead node", "Remove a node"]),
+    ("load-balancing.md", ["Kill a node during a push", "Stop the leader"]),
+    ("backup.md", ["Test a restore"]),
+)
 NETWORK, NODES, BALANCER = "10.0.0", (1, 2, 3, 4, 5), 10
 BLOCK_OR_TITLE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$|^##+ ([^\n]+)$", re.M | re.S)
 PLACE = re.compile(r"# (?:(?P<file>.+) )?on (?:every machine|the load balancer|machines? (?P<numbers>[\d, and]+))")
 # Commands that cannot be typed here, by their first line, and languages of what is only shown.
-LEFT_OUT = {"# where the source is": "a release build", "# where docker runs": "a docker daemon"}
+LEFT_OUT = {"# in the source checkout": "a release build", "# where docker runs": "a docker daemon"}
 SHOWN = ("cron", "json")
 # podman in a container needs nothing of the kernel so.
 PODMAN = {"storage.conf": '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n',
           "containers.conf": '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n'}
 OLD_BYTES = 30 << 20
+
+
+def sections():
+    """The (language, block) pairs of the guide, by page and nearest heading."""
+    found = {}
+    for page in sorted((DEPLOY / "docs").glob("*.md")):
+        title = ""
+        for _, language, block, heading in BLOCK_OR_TITLE.findall(page.read_text()):
+            if heading:
+                title = heading
+            else:
+                found.setdefault((page.name, title), []).append((language, textwrap.dedent(block)))
+    return found
+
+
+def story():
+    """The (title, blocks) pairs to type, in order. Fails if STORY omits a block that names a machine."""
+    remaining, steps = sections(), []
+    for page, titles in STORY:
+        for title in titles:
+            check((page, title) in remaining, f"{page} has no section {title!r} with code blocks")
+            steps.append((title, remaining.pop((page, title))))
+    untyped = [section for section, blocks in remaining.items() if any(PLACE.match(block) for _, block in blocks)]
+    check(not untyped, f"sections name a machine but are not in STORY: {untyped}")
+    return steps
 
 
 class Reader:
@@ -32,17 +69,15 @@ class Reader:
     def __init__(self, machines):
         self.machines, self.seen, self.counts, self.left_out = machines, "", {"sh": 0, "toml": 0, "text": 0}, []
         # What the world brings about while the book is read, by the section before which it happens.
-        self.events = {"Free a full disk": self.push_old, "Change the secret": self.check_freed}
+        self.events = {"Rolling upgrade": self.extract_binaries, "Free a full disk": self.push_old,
+                       "Rotate the secret": self.check_freed}
         self.used = {}
 
-    def read(self, text):
-        title = ""
-        for _, language, block, heading in BLOCK_OR_TITLE.findall(text):
-            if heading:
-                title = heading
-                self.events.pop(title, lambda: None)()
-            else:
-                self.follow(title, language, textwrap.dedent(block))
+    def read(self, steps):
+        for title, blocks in steps:
+            self.events.pop(title, lambda: None)()
+            for language, block in blocks:
+                self.follow(title, language, block)
         check(not self.events, f"the book has no section {list(self.events)}")
 
     def follow(self, title, language, block):
@@ -74,6 +109,12 @@ class Reader:
         with open(path, "a" if file.startswith("at the end of ") else "w") as config:
             config.write(own)
 
+    def extract_binaries(self):
+        """Types the command that the upgrade page gives inline."""
+        command, = re.findall(r"`(tar [^`]+)`", (DEPLOY / "docs/upgrades.md").read_text())
+        for number in (1, 2, 3):
+            self.machines.type(number, command)
+
     def blob_bytes(self):
         """What the blobs of each node take, without what waits in the trash."""
         return {number: int(self.machines.type(number, "du -sb --exclude=trash /var/lib/argosy/blobs").split()[0])
@@ -99,11 +140,10 @@ class Reader:
 def deliver(machines, directory):
     """What the book's first step brings to the machines, and what distributions configure."""
     directory.mkdir()
-    for program in ("argosy", "clusterctl"):
-        run("strip", "--strip-debug", "-o", directory / program, binary(program))
+    run(DEPLOY / "build/dist", "--binaries", Path(binary()).parent, directory)
     for number in (*NODES, BALANCER):
         home = machines.file(number, "/root")
-        for file in (*directory.iterdir(), DEPLOY / "argosy.service", DEPLOY / "haproxy.cfg"):
+        for file in (*directory.glob("*.tar.gz"), directory / "SHA256SUMS", DEPLOY / "haproxy.cfg"):
             shutil.copy(file, home)
         (machines.file(number, "/etc/containers")).mkdir(exist_ok=True)
         for name, text in PODMAN.items():
@@ -116,15 +156,15 @@ def logs_of(machines):
     return {number: log.read_text(errors="replace") for number, log in logs.items() if log.exists()}
 
 
-@scenario("book", "the operator's book, from the first cluster to the failure drills, typed on machines of its own",
+@scenario("book", "the operations guide, from installation to the failure drills, typed on machines of its own",
           slow=True)
 def book():
-    text, _ = (DEPLOY / "README.md").read_text().split(REFERENCE)
+    steps = story()
     with InstalledMachines(NETWORK, (*NODES, BALANCER)) as machines:
-        deliver(machines, machines.home / "programs")
+        deliver(machines, machines.home / "dist")
         reader = Reader(machines)
         try:
-            reader.read(text)
+            reader.read(steps)
         except BaseException:
             for number, log in logs_of(machines).items():
                 print(f"      the log of node {number} ends so:\n" + textwrap.indent(log[-3000:], " " * 8), flush=True)

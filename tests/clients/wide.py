@@ -1,4 +1,4 @@
-"""Nodes far apart: 150 ms between each two, with the settings that deploy/README.md gives for that."""
+"""Nodes far apart: 150 ms between each two, with the settings that deploy/docs/placement.md gives for that."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ from operating import complete, status
 from scenarios import scenario
 from sick import roles
 
-MANUAL = Path(__file__).resolve().parents[2] / "deploy/README.md"
+MANUAL = Path(__file__).resolve().parents[2] / "deploy/docs/placement.md"
 ONE_WAY_MS = 75
 QUIET_SECONDS = 30
 LAYER_BYTES = 8 << 20
@@ -24,7 +24,7 @@ LAYER_BYTES = 8 << 20
 
 def documented():
     """The settings of the manual."""
-    section = MANUAL.read_text().split("## Nodes far apart", 1)[1].split("\n## ", 1)[0]
+    section = MANUAL.read_text().split("## Wide-area clusters", 1)[1].split("\n## ", 1)[0]
     settings = re.search(r"```toml\n(.*?)```", section, re.S).group(1)
     return settings
 

@@ -14,7 +14,8 @@ from .shell import run
 
 INTERFACE = "eth0"
 # What a machine has for itself: what is installed, configured, stored and runs there.
-OWN = ("/etc", "/mnt", "/root", "/run", "/usr/local/bin", "/usr/local/sbin", "/var/lib")
+OWN = ("/etc", "/mnt", "/root", "/run", "/usr/local/bin", "/usr/local/lib", "/usr/local/sbin", "/usr/local/share",
+       "/var/lib")
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The files of the other machines are beside those of this one: ADDRESS:PATH is a place there.
 SCP = """#!/bin/sh -e

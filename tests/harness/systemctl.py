@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-PLACES = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
+PLACES = (Path("/etc/systemd/system"), Path("/usr/local/lib/systemd/system"), Path("/lib/systemd/system"))
 # What systemd gives a service: nothing of the shell in which somebody types.
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 STOP_SECONDS = 300
