@@ -1,4 +1,4 @@
-# Three nodes that are one registry, on one machine. The image comes from deploy/build/image.
+# A three-node cluster on one machine. Build the image with deploy/build/image.
 #
 #   docker compose -f deploy/compose.yaml up -d
 #   docker push 127.0.0.1:5001/hello:v1 && docker pull 127.0.0.1:5002/hello:v1
@@ -6,7 +6,7 @@
 x-node: &node
   image: ${ARGOSY_IMAGE:-argosy:latest}
   restart: unless-stopped
-  # Longer than limits.drain_ms, so that transfers in flight may end.
+  # Longer than limits.drain_ms, so that transfers in flight can finish.
   stop_grace_period: 45s
 
   depends_on:
@@ -20,7 +20,7 @@ x-cluster: &cluster
     [{ id = 1, grpc = "node1:5100" }, { id = 2, grpc = "node2:5100" }, { id = 3, grpc = "node3:5100" }]
 
 services:
-  # Makes the secret of the cluster once; `docker compose exec node1 /clusterctl status` uses it.
+  # Generates the cluster secret on first start. `docker compose exec node1 /clusterctl status` uses it too.
   secret:
     image: ${ARGOSY_IMAGE:-argosy:latest}
     entrypoint: ["/clusterctl", "certs", "new", "--out", "/cluster/secret", "--if-missing"]
