@@ -25,7 +25,8 @@ const ACCESS_MAX_BYTES: u64 = 1 << 20;
 /// The flags that say so.
 #[derive(Debug, Args)]
 pub(crate) struct Access {
-    /// gRPC addresses of nodes, host:port; the first that answers is used. A socket tells them by itself.
+    /// Comma-separated gRPC addresses (host:port); the first reachable node is used. With an admin socket, defaults to
+    /// all members.
     #[arg(
         long,
         global = true,
@@ -35,11 +36,12 @@ pub(crate) struct Access {
     )]
     endpoints: Vec<String>,
 
-    /// An operator's certificate with its key and the authorities, as `clusterctl certs operator` writes it.
+    /// Operator certificate, key and CA bundle, as written by `clusterctl certs operator`.
     #[arg(long, global = true, env = "CLUSTERCTL_IDENTITY", value_name = "FILE")]
     identity: Option<PathBuf>,
 
-    /// The secret of the cluster, instead of --identity. When nothing is named: argosy-data/secret, where it exists.
+    /// Cluster secret file, instead of --identity. If no credentials are given, argosy-data/secret is used if it
+    /// exists.
     #[arg(
         long,
         global = true,
@@ -48,7 +50,8 @@ pub(crate) struct Access {
     )]
     secret_file: Option<PathBuf>,
 
-    /// The local socket of a node on this machine, instead of both. When there is nothing else: /run/argosy/admin.sock.
+    /// Admin socket of a local node, instead of --identity or --secret-file. If no other credentials are found,
+    /// /run/argosy/admin.sock is used.
     #[arg(long, global = true, env = "CLUSTERCTL_SOCKET", value_name = "FILE")]
     socket: Option<PathBuf>,
 }
@@ -89,8 +92,8 @@ impl Access {
             }
             None => {
                 return Err(CommandError::Usage(format!(
-                    "no node runs here that answers you on {SERVICE_SOCKET}: name the cluster's secret with --secret-file, or \
-                     an operator's certificate with --identity"
+                    "no credentials given and no admin socket accessible at {SERVICE_SOCKET}; pass the cluster \
+                     secret with --secret-file, or an operator certificate with --identity"
                 )));
             }
         };
@@ -137,7 +140,7 @@ fn ask_node(socket: &Path) -> Result<(Vec<String>, Credentials), CommandError> {
         let socket = socket.display();
         match error.kind() {
             io::ErrorKind::PermissionDenied => CommandError::Denied(format!(
-                "{socket} answers only root and the user that runs the node"
+                "{socket}: permission denied; run as root or as the user that runs the node"
             )),
             _ => CommandError::Unreachable(format!("{socket}: {error}")),
         }

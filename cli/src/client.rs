@@ -170,7 +170,7 @@ impl Endpoints {
             }
         }
         if self.invocation.has_default_endpoints {
-            failures.push("name nodes with --endpoints or CLUSTERCTL_ENDPOINTS".to_owned());
+            failures.push("set node addresses with --endpoints or CLUSTERCTL_ENDPOINTS".to_owned());
         }
         Err(CommandError::Unreachable(failures.join("; ")))
     }
@@ -300,7 +300,7 @@ pub(crate) async fn insist<T>(
         }
         let reason = error.to_string();
         if said.as_ref() != Some(&reason) {
-            eprintln!("clusterctl: {reason}; trying again");
+            eprintln!("clusterctl: {reason}; retrying");
             said = Some(reason);
         }
         endpoints.pass_over();
@@ -323,14 +323,12 @@ pub(crate) async fn insist_through_election<T>(
 /// Reads `ID=HOST:PORT`.
 pub(crate) fn parse_member(text: &str) -> Result<(u64, String), String> {
     let (id, address) = text.split_once('=').ok_or("expected ID=HOST:PORT")?;
-    let id: u64 = id
-        .parse()
-        .map_err(|_| format!("{id:?} is not a node number"))?;
+    let id: u64 = id.parse().map_err(|_| format!("{id:?} is not a node ID"))?;
     let port = address
         .rsplit_once(':')
         .and_then(|(_, port)| port.parse::<u16>().ok());
     if id == 0 || port.is_none() {
-        return Err("expected ID=HOST:PORT with ID from 1".into());
+        return Err("expected ID=HOST:PORT with an ID of at least 1".into());
     }
     Ok((id, address.to_owned()))
 }

@@ -27,14 +27,14 @@ use commands::{
 };
 use output::Format;
 
-/// Looks after an Argosy cluster.
+/// Administer an Argosy cluster.
 #[derive(Debug, Parser)]
 #[command(name = "clusterctl", version, about)]
 struct Arguments {
     #[command(flatten)]
     access: Access,
 
-    /// How to print.
+    /// Output format.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
     output: Format,
 
@@ -44,50 +44,51 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make secrets and certificates, and see which ones the nodes use.
+    /// Manage the cluster secret and certificates.
     #[command(subcommand)]
     Certs(certs::Command),
-    /// Start a cluster whose nodes wait for it.
+    /// Initialise a cluster from nodes running with cluster.wait_for_init.
     Init(init::Arguments),
-    /// Show nodes, roles, leader, log indexes and lag, blobs, missing copies, disk.
+    /// Show cluster status: nodes, roles, leader, log lag, blobs, missing copies and disk space.
     Status(status::Arguments),
-    /// Verify the replicated state on every node and compare it. Reads all of it.
+    /// Verify the replicated state on every node and compare it across nodes. Reads the entire state.
     Check,
-    /// Change who belongs to the cluster.
+    /// List, add, replace and remove cluster members.
     #[command(subcommand)]
     Member(member::Command),
-    /// Change who leads.
+    /// Transfer leadership.
     #[command(subcommand)]
     Leader(leader::Command),
-    /// After the quorum was lost: say which node can go on alone, what would be lost, and what to type. Changes nothing.
+    /// Plan recovery from a lost quorum: the node to recover from, the data loss and the command to run. Changes
+    /// nothing.
     Recover,
-    /// Look at garbage collection, run it, stop it, ask why something is kept.
+    /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
-    /// Show where a tag pointed, and point it there again.
+    /// Show tag history and restore tags.
     #[command(subcommand)]
     Tag(tag::Command),
-    /// Show deleted manifests, and bring them back.
+    /// List and restore deleted manifests.
     #[command(subcommand)]
     Manifest(manifest::Command),
-    /// Keep all of a cluster elsewhere, and make a new cluster of it.
+    /// Create, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Say where the blobs of which repositories have copies, and prove it.
+    /// Manage and verify blob placement rules.
     #[command(subcommand)]
     Placement(placement::Command),
-    /// Look at the repair of missing copies.
+    /// Show the repair status of under-replicated blobs.
     #[command(subcommand)]
     Repair(repair::Command),
-    /// Read stored bytes again.
+    /// Verify stored blobs and manifests against their digests.
     #[command(subcommand)]
     Scrub(scrub::Command),
-    /// Print what a shell loads to complete commands: source <(clusterctl completions bash).
+    /// Print a shell completion script, for example: source <(clusterctl completions bash).
     Completions {
-        /// The shell.
+        /// Shell to generate completions for.
         shell: clap_complete::Shell,
     },
-    /// Print the manual page, or write a page for each command.
+    /// Print the man page, or write one for each command.
     Man(help::ManArguments),
 }
 

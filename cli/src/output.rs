@@ -6,7 +6,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Columns for people.
+    /// Human-readable tables.
     Table,
     /// One JSON document.
     Json,

@@ -35,7 +35,7 @@ stop_node() {
     kill -TERM "$pid" 2>/dev/null || return 0
     while running_pid "$1" >/dev/null; do
         if [ "$waited" -ge 400 ]; then
-            say "node ${1##*/node-} did not stop by itself; killing it"
+            say "node ${1##*/node-} did not shut down within 40 seconds; killing it"
             kill -KILL "$pid" 2>/dev/null || true
             break
         fi

@@ -316,16 +316,16 @@ def damage():
         with fresh() as new:
             node = new.nodes[0]
             for path, harm, words in [
-                (large, flip, (large.name, "has other bytes")),
+                (large, flip, (large.name, "does not match its digest")),
                 (large, cuts, (large.name, "bytes instead of")),
                 (blob, Path.unlink, (blob.name, "is missing")),
                 (at / "state", cuts, (f"{backup}/state has", "bytes instead of")),
-                (at / "state", flip, (f"{backup}/state has other bytes",)),
+                (at / "state", flip, (f"{backup}/state does not match its checksum",)),
                 (at / "state", Path.unlink, (f"{backup}/state is missing",)),
                 (at / "blobs", cuts, (f"{backup}/blobs has",)),
-                (at / "blobs", flip, (f"{backup}/blobs has other bytes",)),
+                (at / "blobs", flip, (f"{backup}/blobs does not match its checksum",)),
                 (at / "backup.json", halves, ("backup.json is damaged",)),
-                (at / "backup.json", Path.unlink, ("is not complete",)),
+                (at / "backup.json", Path.unlink, ("is incomplete",)),
             ]:
                 good = path.read_bytes()
                 harm(path)
@@ -342,7 +342,7 @@ def damage():
             code, told, _ = verify(directory)
             check(code == 0 and told["incomplete"] == ["20200101T000000Z-00000000"], f"{told}")
             refused(restore(node, "19990101T000000Z-00000000", directory, check=False), "there is no backup")
-            refused(restore(node, "../x", directory, check=False), "is no id of a backup")
+            refused(restore(node, "../x", directory, check=False), "is not a valid backup ID")
             # What is left of a damaged one comes back when it is asked for.
             good = large.read_bytes()
             flip(large)

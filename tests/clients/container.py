@@ -97,7 +97,7 @@ def compose():
             check(one.pull(image, f"{hosts[1]}/team/app:v1") == image, "another image from node 2")
             # All nodes and the operator have one file.
             said = run(*base, "exec", "-T", "node1", "/clusterctl", "certs", "rotate", **settings)
-            check("every node has a new secret" in said, said)
+            check("rotated the secret on every node" in said, said)
             run(*base, "kill", "node1", **settings)
             check(one.pull(image, f"{hosts[2]}/team/app:v1") == image, "another image from node 3")
     finally:

@@ -82,8 +82,8 @@ def edge():
         far.start()
         far.wait_answers()
         said = clusterctl(first, "member", "add", f"4={network.link(first, far)}")
-        check("node 4 is a learner and serves" in said, f"member add said {said!r}")
-        refused(first, "an edge does not vote", "member", "promote", "4")
+        check("node 4 is a learner and is ready" in said, f"member add said {said!r}")
+        refused(first, "and cannot be a voter", "member", "promote", "4")
         member = ctl(first, "member", "list")[3]
         check((member["duty"], member["region"], member["voter"]) == ("cache", "asia", False), f"{member}")
         one_transfer(network, far, large)
@@ -203,7 +203,7 @@ def becomes_witness(cluster, duty):
 
     def waits():
         answer = third.registry().request("GET", "/readyz")
-        return answer.status == 503 and b"let it drain first (member drain 3)" in answer.body
+        return answer.status == 503 and b"drain it first (member drain 3)" in answer.body
 
     wait_for(waits, "node 3 says why it waits", 30)
     check(ctl(first, "member", "list")[2]["duty"] == "hold", "a node with copies is a witness")

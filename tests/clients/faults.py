@@ -18,8 +18,8 @@ IMPATIENT = ("[limits]\nrequest_deadline_ms = 2000\n\n[replication]\ncopies_time
 # Longer than any of these: a node that answers later than this hangs.
 DEADLINE_SECONDS = 40
 # What clients and operators are told that may pass, for example while a leader is elected.
-PASSING = ("got 503|no leader|lags behind|no quorum|leads, not this one|outcome is unknown|"
-           "another membership change is under way")
+PASSING = ("got 503|no leader|lags behind|no quorum|is not the leader; node|outcome is unknown|"
+           "another membership change is in progress")
 
 
 def whole(registry, name, image, tag=None):

@@ -98,10 +98,10 @@ def lost_files():
                  "no copy is missing", 30)
         states = {one["state"] for node in asked(cluster, "repair", "status") for one in node["states"]}
         check(states == {"up"}, f"a node that lost files is not down: {states}")
-        compared = [f"node {node.id}: directory compared with the state " for node in cluster.nodes]
+        compared = [f"node {node.id}: blob directory checked " for node in cluster.nodes]
         wait_for(lambda: all(words in clusterctl(cluster, "repair", "status") for words in compared),
                  "every node tells of its checks", 30)
-        lost = f"node {victim.id}: 0 suspect copies are being read again; since the start {BLOBS} were found damaged or missing"
+        lost = f"node {victim.id}: 0 suspect copies are being verified; since startup {BLOBS} were found damaged or missing"
         wait_for(lambda: lost in clusterctl(cluster, "repair", "status"), "the lost copies are told of", 30)
         page = Client([victim.url]).request("GET", "/metrics")
         check(page.status == 200 and b"argosy_heal_repairs_done" in page.body, f"no metrics: {page}")

@@ -25,7 +25,7 @@ def leader_transfer():
         registry = cluster.registry()
         for number, (asked, wanted) in enumerate(zip((first, second, third, first), (3, 1, 2, 3))):
             said = clusterctl(asked, "leader", "transfer", str(wanted))
-            check(said.strip() == f"node {wanted} leads", f"transfer to {wanted} said {said!r}")
+            check(said.strip() == f"node {wanted} is the leader", f"transfer to {wanted} said {said!r}")
             # Another node may have said so, before this one heard from the leader.
             wait_for(lambda: status(asked)["leader"] == wanted, f"node {asked.id} knows the leader {wanted}", 30)
             image = registry.image("team/app", f"v{number}")
@@ -36,7 +36,7 @@ def leader_transfer():
         other = json.loads(clusterctl(third, "--output", "json", "leader", "transfer"))["leader"]
         check(other in (1, 2), f"to anybody else: {other}")
         unknown = clusterctl(first, "leader", "transfer", "9", check=False)
-        check(unknown.returncode == 1 and "node 9 has no vote" in unknown.stderr, f"{unknown}")
+        check(unknown.returncode == 1 and "node 9 is not a voter" in unknown.stderr, f"{unknown}")
         typed = clusterctl(first, "leader", "transfer", "0", check=False)
         check(typed.returncode == 2 and len(typed.stderr.strip()) > 0, f"{typed}")
         dead = cluster.nodes[2 - other]
@@ -118,7 +118,7 @@ def status_drain():
         check(left[0] > (0, 0) and left == sorted(left, reverse=True), f"left to copy: {left}")
         check(any(look["repairs_running"] for look in looks), "no copy was being made")
         table = clusterctl(first, "status")
-        check("node 4 drains: 0 blobs" in table and "4 voters survive" in table, table)
+        check("node 4 is draining: 0 blobs" in table and "4 voters survive" in table, table)
         check(looks[0]["even_voters"], f"{looks[0]}")
         # The last line is to be typed as it is printed.
         typed = table.splitlines()[-1].split("`")[1].split()
@@ -142,4 +142,4 @@ def replace_learner():
             voters = [node["id"] for node in status(first)["nodes"] if node["voter"]]
             check(voters == [1, 2, 3], f"voters {voters}")
         strange = clusterctl(first, "member", "replace", "9", "10=127.0.0.1:9", check=False)
-        check(strange.returncode == 1 and "node 9 does not belong" in strange.stderr, f"{strange}")
+        check(strange.returncode == 1 and "node 9 is not a member" in strange.stderr, f"{strange}")

@@ -77,7 +77,7 @@ def refused(node, words, *arguments):
         said = clusterctl(node, *arguments, check=False)
         check(said.returncode == 1 and words in said.stderr, f"{arguments}: {said.returncode}, {said.stderr!r}")
         lines = [line for line in said.stderr.strip().splitlines()
-                 if not line.startswith("node ") and not line.endswith("; trying again")]
+                 if not line.startswith("node ") and not line.endswith("; retrying")]
         check(len(lines) == 1, f"{arguments} said {said.stderr!r}")
 
     patiently(ask)
@@ -106,8 +106,8 @@ def member_remove():
         leader_among(first, 4)
         images = {f"v{number}": cluster.registry().image("team/app", f"v{number}", layers=2) for number in range(8)}
         refused(second, "node 4 is up", "member", "remove", "4")
-        refused(second, "node 9 does not belong", "member", "remove", "9")
-        refused(second, "node 9 does not belong", "member", "drain", "9")
+        refused(second, "node 9 is not a member", "member", "remove", "9")
+        refused(second, "node 9 is not a member", "member", "drain", "9")
         check(clusterctl(first, "member", "remove", check=False).returncode == 2, "half a command was taken")
         with Pushes(cluster.nodes, "draining") as pushes:
             begun = ctl(second, "member", "drain", "4", "--no-wait")
@@ -134,13 +134,13 @@ def member_remove():
         shutil.rmtree(leaving.directory / "data/blobs", ignore_errors=True)
         for tag, image in images.items():
             whole(first.registry(), "team/app", image, tag)
-        refused(first, "never used again", "member", "add", f"4={leaving.grpc}")
+        refused(first, "cannot be reused", "member", "add", f"4={leaving.grpc}")
         leaving.kill()
         for node in staying:
             node.restart()
             node.wait_ready()
         check(members(first) == [1, 2, 3], "a removed member came back with a restart")
-        refused(first, "do not survive", "member", "remove", str(drain_one(first)))
+        refused(first, "too few to tolerate a failure", "member", "remove", str(drain_one(first)))
 
 
 def knows_that_it_is_out(node):
@@ -178,8 +178,8 @@ def member_votes():
         check(ctl(third, "member", "demote", str(leader)) == {"node": leader, "voter": False}, "the leader kept its vote")
         wait_for(lambda: voters() == sorted({1, 2, 3, 4} - {leader}), f"node {leader} has no vote", 30)
         next_one = next(node for node in (4, 3, 2) if node != leader)
-        refused(first, "do not survive", "member", "demote", str(next_one))
-        refused(first, "node 9 does not belong", "member", "promote", "9")
+        refused(first, "too few to tolerate a failure", "member", "demote", str(next_one))
+        refused(first, "node 9 is not a member", "member", "promote", "9")
         ctl(second, "member", "promote", "5")
         wait_for(lambda: voters() == sorted({1, 2, 3, 4, 5} - {leader}), "node 5 has a vote", 30)
         for node in cluster.nodes:
@@ -325,7 +325,7 @@ def member_replace_dead():
         again = ctl(second, "member", "replace", "4", f"5={new.grpc}")
         check(again == replaced, f"the same again: {again}")
         same = clusterctl(second, "member", "replace", "5", f"5={new.grpc}", check=False)
-        check(same.returncode == 2 and "never used again" in same.stderr, f"itself: {same}")
+        check(same.returncode == 2 and "cannot be reused" in same.stderr, f"itself: {same}")
         wait_for(lambda: complete(first, 3), "three copies of everything", 60)
         # It comes back from the repair shop and finds nobody who listens.
         dead.start()
@@ -439,7 +439,7 @@ def member_remove_force():
 
         def says_how_many():
             said = clusterctl(first, "member", "remove", "4", check=False)
-            return "of 3 of them none" in said.stderr
+            return ", 3 of them lost" in said.stderr
 
         wait_for(says_how_many, "the last copies keep node 4", 90)
         check(members(first) == [1, 2, 3, 4], "a refused removal changed the members")

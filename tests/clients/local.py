@@ -173,7 +173,7 @@ def refused(one):
         holder.bind(("127.0.0.1", one.base + 2))
         holder.listen()
         taken = one.up(check=False)
-        check(taken.returncode != 0 and f"port {one.base + 2} is taken" in taken.stderr, f"said {taken.stderr[-300:]}")
+        check(taken.returncode != 0 and f"port {one.base + 2} is already in use" in taken.stderr, f"said {taken.stderr[-300:]}")
     for options, word in ((("--nodes", "5"), "3 nodes"), (("--nodes", "0"), "--nodes"), (("--nodes", "x"), "--nodes"),
                           (("--colour",), "--colour")):
         other = one.up(*options, check=False)

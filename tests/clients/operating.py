@@ -100,7 +100,7 @@ def grow():
             node.start()
             node.wait_answers()
             said = clusterctl(first, "member", "add", f"{node.id}={node.grpc}", check=False)
-            check(said.returncode == 0 and "serves" in said.stdout, f"member add said {said}")
+            check(said.returncode == 0 and "and is ready" in said.stdout, f"member add said {said}")
             check(("2 voters do not survive" in said.stderr) == (node.id == 2), f"of the voters it said {said.stderr!r}")
             # Not a moment later: success means that the node serves.
             check(serves(node), f"node {node.id} does not serve yet")
@@ -137,7 +137,7 @@ def member_add_late():
         first.wait_ready()
         add = ("member", "add", f"{second.id}={second.grpc}", "--timeout", "4")
         late = clusterctl(first, *add, check=False)
-        check(late.returncode == 1 and "does not answer" in late.stderr, f"{late.returncode}: {late.stderr!r}")
+        check(late.returncode == 1 and "is unreachable" in late.stderr, f"{late.returncode}: {late.stderr!r}")
         first.registry().image("team/app", "v1")
         # The same again once the node runs.
         second.start()
@@ -150,17 +150,17 @@ def member_add_late():
 def member_add_wrong():
     with Cluster(2, members=False) as cluster:
         first, second = cluster.nodes
-        for address, number, words in ((first.grpc, 9, "another node is meant"), (second.grpc, 9, "another node is meant"),
+        for address, number, words in ((first.grpc, 9, "node ID mismatch"), (second.grpc, 9, "node ID mismatch"),
                                        (second.grpc, 2, "belongs to another cluster")):
             said = clusterctl(first, "member", "add", f"{number}={address}", check=False)
             check(said.returncode == 1 and f"node {number} is not at {address}: " in said.stderr, f"{said}")
             check(words in said.stderr, f"{said}")
         with subprocess.Popen([binary("clusterctl"), "--endpoints", first.grpc, "member", "add", "7=127.0.0.1:9"],
                               stderr=subprocess.PIPE, text=True) as waiting:
-            check("node 7 does not answer" in waiting.stderr.readline(), "member add does not say what it waits for")
+            check("node 7 is unreachable" in waiting.stderr.readline(), "member add does not say what it waits for")
             second_one = clusterctl(first, "member", "add", "8=127.0.0.1:9", check=False)
             waiting.kill()
-        check(second_one.returncode == 1 and "another membership change is under way" in second_one.stderr, f"{second_one}")
+        check(second_one.returncode == 1 and "another membership change is in progress" in second_one.stderr, f"{second_one}")
         check(len(status(first)["nodes"]) == 1, f"members {status(first)['nodes']}")
         for node in cluster.nodes:
             node.registry().image("team/app", "v1")
@@ -183,7 +183,7 @@ def members_differ():
         third.start()
         wait_for(lambda: third.process.poll() is not None, "node 3 refused", 30)
         code = third.process.returncode
-        check(code == 1 and "configured with other members" in third.tail(), f"{code}:\n{third.tail()}")
+        check(code == 1 and "has a different member list" in third.tail(), f"{code}:\n{third.tail()}")
         third.kill()
         (third.directory / "config.toml").write_text(good)
         third.start()

@@ -137,9 +137,9 @@ def secret_rotation_refused():
         with subprocess.Popen([str(part) for part in command], stderr=subprocess.PIPE, text=True) as waiting:
             said = waiting.stderr.readline()
             waiting.kill()
-        check("being replaced" in said, f"a token while the secret is replaced: {said}")
+        check("secret rotation is in progress" in said, f"a token while the secret is replaced: {said}")
         other = rotated.rotate(rotated.copy("other"), check=False)
-        check(other.returncode == 1 and "node 1" in other.stderr and "somebody else" in other.stderr, f"{other}")
+        check(other.returncode == 1 and "node 1" in other.stderr and "another rotation" in other.stderr, f"{other}")
         rotated.files[1].chmod(0o600)
         rotated.rotate()
         rotated.check_replaced()

@@ -43,7 +43,7 @@ def local_socket():
         for mode in (0o600, 0o666):
             socket.chmod(mode)
             denied = run(*NOBODY, program, "--socket", socket, "status", check=False)
-            check(denied.returncode == 1 and "answers only root" in denied.stderr, f"{denied}")
+            check(denied.returncode == 1 and "permission denied; run as root" in denied.stderr, f"{denied}")
         first.kill()
         dead = by_socket(socket, "status", check=False)
         check(dead.returncode == 3 and len(dead.stderr.splitlines()) == 1, f"{dead}")
@@ -64,4 +64,4 @@ def with_own_authority():
         reaches_all(socket)
         copy = cluster.directory / "operator.pem"
         refused = by_socket(socket, "certs", "operator", "--out", copy, check=False)
-        check(refused.returncode == 1 and "your own authority" in refused.stderr and not copy.exists(), f"{refused}")
+        check(refused.returncode == 1 and "external CA" in refused.stderr and not copy.exists(), f"{refused}")

@@ -56,7 +56,7 @@ def stop_alone():
                 node.kill()
             code = survivor.stop()
             check(code == 0, f"exit code {code}")
-            check("did not take leadership over in time" not in survivor.log.read_text(), "it waited for peers that are dead")
+            check("leadership transfer to node" not in survivor.log.read_text(), "it waited for peers that are dead")
             cluster.start()
 
 

@@ -206,7 +206,7 @@ def secret_refused():
         wait_for(lambda: not status(first)["nodes"][2]["reachable"], "node 3 with another secret is unreachable", 20)
         check(third.registry().request("GET", "/readyz").status == 503, "ready with another secret")
         stranger = clusterctl(first, "member", "add", f"9={third.grpc}", "--timeout", "20", check=False)
-        check(stranger.returncode == 1 and "has another secret" in stranger.stderr, f"{stranger}")
+        check(stranger.returncode == 1 and "has a different secret" in stranger.stderr, f"{stranger}")
         for node in (first, second):
             whole(node.registry(), "team/app", image, "v1")
         third.stop()
@@ -241,7 +241,7 @@ def secret_own():
         second.start()
         second.wait_answers()
         alone = clusterctl(second, "--secret-file", copy, "certs", "rotate", check=False)
-        check(alone.returncode == 1 and "no cluster yet" in alone.stderr and copy.read_text() == text, f"{alone}")
+        check(alone.returncode == 1 and "not a member of a cluster yet" in alone.stderr and copy.read_text() == text, f"{alone}")
         clusterctl(first, "--secret-file", made, "member", "add", f"2={second.grpc}")
         whole(second.registry(), "team/app", image, "v1")
         with tempfile.TemporaryDirectory() as home:
@@ -286,10 +286,10 @@ def join_token():
         late = token(3, "--valid", "1")
         # Of the second node: it was used.
         again = clusterctl(second, *owner, "member", "token", "2", check=False)
-        check(again.returncode == 1 and "used once" in again.stderr and len(again.stderr.splitlines()) == 1, f"{again}")
+        check(again.returncode == 1 and "cannot be reused" in again.stderr and len(again.stderr.splitlines()) == 1, f"{again}")
         for text, words in (
             (late.read_text(), "for node 3, this is node 4"),
-            ("argosy-join-AAAA", "no join token"),
+            ("argosy-join-AAAA", "join token is malformed"),
             (damaged(token(4).read_text()), "another cluster"),
         ):
             file = Path(home) / "bad"

@@ -50,7 +50,7 @@ def versions():
         third.start()
         code, third.process = third.process.wait(120), None
         said = third.tail(3)
-        known = f"this program is too old: it knows feature level 1, and the cluster uses {level(first)}"
+        known = f"this binary is too old: it supports feature level 1, and the cluster uses {level(first)}"
         check(code == 1 and known in said and "fsck" not in said, f"exit code {code} of an old program:\n{said}")
         fourth.environment = OLD
         fourth.start()

@@ -64,7 +64,7 @@ fn judge(replies: &[CheckReply]) -> Result<(), CommandError> {
     let refused = |text: String| Err(CommandError::Refused(text));
     if let Some(reply) = replies.iter().find(|reply| !reply.violations.is_empty()) {
         return refused(format!(
-            "node {}: {} laws of the state are violated, the first: {}",
+            "node {}: {} invariant violations, the first: {}",
             reply.node_id,
             reply.violations.len(),
             reply.violations[0]
@@ -82,7 +82,9 @@ fn judge(replies: &[CheckReply]) -> Result<(), CommandError> {
         }
     }
     if !at_one_index(replies) {
-        return refused("the nodes were never at one index; try again under less load".into());
+        return refused(
+            "failed to compare the nodes at the same log index; retry under less load".into(),
+        );
     }
     Ok(())
 }
@@ -141,10 +143,13 @@ mod tests {
             "{differ}"
         );
         let moving = text(&[reply(1, 7, "a"), reply(2, 8, "b")]).unwrap_err();
-        assert!(moving.contains("never at one index"), "{moving}");
+        assert!(moving.contains("at the same log index"), "{moving}");
         let mut broken = reply(2, 7, "a");
         broken.violations.push("law".into());
         let violated = text(&[reply(1, 7, "a"), broken]).unwrap_err();
-        assert!(violated.starts_with("node 2: 1 laws"), "{violated}");
+        assert!(
+            violated.starts_with("node 2: 1 invariant violations"),
+            "{violated}"
+        );
     }
 }

@@ -45,11 +45,11 @@ pub(crate) async fn run(
 
 fn describe_copy(copy: Option<&LocalCopy>, now_ms: u64) -> String {
     let Some(copy) = copy else {
-        return "did not answer".to_owned();
+        return "unreachable".to_owned();
     };
     let bytes = match copy.size_bytes {
         Some(size_bytes) => format!("has {}", output::size(size_bytes)),
-        None => "has no bytes".to_owned(),
+        None => "has no copy".to_owned(),
     };
     let tickets = copy.tickets.iter();
     let tickets: Vec<String> = tickets
@@ -144,8 +144,8 @@ mod tests {
             size_bytes: None,
             tickets: Vec::new(),
         };
-        assert_eq!(describe_copy(None, 0), "did not answer");
-        assert_eq!(describe_copy(Some(&copy), 0), "has no bytes");
+        assert_eq!(describe_copy(None, 0), "unreachable");
+        assert_eq!(describe_copy(Some(&copy), 0), "has no copy");
         copy.size_bytes = Some(2048);
         assert_eq!(describe_copy(Some(&copy), 0), "has 2.0 KiB");
         copy.tickets = vec![

@@ -23,27 +23,27 @@ const PAGE: u32 = 1000;
 /// What to do with garbage collection.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show whether it runs, what waits and what was collected.
+    /// Show garbage collection state, pending work and totals.
     Status,
-    /// Do a round now, and say what it did.
+    /// Run one garbage collection round now and print the result.
     Run,
-    /// Show what will be collected, why and when, and how much comes free, without changing anything.
+    /// Show what would be collected, why and when, and the space freed. Changes nothing.
     DryRun {
-        /// At most this many.
+        /// Maximum number of candidates to list.
         #[arg(long, default_value_t = 10_000)]
         limit: usize,
     },
-    /// Stop it on all nodes, until `resume`.
+    /// Pause garbage collection on all nodes until `gc resume`.
     Pause {
-        /// Why; shown in the status.
+        /// Reason to show in `gc status`.
         #[arg(long, default_value = "paused by an operator")]
         reason: String,
     },
-    /// Let it go on.
+    /// Resume garbage collection.
     Resume,
-    /// Say why a blob or manifest is kept, or when and why it goes.
+    /// Explain why a blob or manifest is kept, or when and why it is collected.
     Explain {
-        /// Its digest.
+        /// Blob or manifest digest.
         digest: String,
     },
 }
@@ -67,7 +67,7 @@ pub(crate) async fn run(
         Command::Resume => {
             let request = client::request(GcResumeRequest {});
             client::gc(endpoints).await?.resume(request).await?;
-            say(format, "garbage collection goes on");
+            say(format, "garbage collection resumed");
             Ok(())
         }
         Command::Explain { digest } => explain::run(endpoints, format, digest).await,
@@ -137,7 +137,7 @@ fn print_status(status: &GcStatusReply) {
         None => println!("running   epoch {}", status.epoch),
     }
     println!(
-        "a blob that nothing names stays for {}, is condemned after {}, deleted after {}; deletes can be undone for {}",
+        "an unreferenced blob is kept for {}, condemned after {}, deleted after {}; deletes can be undone for {}",
         output::duration(limits.grace_ms),
         output::duration(limits.condemn_delay_ms),
         output::duration(limits.quarantine_ms),
@@ -161,14 +161,14 @@ fn print_status(status: &GcStatusReply) {
         output::size(sweep.trash_bytes)
     );
     if !status.is_automatic {
-        println!("it starts no rounds by itself (gc.enabled = false)");
+        println!("automatic rounds are disabled on this node (gc.enabled = false)");
     }
     if let Some(manifests) = status.verifying_manifests {
-        println!("a scan of all manifests is under way, {manifests} so far");
+        println!("full manifest scan in progress: {manifests} scanned");
     }
     if let (Some(round), Some(age_ms)) = (&status.last_round, status.last_round_age_ms) {
         println!(
-            "\nits last of {} rounds ({} found something to do), {} ago:",
+            "\nlast of {} rounds on this node ({} had work), {} ago:",
             status.rounds,
             status.busy_rounds,
             output::duration(age_ms)
@@ -190,10 +190,7 @@ fn print_waiting(status: &GcStatusReply) {
             "blobs without a repository",
         ),
         (waiting.condemned_blobs_since_ms, "condemned blobs"),
-        (
-            waiting.empty_repositories_since_ms,
-            "repositories without content",
-        ),
+        (waiting.empty_repositories_since_ms, "empty repositories"),
     ] {
         if let Some(since_ms) = since_ms {
             let age_ms = status.now_ms.saturating_sub(since_ms);
@@ -259,7 +256,10 @@ fn print_round(round: &GcRound) {
         (round.purged_manifests, "deleted manifests purged"),
         (round.collected_manifests, "untagged manifests deleted"),
         (round.removed_repositories, "empty repositories removed"),
-        (round.verified_manifests, "manifests scanned to confirm it"),
+        (
+            round.verified_manifests,
+            "manifests scanned for verification",
+        ),
         (
             round.unverified_blobs,
             "condemned blobs wait for the next scan of all manifests",
@@ -278,7 +278,7 @@ fn print_round(round: &GcRound) {
         }
     }
     if round.is_more_due {
-        println!("more is due, and left to the next round");
+        println!("more work remains for the next round");
     }
 }
 
@@ -337,7 +337,7 @@ async fn dry_run(endpoints: &Endpoints, format: Format, limit: usize) -> Result<
                 output::size(freed.copy_bytes)
             );
             if is_partial {
-                println!("there are more: see --limit");
+                println!("list truncated; raise --limit to see more");
             }
         }
     }

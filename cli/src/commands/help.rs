@@ -10,7 +10,7 @@ use crate::client::CommandError;
 /// How to write the manual.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManArguments {
-    /// Write a page for each command into this directory, such as /usr/local/share/man/man1. It is made if need be.
+    /// Write one man page per command to this directory, such as /usr/local/share/man/man1. Created if missing.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -36,6 +36,9 @@ pub(crate) fn man(command: Command, arguments: ManArguments) -> Result<(), Comma
         }
     };
     let place = arguments.dir.as_ref();
-    let place = place.map_or_else(|| "the manual".to_owned(), |dir| dir.display().to_string());
+    let place = place.map_or_else(
+        || "the man page".to_owned(),
+        |dir| dir.display().to_string(),
+    );
     written.map_err(|error| CommandError::Refused(format!("cannot write {place}: {error}")))
 }

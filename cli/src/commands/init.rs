@@ -11,7 +11,7 @@ use crate::voters;
 /// Arguments of `init`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// A first member and its gRPC address; repeat for each. Each must run with cluster.wait_for_init.
+    /// Node ID and gRPC address of an initial member; repeat for each. All must run with cluster.wait_for_init.
     #[arg(long = "member", value_name = "ID=HOST:PORT", required = true, value_parser = client::parse_member)]
     members: Vec<(u64, String)>,
 }

@@ -16,12 +16,12 @@ const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// What to do with the leader.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Give leadership to another voter, for example before the leader is stopped. May be repeated after an error.
+    /// Transfer leadership to another voter, for example before stopping the leader. Safe to retry.
     Transfer {
-        /// Who shall lead; the voter that lacks the fewest log entries otherwise.
+        /// Node ID of the new leader. Defaults to the most up-to-date voter.
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         to: Option<u64>,
-        /// Give up after this time; at most 60.
+        /// Timeout, at most 60 seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
         timeout: u64,
     },
@@ -47,11 +47,11 @@ pub(crate) async fn run(
     };
     match format {
         Format::Json => println!("{:#}", json!({ "leader": leader })),
-        Format::Table => println!("node {leader} leads"),
+        Format::Table => println!("node {leader} is the leader"),
     }
     match to {
         Some(wanted) if wanted != leader => Err(CommandError::Refused(format!(
-            "an election came between; this command may be repeated to have node {wanted} lead"
+            "another node won the election; retry to transfer leadership to node {wanted}"
         ))),
         _ => Ok(()),
     }

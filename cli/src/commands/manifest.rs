@@ -10,19 +10,19 @@ use crate::output::{self, Format};
 /// What to do with deleted manifests.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show deleted manifests that can be restored, and until when.
+    /// List deleted manifests and how long they can still be restored.
     ListDeleted {
-        /// Only of this repository.
+        /// List only this repository.
         repository: Option<String>,
-        /// At most this many.
+        /// Maximum number of manifests to list.
         #[arg(long, default_value_t = 1000)]
         limit: usize,
     },
-    /// Bring a deleted manifest back, with the tags it had that do not exist now.
+    /// Restore a deleted manifest, and those of its tags that have not been reused.
     Restore {
-        /// The repository.
+        /// Repository name, or REPOSITORY@DIGEST.
         repository: String,
-        /// Its digest.
+        /// Manifest digest, unless given as REPOSITORY@DIGEST.
         digest: String,
     },
 }
@@ -49,9 +49,9 @@ pub(crate) async fn run(
             let tags = client.restore_manifest(request).await?.into_inner().tags;
             match format {
                 Format::Json => println!("{:#}", json!({ "tags": tags })),
-                Format::Table if tags.is_empty() => println!("{repository}@{digest} is back"),
+                Format::Table if tags.is_empty() => println!("restored {repository}@{digest}"),
                 Format::Table => println!(
-                    "{repository}@{digest} is back, with the tags {}",
+                    "restored {repository}@{digest} with tags {}",
                     tags.join(", ")
                 ),
             }

@@ -23,62 +23,61 @@ const VOTE_TIME: Duration = Duration::from_secs(75);
 /// What to do with members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print a token with which a new node gets the secret of the cluster (`cluster.join_token_file`).
+    /// Issue a join token, which a new node exchanges for the cluster secret (`cluster.join_token_file`).
     Token {
-        /// The number the new node will have.
+        /// ID of the new node.
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         node: u64,
-        /// How long it is good.
+        /// Token lifetime.
         #[arg(long, value_name = "SECONDS", default_value_t = 3_600, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
         valid: u64,
     },
-    /// Show who belongs to the cluster, who votes, who leads, and who answers.
+    /// List members with their addresses, roles and readiness.
     List,
-    /// Add a member and wait until it serves. The new node must run with cluster.wait_for_init and an empty data
-    /// directory. An edge becomes a learner by itself. May be repeated after an error.
+    /// Add a member and wait until it is ready. The new node must run with cluster.wait_for_init and an empty data
+    /// directory. An edge is always added as a learner. Safe to retry.
     Add {
-        /// The new node and its gRPC address.
+        /// ID and gRPC address of the new node.
         #[arg(value_name = "ID=HOST:PORT", value_parser = client::parse_member)]
         member: (u64, String),
-        /// Give up after this time; a new voter may have to copy the whole state first.
+        /// Timeout; allow time for the new node to receive a snapshot.
         #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
         timeout: u64,
-        /// Without a vote: it keeps copies and serves, and does not count for the quorum.
+        /// Add as a learner, which stores copies and serves requests but does not count towards the quorum.
         #[arg(long)]
         learner: bool,
     },
-    /// Give a member that has none a vote.
+    /// Promote a learner to voter.
     Promote {
-        /// The node.
+        /// Node ID.
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         node: u64,
     },
-    /// Take the vote of a member. It keeps its copies and goes on serving.
+    /// Demote a voter to learner. It keeps its copies and continues to serve requests.
     Demote {
-        /// The node.
+        /// Node ID.
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         node: u64,
-        /// Leave fewer than three voters, which do not survive the loss of one.
+        /// Allow fewer than three voters to remain; the cluster then tolerates no voter failure.
         #[arg(long)]
         allow_few: bool,
     },
-    /// Put an empty node in the place of another one, which may be dead: add, drain, remove. It votes if that one did. May
-    /// be repeated after an error.
+    /// Replace a live or dead member with an empty node: add, drain, remove. The new node is a voter if the old one
+    /// was. Safe to retry.
     Replace {
-        /// The node that goes.
+        /// ID of the node to replace.
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         old: u64,
-        /// The new node, with a number that was never used, and its gRPC address.
+        /// ID and gRPC address of the new node. The ID must never have been used.
         #[arg(value_name = "ID=HOST:PORT", value_parser = client::parse_member)]
         new: (u64, String),
-        /// Give up after this time; the new node may have to copy everything first.
+        /// Timeout; allow time for the new node to receive a snapshot and blobs.
         #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
         timeout: u64,
     },
-    /// Let a node give its copies away, and wait until it can be removed. It goes on serving.
+    /// Copy a node's blobs to other nodes and wait until it can be removed. It continues to serve requests.
     Drain(removal::DrainArguments),
-    /// Remove a node that drained, or one that is down, for good. Its number is never used again. May be repeated after an
-    /// error.
+    /// Permanently remove a node that is drained or down. Its ID cannot be reused. Safe to retry.
     Remove(removal::RemoveArguments),
 }
 
@@ -106,7 +105,7 @@ pub(crate) async fn run(
             let role = if added.learner { "learner" } else { "voter" };
             match format {
                 Format::Json => println!("{:#}", json!({ "added": id, "role": role })),
-                Format::Table => println!("node {id} is a {role} and serves"),
+                Format::Table => println!("node {id} is a {role} and is ready"),
             }
             voters::advise(endpoints, &added.voters);
             Ok(())
@@ -118,7 +117,7 @@ pub(crate) async fn run(
         Command::Replace { old, new, timeout } => {
             let deadline = Instant::now() + Duration::from_secs(timeout);
             if old == new.0 {
-                let reason = "a number is never used again; give the new node another one";
+                let reason = "node IDs cannot be reused; give the new node a different ID";
                 return Err(CommandError::Usage(reason.to_owned()));
             }
             let status = client::status(endpoints).await?;
@@ -141,7 +140,7 @@ fn shall_vote(members: &[Member], old: u64, new: u64) -> Result<bool, CommandErr
         (_, Some(true)) => Ok(true),
         (Some(vote), _) | (None, Some(vote)) => Ok(vote),
         (None, None) => Err(CommandError::Refused(format!(
-            "node {old} does not belong to the cluster; a node that replaces none is added with member add"
+            "node {old} is not a member of the cluster; use `member add` to add a node without replacing one"
         ))),
     }
 }
@@ -188,8 +187,8 @@ async fn change_vote(
     let reply = client::insist_through_election(endpoints, attempt).await?;
     match (format, vote) {
         (Format::Json, _) => println!("{:#}", json!({ "node": node, "voter": vote })),
-        (Format::Table, true) => println!("node {node} votes"),
-        (Format::Table, false) => println!("node {node} does not vote"),
+        (Format::Table, true) => println!("node {node} is a voter"),
+        (Format::Table, false) => println!("node {node} is a learner"),
     }
     voters::advise(endpoints, &reply.voters);
     Ok(())
@@ -329,13 +328,13 @@ impl NewNode {
     /// How far it is.
     fn progress(&self, index: Option<u64>) -> String {
         match &self.seen {
-            Seen::Nothing => "was not asked yet".to_owned(),
-            Seen::Silent(reason) => format!("does not answer ({reason})"),
+            Seen::Nothing => "has not been contacted yet".to_owned(),
+            Seen::Silent(reason) => format!("is unreachable ({reason})"),
             Seen::Answer(reply) => {
                 let role = if self.is_voter(reply) {
-                    "votes"
+                    "is a voter"
                 } else {
-                    "has no vote yet"
+                    "is not a voter yet"
                 };
                 let wanted = index.unwrap_or(reply.committed_index);
                 let ready = if reply.ready {
@@ -346,7 +345,7 @@ impl NewNode {
                 // The log says nothing while the whole state is sent, which may take long.
                 let came = match reply.received_bytes {
                     0 => String::new(),
-                    bytes => format!("{} of the state came, ", output::size(bytes)),
+                    bytes => format!("has received {} of the snapshot, ", output::size(bytes)),
                 };
                 let applied = reply.applied_index;
                 format!("{role}, {came}has applied {applied} of {wanted} log entries, {ready}")
@@ -356,8 +355,8 @@ impl NewNode {
 
     fn too_late(&self, index: u64) -> CommandError {
         CommandError::Refused(format!(
-            "node {} does not serve yet: it {}. It goes on by itself; `{}` shows how far it is, and this command may be \
-             repeated",
+            "timed out waiting for node {}: it {}. The join continues in the background; check it with `{}`, or \
+             retry this command",
             self.id,
             self.progress(Some(index)),
             self.itself.command("status")
@@ -441,7 +440,7 @@ mod tests {
     #[test]
     fn an_error_says_how_far_it_is() {
         let late = node(answer(false, 6, false)).too_late(7).to_string();
-        for part in ["node 4", "no vote yet", "6 of 7", "no leader is known"] {
+        for part in ["node 4", "not a voter yet", "6 of 7", "no leader is known"] {
             assert!(late.contains(part), "{late}");
         }
         let reply = StatusReply {
@@ -449,6 +448,9 @@ mod tests {
             ..StatusReply::default()
         };
         let progress = node(Seen::Answer(Box::new(reply))).progress(None);
-        assert!(progress.contains("3.0 MiB of the state came"), "{progress}");
+        assert!(
+            progress.contains("received 3.0 MiB of the snapshot"),
+            "{progress}"
+        );
     }
 }

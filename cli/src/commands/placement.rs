@@ -24,21 +24,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// What to do about placement.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print the rules, as a file that `placement set` takes.
+    /// Print the placement rules as a file for `placement set`.
     Rules,
-    /// Replace all rules by those of a file.
+    /// Replace all placement rules with those in a file.
     Set {
-        /// Rules in TOML.
+        /// TOML file of placement rules.
         file: PathBuf,
-        /// Change nothing, and tell how many copies would have to be made and dropped.
+        /// Show how many copies would be created and dropped, without changing the rules.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Show how the rules are fulfilled, and what depends on each region and zone.
+    /// Show missing and misplaced copies per rule, and the blobs stored in only one region or zone.
     Status,
-    /// Show where a blob is and by whose right, or whether anything of a repository is outside its regions.
+    /// Show a blob's copies and the rules that allow them, or a repository's copies outside its regions.
     Explain {
-        /// A digest, or the name of a repository.
+        /// Blob digest or repository name.
         #[arg(value_name = "DIGEST|REPOSITORY")]
         what: String,
     },
@@ -119,11 +119,12 @@ async fn set(
             "{:#}",
             json!({ "revision": revision, "nodes_behind": behind })
         ),
-        Format::Table => println!("rules of revision {revision} are in force"),
+        Format::Table => println!("placement rules of revision {revision} are active"),
     }
     for node in behind {
         eprintln!(
-            "clusterctl: node {node} has not got them yet: until it has, it takes uploads by the old rules"
+            "clusterctl: node {node} has not confirmed the new rules; it places uploads by the old rules until it \
+             catches up"
         );
     }
     Ok(())
@@ -169,7 +170,11 @@ async fn explain(
         (Some(blob), _, Format::Table) => print_lines(&describe_blob(&blob)),
         (None, Some(placed), Format::Json) => println!("{:#}", repository_as_json(&what, &placed)),
         (None, Some(placed), Format::Table) => print_lines(&describe_repository(&what, &placed)),
-        (None, None, _) => return Err(CommandError::Refused("the node told nothing".into())),
+        (None, None, _) => {
+            return Err(CommandError::Refused(
+                "the node sent an empty response".into(),
+            ));
+        }
     }
     Ok(())
 }
@@ -276,10 +281,10 @@ fn print_status(reply: &PlacementStatusReply) {
     print_rules(&reply.rules);
     match reply.recounting.as_deref() {
         None => {}
-        Some("") => println!("\nrepositories are about to get their new rules"),
-        Some(name) => println!(
-            "\nrepositories are getting their new rules, in the order of their age: now {name}"
-        ),
+        Some("") => println!("\nthe new rules are about to be applied to repositories"),
+        Some(name) => {
+            println!("\napplying the new rules to repositories, oldest first: now at {name}")
+        }
     }
     if reply.places.is_empty() {
         return;
@@ -307,7 +312,7 @@ fn describe_copy(copy: &PlacedCopy) -> String {
         false => format!(" in {}", place.join(", zone ")),
     };
     let right = match &copy.allowed_by[..] {
-        [] => "no rule allows it there: it goes when the others are there".to_owned(),
+        [] => "misplaced, will be dropped once the required copies exist".to_owned(),
         rules => format!("allowed by rule {}", numbers(rules)),
     };
     format!(
@@ -335,7 +340,7 @@ fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
     }
     lines.extend(blob.copies.iter().map(describe_copy));
     lines.push(match &blob.makers[..] {
-        _ if blob.condemned => "condemned: no copy is made".to_owned(),
+        _ if blob.condemned => "condemned: missing copies are not repaired".to_owned(),
         [] => "no copy is missing".to_owned(),
         makers => format!("a copy is missing on node {}", numbers(makers)),
     });
@@ -357,7 +362,7 @@ fn describe_repository(name: &str, placed: &RepositoryPlacement) -> Vec<String> 
         return lines;
     }
     lines.push(format!(
-        "{} copies are outside these regions, {} of them by the right of no other repository",
+        "{} copies are outside these regions, {} of them not allowed by another repository's rule",
         placed.outside_copies, placed.misplaced_copies
     ));
     let outside = placed.outside.iter();
@@ -384,7 +389,7 @@ mod tests {
             "copy on node 4 in us, zone us-1, which is up: allowed by rule 1, 3"
         );
         copy.allowed_by.clear();
-        assert!(describe_copy(&copy).contains("no rule allows it there"));
+        assert!(describe_copy(&copy).contains("misplaced, will be dropped"));
         let mut placed = RepositoryPlacement::default();
         let proof = "no copy of any blob is outside these regions";
         assert_eq!(describe_repository("a", &placed)[1], proof);

@@ -35,13 +35,14 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         return Ok(());
     }
     let (node, silent) = (plan.node, listed(&plan.silent));
-    println!("voters that do not answer: {silent}. Start them if you can: then nothing is lost.");
+    println!("unreachable voters: {silent}. Restart them if you can: that loses no data.");
     println!(
-        "Else node {node} can go on alone. Lost is what was acknowledged after log entry {}, and {} blobs without a copy there.",
+        "Otherwise recover from node {node} alone. This loses writes acknowledged after log index {}, and {} \
+         blobs that have no copy on that node.",
         plan.last_log_index, plan.blobs_elsewhere
     );
     println!(
-        "Stop all nodes, the others for good. Then type on the machine of node {node}, as the user of the node:"
+        "Stop all nodes, the others permanently. Then run on the host of node {node}, as the user that runs the node:"
     );
     println!(
         "    argosy recover --config FILE --without {}",
@@ -91,13 +92,13 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
             let leader = (reply.last_log_term, reply.last_log_leader);
             (leader, reply.last_log_index, reply.local_blobs)
         })
-        .ok_or("no voter of a cluster answers; start one, or restore a backup")?;
+        .ok_or("no voter is reachable; start one, or restore a backup")?;
     let all = voters(best);
     let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
     let (answering, silent): (Vec<u64>, Vec<u64>) = all.iter().copied().partition(answers);
     if answering.len() > silent.len() {
         return Err(format!(
-            "the quorum is not lost: voters {} answer; see that they reach each other",
+            "the quorum is not lost: voters {} are reachable; check the network between them",
             listed(&answering)
         ));
     }
@@ -165,7 +166,11 @@ mod tests {
     #[test]
     fn a_quorum_that_lives_is_not_left() {
         let majority = [1, 2, 4].map(|node| reply(node, 1, 9));
-        assert!(plan(&majority).unwrap_err().contains("voters 1,2,4 answer"));
+        assert!(
+            plan(&majority)
+                .unwrap_err()
+                .contains("voters 1,2,4 are reachable")
+        );
         // The operator reaches only one node, but that one reaches the others.
         let ready = StatusReply {
             ready: true,

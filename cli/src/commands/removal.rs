@@ -19,16 +19,16 @@ const REMOVE_TIME: Duration = Duration::from_secs(3_600);
 /// Which node shall drain.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct DrainArguments {
-    /// The node.
+    /// Node ID.
     #[arg(value_name = "NODE", value_parser = value_parser!(u64).range(1..))]
     node: u64,
-    /// Take it back: the node counts again.
+    /// Cancel the drain, so that the node's copies count again.
     #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
     undo: bool,
-    /// Do not wait; the node goes on by itself.
+    /// Return immediately; the drain continues in the background.
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-    /// Wait no longer than this; the node then goes on by itself.
+    /// Stop waiting after this timeout; the drain continues in the background.
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u64).range(1..=2_592_000))]
     timeout: Option<u64>,
 }
@@ -36,13 +36,13 @@ pub(crate) struct DrainArguments {
 /// Which node shall go.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RemoveArguments {
-    /// The node.
+    /// Node ID.
     #[arg(value_name = "NODE", value_parser = value_parser!(u64).range(1..))]
     node: u64,
-    /// Give up copies that the others have too few of, even the last ones, and list their blobs.
+    /// Remove the node even if blobs become under-replicated or lost, and list those blobs.
     #[arg(long)]
     force: bool,
-    /// Leave fewer than three voters, which do not survive the loss of one.
+    /// Allow fewer than three voters to remain; the cluster then tolerates no voter failure.
     #[arg(long)]
     allow_few: bool,
 }
@@ -68,7 +68,7 @@ pub(crate) async fn drain(
         Format::Table if arguments.undo => println!("node {node} is {}", reply.state),
         Format::Table if reply.needed_blobs == 0 => {
             let remove = endpoints.command(&format!("member remove {node}"));
-            println!("node {node} holds nothing that others lack; it may go: {remove}");
+            println!("node {node} is drained; remove it with: {remove}");
         }
         Format::Table => println!("node {node}: {}", progress(&reply, &reply, Duration::ZERO)),
     }
@@ -91,7 +91,8 @@ async fn wait_until_drained(
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(CommandError::Refused(format!(
-                "node {node} cannot go yet: {said}. It goes on by itself; this command may be repeated"
+                "timed out draining node {node}: {said}. The drain continues in the background; retry this \
+                 command to keep waiting"
             )));
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -167,7 +168,7 @@ async fn remove_until(
                 .given_up_blobs
                 .saturating_sub(reply.given_up.len() as u64);
             if more > 0 {
-                println!("and {more} more; the log of the leader names them");
+                println!("and {more} more, listed in the leader's log");
             }
             println!("node {node} is removed; stop it, and never start it with this data again");
         }
@@ -183,7 +184,7 @@ async fn tell_copies(endpoints: &Endpoints, node: u64) -> ! {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let copies = ask(endpoints, node, None).await.map(|now| now.blobs).ok();
         if let Some(copies) = copies.filter(|_| copies != told) {
-            eprintln!("node {node}: {copies} copies are still counted on it");
+            eprintln!("node {node}: {copies} copies left to release");
             told = Some(copies);
         }
     }
@@ -219,7 +220,7 @@ async fn look(
     // Another operator took it back, or a node that was down is there again.
     match now.state == "up" {
         true => Err(CommandError::Refused(format!(
-            "node {node} does not drain any more, it is up; this command may be repeated"
+            "node {node} is up and no longer draining; retry this command to drain it"
         ))),
         false => Ok(now),
     }

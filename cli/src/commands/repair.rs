@@ -10,7 +10,7 @@ use crate::output::{self, Format};
 /// What to ask about repair.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show missing copies, what each node does about them, and which nodes count.
+    /// Show missing copies, and each node's state and repair activity.
     Status,
 }
 
@@ -62,7 +62,7 @@ fn as_json(replies: &[RepairStatusReply]) -> Value {
 fn print_tables(replies: &[RepairStatusReply]) {
     if let Some(first) = replies.first() {
         println!(
-            "blobs that lack copies {}   missing copies {}\n",
+            "under-replicated blobs {}   missing copies {}\n",
             first.under_replicated_blobs, first.missing_copies
         );
     }
@@ -96,7 +96,7 @@ fn print_tables(replies: &[RepairStatusReply]) {
     let silent = replies.iter().flat_map(|reply| &reply.nodes);
     for node in silent.filter(|node| node.silent_ms.is_some() || node.state != "up") {
         println!(
-            "node {} is {}, silent for {} s",
+            "node {} is {}, unreachable for {} s",
             node.node_id,
             node.state,
             node.silent_ms.unwrap_or(0) / 1000
@@ -115,12 +115,10 @@ fn describe_checks(reply: &RepairStatusReply) -> String {
         wait_ms => format!("in {}", output::duration(wait_ms)),
     };
     match reply.checked_ago_ms {
-        None => format!("directory not compared with the state since the start, first {next}"),
+        None => format!("blob directory not checked since startup, first check {next}"),
         Some(ago_ms) => {
             let ago = output::duration(ago_ms);
-            format!(
-                "directory compared with the state {times} since the start, last {ago} ago, next {next}"
-            )
+            format!("blob directory checked {times} since startup, last {ago} ago, next {next}")
         }
     }
 }
@@ -132,8 +130,8 @@ fn describe_bad_copies(reply: &RepairStatusReply) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{} suspect copies are being read again; since the start {} were found damaged or missing, {} of them moved to \
-         quarantine, {} reported lost",
+        "{} suspect copies are being verified; since startup {} were found damaged or missing, {} of them \
+         quarantined, {} reported lost",
         reply.suspect_copies, counts.damaged, counts.quarantined, counts.reported_lost
     ))
 }
@@ -158,7 +156,7 @@ mod tests {
         };
         assert_eq!(
             describe_checks(&reply),
-            "directory not compared with the state since the start, first in 1 min 1 s"
+            "blob directory not checked since startup, first check in 1 min 1 s"
         );
         assert_eq!(describe_bad_copies(&reply), None);
         reply.counts = Some(HealCounts {
@@ -172,11 +170,11 @@ mod tests {
         reply.suspect_copies = 4;
         assert_eq!(
             describe_checks(&reply),
-            "directory compared with the state 2 times since the start, last 5 s ago, next now"
+            "blob directory checked 2 times since startup, last 5 s ago, next now"
         );
         let copies = describe_bad_copies(&reply).unwrap();
         assert!(
-            copies.starts_with("4 suspect copies are being read again"),
+            copies.starts_with("4 suspect copies are being verified"),
             "{copies}"
         );
         assert!(

@@ -10,9 +10,9 @@ use crate::output::{self, Format};
 /// What to do with the scrub.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Read every blob and manifest again now, on every node that answers.
+    /// Start verifying all blobs and manifests on every reachable node.
     Start,
-    /// Show how far each node is and what it found.
+    /// Show each node's scrub progress and findings.
     Status,
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(
         (Command::Start, Format::Json) => println!("{:#}", json!({ "scrubbing": started })),
         (Command::Start, Format::Table) => started
             .iter()
-            .for_each(|node_id| println!("node {node_id} scrubs")),
+            .for_each(|node_id| println!("node {node_id}: scrub started")),
         (Command::Status, Format::Json) => println!("{:#}", as_json(&replies)),
         (Command::Status, Format::Table) => print_tables(&replies),
     }
@@ -93,13 +93,13 @@ fn print_tables(replies: &[ScrubStatusReply]) {
     for reply in replies {
         for digest in &reply.unrecoverable {
             println!(
-                "node {}: {digest} is damaged, and the last copy",
+                "node {}: the last copy of {digest} is damaged",
                 reply.node_id
             );
         }
         for digest in &reply.damaged_manifests {
             println!(
-                "node {}: manifest {digest} is damaged in its state",
+                "node {}: manifest {digest} is damaged in its metadata store",
                 reply.node_id
             );
         }

@@ -38,7 +38,7 @@ struct Row {
 /// How to look.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Look again and again, with so many seconds in between, until interrupted.
+    /// Refresh at this interval (2 seconds if omitted) until interrupted.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2",
         value_parser = clap::value_parser!(u64).range(1..))]
     watch: Option<u64>,
@@ -273,7 +273,7 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row]) {
     for member in rows.iter().map(|row| &row.member) {
         if member.state == "draining" {
             println!(
-                "node {} drains: {} blobs with {} have to be copied",
+                "node {} is draining: {} blobs with {} have to be copied",
                 member.id,
                 member.needed_blobs,
                 output::size(member.needed_bytes)
@@ -295,7 +295,7 @@ fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
         output::size(totals.blob_bytes)
     );
     println!(
-        "copies {}, {} before a push is acknowledged   missing copies {}, {repairs_running} being made",
+        "copies {}, {} before a push is acknowledged   missing copies {}, {repairs_running} being repaired",
         first.copies, first.write_copies, totals.missing_copies
     );
     let (newest, behind) = held_back_by(first);

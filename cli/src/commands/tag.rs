@@ -10,23 +10,23 @@ use crate::output::{self, Format};
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show where a tag pointed, newest first.
+    /// Show the digests a tag has pointed to, newest first.
     History {
-        /// The repository.
+        /// Repository name, or REPOSITORY:TAG.
         repository: String,
-        /// The tag.
+        /// Tag, unless given as REPOSITORY:TAG.
         tag: String,
-        /// At most this many changes.
+        /// Maximum number of changes to list.
         #[arg(long, default_value_t = 50)]
         limit: u32,
     },
-    /// Bring a deleted tag back, with its manifest if that was deleted too.
+    /// Restore a deleted tag, and its manifest if that was deleted too.
     Restore {
-        /// The repository.
+        /// Repository name, or REPOSITORY:TAG.
         repository: String,
-        /// The tag.
+        /// Tag, unless given as REPOSITORY:TAG.
         tag: String,
-        /// Point it where it pointed at this revision (see `history`), whether it exists now or not.
+        /// Roll the tag back to this revision (see `tag history`), even if the tag still exists.
         #[arg(long)]
         revision: Option<u64>,
     },

@@ -46,7 +46,7 @@ impl RaftNode {
                 });
                 join_all(registered.map(|member| self.look_for(member))).await;
             }
-            Err(error) => tracing::debug!(%error, "the addresses of the members cannot be read"),
+            Err(error) => tracing::debug!(%error, "failed to read member addresses"),
         }
         if !self.is_ready() && !self.is_removed() {
             self.call_on_members().await;
@@ -108,7 +108,7 @@ impl RaftNode {
     pub(crate) fn found(&self, member: &Member) {
         let (node, address) = (member.node, &member.grpc_address);
         if self.cluster.peers.set_found(node, address) {
-            tracing::info!(%node, address, "a member has moved");
+            tracing::info!(%node, address, "member address changed");
         }
     }
 }

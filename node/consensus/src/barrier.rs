@@ -102,7 +102,7 @@ impl Rounds {
         let mut answers = Answers::default();
         match Standing::of(&self.cluster, &self.log).await {
             Ok(own) => answers.add(self.cluster.node, own),
-            Err(error) => tracing::warn!(%error, "the vote of this node cannot be read"),
+            Err(error) => tracing::warn!(%error, "failed to read this node's vote"),
         }
         let mut others = self.cluster.voters_besides(leader.node);
         others.push(Member {
@@ -176,7 +176,7 @@ impl Rounds {
                 Err(Obstacle::NoLeader)
             }
             Err(RaftError::Fatal(fatal)) => {
-                tracing::debug!(error = %log_error(fatal), "no read index");
+                tracing::debug!(error = %log_error(fatal), "failed to get a read index");
                 Err(Obstacle::ShuttingDown)
             }
         }

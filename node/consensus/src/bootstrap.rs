@@ -216,7 +216,7 @@ impl RaftNode {
             PROBE_TIMEOUT,
             client.probe(peers.request(member.node, message)),
         );
-        let silent = |_| Status::deadline_exceeded("no answer");
+        let silent = |_| Status::deadline_exceeded("no response");
         answer
             .await
             .map_err(silent)?
@@ -286,11 +286,11 @@ fn warn_of_silence(silent: &[wire::ProbeMember], is_formed: bool) {
     match is_formed {
         true => tracing::warn!(
             silent,
-            "an empty node waits for a majority of the members before it joins"
+            "this node is empty; waiting for a quorum of members before joining"
         ),
         false => tracing::warn!(
             silent,
-            "a cluster is formed when all its members run; waiting for those that do not answer"
+            "waiting for unreachable members; bootstrap requires all of them"
         ),
     }
 }

@@ -80,9 +80,9 @@ impl RaftNode {
             let hangs = self.disk_hangs();
             match (hung, hangs) {
                 (false, true) => tracing::warn!(
-                    "the disk of the Raft log hangs; this node is not ready and does not lead"
+                    "Raft log disk is stalled; this node is not ready and cannot be leader"
                 ),
-                (true, false) => tracing::info!("the disk of the Raft log answers again"),
+                (true, false) => tracing::info!("Raft log disk is responding again"),
                 _ => {}
             }
             hung = hangs;
@@ -106,7 +106,7 @@ impl RaftNode {
                 }
                 Ok(false) => backoff.next_delay(),
                 Err(error) => {
-                    tracing::debug!(%error, "not settled yet");
+                    tracing::debug!(%error, "failed to reconcile cluster state; retrying");
                     backoff.next_delay()
                 }
             };
@@ -243,7 +243,7 @@ impl RaftNode {
                 _ = interval.tick() => {}
             }
             if let Err(error) = self.tick(&mut clock).await {
-                tracing::debug!(%error, "log time stands still");
+                tracing::debug!(%error, "failed to advance log time");
                 clock = TickClock::default();
             }
         }

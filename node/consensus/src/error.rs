@@ -24,23 +24,23 @@ pub enum StartError {
     },
     /// The disk is an older state of itself: it lacks entries that this node has acknowledged (fault F-33).
     #[error(
-        "the disk of node {node} was put back to an older state, such as a snapshot: it lacks what the node has acknowledged; \
-         replace the node"
+        "the disk of node {node} was rolled back, for example to a disk snapshot, and lacks acknowledged log \
+         entries; replace the node"
     )]
     DiskWentBack {
         /// This node.
         node: NodeId,
     },
     /// The cluster removed a node with this number. An empty disk under it could vote before it is out.
-    #[error("node {node} was removed from the cluster; a number is never used again")]
+    #[error("node {node} was removed from the cluster; node IDs cannot be reused")]
     Removed {
         /// This node.
         node: NodeId,
     },
     /// The cluster uses what the program does not know.
     #[error(
-        "this program is too old: it knows feature level {known}, and the cluster uses {in_force}; run the version that \
-         the other nodes run, or that ran here before"
+        "this binary is too old: it supports feature level {known}, and the cluster uses {in_force}; run the \
+         version that the other nodes run, or that ran here before"
     )]
     TooOld {
         /// What it knows.
@@ -50,8 +50,8 @@ pub enum StartError {
     },
     /// Members that start together must agree on who they are: two lists could become two clusters.
     #[error(
-        "node {node} is configured with other members: {theirs} there, {ours} here; give every member the same list, \
-         and a node that is to be added later cluster.wait_for_init = true"
+        "node {node} has a different member list: {theirs} there, {ours} here; use the same cluster.members on \
+         all initial members, and cluster.wait_for_init = true on nodes added later"
     )]
     MembersDiffer {
         /// The other member.
@@ -63,7 +63,8 @@ pub enum StartError {
     },
     /// The state lacks entries that the log no longer has.
     #[error(
-        "the state ends at entry {applied}, the log begins behind entry {purged}; replace the node"
+        "gap between state and Raft log: the state ends at index {applied}, the log starts after index {purged}; \
+         replace the node"
     )]
     StateTooOld {
         /// Last entry of the state.
@@ -73,8 +74,8 @@ pub enum StartError {
     },
     /// The log lacks votes or entries that the state has seen.
     #[error(
-        "the log in raft/log is not the one that the state, with entries through {applied}, was made from: it is \
-         older, or its beginning is missing; replace the node"
+        "the log in raft/log does not match the state (applied index {applied}): the log is older, or its \
+         beginning is missing; replace the node"
     )]
     LogLost {
         /// Last entry of the state.
@@ -97,14 +98,14 @@ pub enum MembershipError {
     /// Only the leader changes the membership.
     #[error("{}", .leader.map_or_else(
         || "no leader is known".to_owned(),
-        |id| format!("node {id} leads, not this one"),
+        |id| format!("this node is not the leader; node {id} is"),
     ))]
     NotLeader {
         /// Who leads, when known.
         leader: Option<NodeId>,
     },
     /// Another change is under way.
-    #[error("another membership change is under way")]
+    #[error("another membership change is in progress")]
     Busy,
     /// The cluster was formed before.
     #[error("the cluster is already initialised")]
@@ -121,29 +122,29 @@ pub enum MembershipError {
         lag_entries: u64,
     },
     /// No such node is registered.
-    #[error("node {node} does not belong to the cluster")]
+    #[error("node {node} is not a member of the cluster")]
     Unknown {
         /// Which node.
         node: NodeId,
     },
     /// The number is spent: what is registered under it was removed.
     #[error(
-        "node {node} was removed, and a number is never used again; give the new node another one"
+        "node {node} was removed, and node IDs cannot be reused; give the new node a different ID"
     )]
     Removed {
         /// Which node.
         node: NodeId,
     },
     /// An edge is far away: no decision should have to wait for it.
-    #[error("node {node} is an edge (node.blobs = \"cache\"), and an edge does not vote")]
+    #[error("node {node} is an edge (node.blobs = \"cache\") and cannot be a voter")]
     Edge {
         /// Which node.
         node: NodeId,
     },
     /// The cluster uses what the node's program does not know.
     #[error(
-        "node {node} is too old: its program knows feature level {known}, and the cluster uses {in_force}; start it with \
-         the version that the other nodes run"
+        "node {node} is too old: it supports feature level {known}, and the cluster uses {in_force}; start it \
+         with the version that the other nodes run"
     )]
     TooOld {
         /// Which node.
@@ -162,27 +163,29 @@ pub enum MembershipError {
         needed: u32,
     },
     /// A leader does not remove itself.
-    #[error("node {node} leads; give leadership to another one first (leader transfer)")]
+    #[error("node {node} is the leader; run `leader transfer` first")]
     Leads {
         /// This node.
         node: NodeId,
     },
     /// A node that is up must give its copies away before it goes.
-    #[error("node {node} is up; let it drain first (member drain)")]
+    #[error("node {node} is up; drain it first with `member drain {node}`")]
     NotDraining {
         /// Which node.
         node: NodeId,
     },
     /// A cluster of one or two voters stops with the first loss.
     #[error(
-        "{left} voters would be left, which do not survive the loss of one; --allow-few removes it all the same"
+        "only {left} voters would remain, too few to tolerate a failure; use --allow-few to proceed anyway"
     )]
     TooFewVoters {
         /// Voters without the node.
         left: usize,
     },
     /// Without the node there would be no quorum.
-    #[error("of the voters that would be left {answering} answer, and a majority is {needed}")]
+    #[error(
+        "change would lose quorum: {answering} remaining voters are reachable, {needed} required"
+    )]
     NoMajority {
         /// Those that answer, the leader among them.
         answering: usize,
@@ -191,8 +194,8 @@ pub enum MembershipError {
     },
     /// Copies on the node are needed.
     #[error(
-        "of {copies} blobs on node {node} the others have too few copies, and of {last} of them none; wait until they \
-         have (member drain shows it), or give them up with --force, which lists them"
+        "cannot remove node {node}: {copies} blobs would be under-replicated, {last} of them lost; wait for \
+         `member drain {node}`, or use --force to remove it and list the affected blobs"
     )]
     CopiesLeft {
         /// Which node.
@@ -212,28 +215,28 @@ pub enum MembershipError {
     #[error(transparent)]
     View(#[from] ViewError),
     /// It did not answer in time. It may be busy with the state that it got: trying again is safe.
-    #[error("node {node} does not answer")]
+    #[error("node {node} is unreachable")]
     Silent {
         /// Who should vote, or belong.
         node: NodeId,
     },
     /// It has the log, and did not register in time: it could be an edge. It stays a learner.
-    #[error("node {node} has not introduced itself yet, and gets no vote before that")]
+    #[error("node {node} cannot be promoted until it has registered")]
     NotIntroduced {
         /// Who should vote.
         node: NodeId,
     },
     /// It has not answered for longer than an election takes, so it would not take over.
-    #[error("node {node} does not answer")]
+    #[error("node {node} is unreachable")]
     SilentSuccessor {
         /// Who should lead.
         node: NodeId,
     },
     /// Leadership cannot go to anybody.
-    #[error("no other node with a vote answers")]
+    #[error("cannot transfer leadership: no other voter is reachable")]
     NoSuccessor,
     /// The leader still leads. Trying again is safe.
-    #[error("node {node} did not take leadership over in time")]
+    #[error("leadership transfer to node {node} timed out")]
     NotTakenOver {
         /// Who should lead.
         node: NodeId,
@@ -251,7 +254,7 @@ pub enum MembershipError {
 pub enum RestoreError {
     /// It has a state.
     #[error(
-        "this node belongs to cluster {cluster}; a backup is restored to a new node with an empty data directory"
+        "this node belongs to cluster {cluster}; restore to a new node with an empty data directory"
     )]
     NotEmpty {
         /// Which cluster.
@@ -259,18 +262,16 @@ pub enum RestoreError {
     },
     /// It is configured to form a cluster by itself, or with others.
     #[error(
-        "this node does not wait to be restored; start a new one with cluster.wait_for_init = true"
+        "this node is not waiting for initialisation; start a new one with cluster.wait_for_init = true"
     )]
     NotWaiting,
     /// It is about to be a member of something.
-    #[error(
-        "this node has a log already; a backup is restored to a new node with an empty data directory"
-    )]
+    #[error("this node already has a Raft log; restore to a new node with an empty data directory")]
     Forming,
     /// The state has what this program does not know.
     #[error(
-        "the backup needs feature level {needed}, and the program of this node knows {known}; restore it to a node with \
-         the version that made it, or a newer one"
+        "the backup needs feature level {needed}, and this node supports {known}; restore to a node running the \
+         version that created it, or a newer one"
     )]
     TooOld {
         /// What it knows.
@@ -279,10 +280,10 @@ pub enum RestoreError {
         needed: u32,
     },
     /// Another state is being received.
-    #[error("another state is being received")]
+    #[error("another snapshot is being received")]
     Busy,
     /// The state is damaged, or the disk failed.
-    #[error("the state of the backup was not installed: {0}")]
+    #[error("failed to install the backup's snapshot: {0}")]
     Storage(#[from] StorageError),
     /// The state of this node could not be read.
     #[error(transparent)]
@@ -291,7 +292,7 @@ pub enum RestoreError {
     #[error("raft: {0}")]
     Raft(String),
     /// The node has the state and does not lead yet.
-    #[error("the node has the state and does not lead its cluster yet; repeat the restore")]
+    #[error("the snapshot is installed, but the node is not the leader yet; retry the restore")]
     Late,
 }
 

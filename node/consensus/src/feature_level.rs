@@ -74,7 +74,7 @@ impl RaftNode {
         if level > self.level_in_force()? {
             let raise = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
             self.decided(raise, deadline).await?;
-            tracing::info!(level, "every node knows this feature level; it is in force");
+            tracing::info!(level, "activated a feature level that all nodes support");
         }
         Ok(true)
     }

@@ -210,7 +210,7 @@ fn forwarded(response: wire::ForwardResponse) -> Attempt {
         Some(Wire::Outcome(outcome)) => match codec::decode_outcome(outcome) {
             Ok(outcome) => Attempt::Done(outcome),
             Err(error) => {
-                tracing::error!(%error, "the leader's answer cannot be decoded");
+                tracing::error!(%error, "failed to decode the leader's response");
                 Attempt::Unknown
             }
         },

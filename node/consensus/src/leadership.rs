@@ -24,9 +24,9 @@ impl RaftNode {
     /// somebody else leads or at `deadline`; at once when there is nobody to take it.
     pub(crate) async fn hand_over(&self, deadline: Instant) {
         match self.transfer_leadership(None, deadline).await {
-            Ok(leader) => tracing::info!(%leader, "handed leadership over"),
+            Ok(leader) => tracing::info!(%leader, "transferred leadership"),
             Err(MembershipError::NotLeader { .. }) => {}
-            Err(error) => tracing::info!(%error, "leadership was not handed over"),
+            Err(error) => tracing::info!(%error, "failed to transfer leadership"),
         }
     }
 
@@ -82,7 +82,9 @@ impl RaftNode {
         }
         let mut voters = metrics.membership_config.voter_ids();
         if let Some(node) = to.filter(|node| !voters.any(|voter| voter == node.0)) {
-            return Err(MembershipError::Invalid(format!("node {node} has no vote")));
+            return Err(MembershipError::Invalid(format!(
+                "node {node} is not a voter"
+            )));
         }
         // Who has been silent for so long cannot take over in time, either.
         let silence = self.options.election_timeout_max * 2;

@@ -85,7 +85,7 @@ impl RaftNode {
             if let Some(index) = self.log.excess(times)
                 && let Err(error) = self.compact(index, Instant::now() + PURGE_TIME).await
             {
-                tracing::debug!(%error, "the log is not purged yet");
+                tracing::debug!(%error, "failed to purge the Raft log");
             }
         }
     }

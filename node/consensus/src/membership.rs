@@ -47,7 +47,7 @@ impl RaftNode {
             .any(|member| member.node == self.options.node)
         {
             return Err(MembershipError::Invalid(
-                "this node is not among them".into(),
+                "the list does not include this node".into(),
             ));
         }
         let nodes: BTreeMap<u64, NodeAddress> = members
@@ -62,7 +62,7 @@ impl RaftNode {
             })
             .collect();
         if nodes.len() != members.len() {
-            return Err(MembershipError::Invalid("a node is named twice".into()));
+            return Err(MembershipError::Invalid("duplicate node ID".into()));
         }
         let others = members
             .iter()
@@ -288,7 +288,7 @@ impl RaftNode {
         match self.changing_membership.try_lock() {
             Ok(_turn) if self.is_change_unfinished() => {
                 self.confirm_leads(deadline).await?;
-                tracing::info!("finishing a membership change that was left halfway");
+                tracing::info!("resuming an interrupted membership change");
                 self.finish_change(deadline).await
             }
             Ok(_) | Err(_) => Ok(()),
@@ -388,7 +388,7 @@ impl RaftNode {
                 Err(_) => {
                     // A node with a join token comes only when the level is up, and nobody else can raise it meanwhile.
                     if let Err(error) = self.raise_in_turn(deadline).await {
-                        tracing::debug!(%error, "the feature level stays as it is");
+                        tracing::debug!(%error, "failed to raise the feature level");
                     }
                     tokio::time::sleep(PROBE_PAUSE).await;
                 }

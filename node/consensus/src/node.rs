@@ -164,11 +164,11 @@ impl RaftNode {
     pub async fn shutdown(&self, deadline: Instant) -> Result<(), StartError> {
         let remaining = deadline.saturating_duration_since(Instant::now());
         if let Err(late) = self.tasks.close_and_wait(remaining / 4).await {
-            tracing::warn!(%late, "duties still running");
+            tracing::warn!(%late, "background tasks still running");
         }
         self.hand_over(Instant::now() + remaining / 2).await;
         if let Err(error) = self.cluster.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not stop in order");
+            tracing::warn!(%error, "failed to shut down raft gracefully");
         }
         self.outgoing.leave();
         let state = self.state.clone();
@@ -196,7 +196,7 @@ impl RaftNode {
                 None => {}
             }
             if metrics.changed().await.is_err() && self.cluster.raft_stopped().is_none() {
-                return LogError::Fatal("raft is gone".into());
+                return LogError::Fatal("raft stopped".into());
             }
         }
     }

@@ -15,7 +15,8 @@ use crate::node::RaftNode;
 pub enum DutyObstacle {
     /// What counts on it has to be there.
     #[error(
-        "node.blobs = \"{duty}\" has to wait, because copies on this node count: let it drain first (member drain {node})"
+        "node.blobs = \"{duty}\" is pending because this node still holds copies; drain it first (member drain \
+         {node})"
     )]
     HoldsCopies {
         /// This node.
@@ -25,7 +26,7 @@ pub enum DutyObstacle {
     },
     /// An edge is far away, and should never be needed for a decision.
     #[error(
-        "node.blobs = \"cache\" has to wait, because this node votes and an edge does not: take its vote first (member \
+        "node.blobs = \"cache\" is pending because an edge cannot be a voter; demote this node first (member \
          demote {node})"
     )]
     Votes {

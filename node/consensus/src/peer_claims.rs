@@ -12,7 +12,7 @@ impl RaftNode {
     /// A peer knows this node with another disk, or with a later state of this one.
     pub(crate) fn refuse_disk(&self) {
         if !self.disk_refused.send_replace(true) {
-            tracing::error!(error = %self.disk_replaced(), "a peer knows more of this node than its disk");
+            tracing::error!(error = %self.disk_replaced(), "a peer reports that this node's disk was replaced or rolled back");
         }
     }
 
@@ -38,8 +38,8 @@ impl RaftNode {
             tracing::error!(
                 cluster = theirs,
                 disk,
-                "another cluster knows this node with another disk; nothing is served until it is replaced there \
-                 or that cluster has the right addresses, and this node is restarted"
+                "another cluster has this node registered with a different disk; refusing requests: replace the \
+                 node in that cluster or correct that cluster's addresses, then restart this node"
             );
         }
     }

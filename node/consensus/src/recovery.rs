@@ -65,7 +65,9 @@ pub async fn take_over(
     }
     let mut others: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     if !others.remove(&survivor) {
-        return Err(StartError::Options(format!("node {survivor} has no vote")));
+        return Err(StartError::Options(format!(
+            "node {survivor} is not a voter"
+        )));
     }
     if others.is_empty() {
         return Ok(());
@@ -73,7 +75,7 @@ pub async fn take_over(
     if others != *lost {
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
         return Err(StartError::Options(format!(
-            "the other voters are {}; name them all, and nobody else, when they are lost",
+            "the other voters are {}; if they are lost, pass exactly these to --without",
             others.join(",")
         )));
     }

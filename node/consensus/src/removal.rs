@@ -276,7 +276,7 @@ impl RaftNode {
         match self.decided(command, deadline).await {
             Ok(_) if all => {
                 // At once: whoever asked may be gone, or this node, before all are given up.
-                tracing::warn!(%digest, copies, "the copy of a blob was given up with its node");
+                tracing::warn!(%digest, copies, "forced node removal left a blob under-replicated or lost");
                 Ok(kept)
             }
             Ok(_) => Ok(None),

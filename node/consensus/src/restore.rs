@@ -210,7 +210,7 @@ fn rewrite(
     };
     let members = BTreeMap::from([(alone.node, address)]);
     let membership = Membership::new(vec![BTreeSet::from([alone.node])], members)
-        .map_err(StorageError::database("name the only member"))?;
+        .map_err(StorageError::database("build the single-node membership"))?;
     let applied = Applied {
         index,
         log_id: convert::encode_log_id(&log_id),
@@ -239,12 +239,12 @@ fn rewrite(
 }
 
 const NOT_OF_A_BACKUP: StorageError = StorageError::DamagedStream {
-    what: "it is no state of a backup",
+    what: "not a backup snapshot",
 };
 
 fn not_written(source: std::io::Error) -> RestoreError {
     RestoreError::Storage(StorageError::Stream {
-        action: "write the state of a backup",
+        action: "write the backup's snapshot",
         source,
     })
 }

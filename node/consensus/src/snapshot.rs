@@ -142,7 +142,7 @@ impl Rest {
         match self.hasher {
             None => Ok(()),
             Some(_) => Err(StorageError::DamagedStream {
-                what: "more of it should be left out than there is",
+                what: "resume offset is past the end of the snapshot",
             }),
         }
     }

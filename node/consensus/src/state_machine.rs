@@ -181,7 +181,7 @@ fn apply_commands(
                 match apply_command(&mut overlay, known_level, *index, bytes) {
                     Ok(outcome) => outcomes.push(outcome),
                     Err(error) => {
-                        tracing::error!(log_index = index.0, %error, "an entry could not be applied");
+                        tracing::error!(log_index = index.0, %error, "failed to apply a log entry");
                         result = Err(error);
                         return Ok(());
                     }
@@ -276,16 +276,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed = snapshot::meta_of(&applied)?;
         if installed.last_log_id < meta.last_log_id {
             return Err(io::Error::other(
-                "the installed state is older than its header says",
+                "the installed snapshot is older than its header declares",
             ));
         }
         self.membership = installed.last_membership;
         self.recent_tags.forget(applied.index);
         self.applied.send_replace(applied.index);
-        tracing::info!(
-            log_index = applied.index.0,
-            "installed a snapshot of the state"
-        );
+        tracing::info!(log_index = applied.index.0, "installed a snapshot");
         Ok(())
     }
 

@@ -335,11 +335,11 @@ async fn leader_channel_to(
 ) -> Result<Channel, Status> {
     let members = raft.status().members;
     let address = members.into_iter().find(|member| member.node == leader);
-    let address = address.ok_or_else(|| Status::unavailable("the leader is not known"))?;
+    let address = address.ok_or_else(|| Status::unavailable("the leader's address is unknown"))?;
     let unreachable = |error: tonic::transport::Error| {
         let reason = trust::no_connection(&error);
         Status::unavailable(format!(
-            "node {leader} leads and cannot be reached: {reason}"
+            "the leader, node {leader}, is unreachable: {reason}"
         ))
     };
     dialer

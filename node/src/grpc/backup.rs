@@ -185,7 +185,7 @@ impl Backup for BackupFront {
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|request| request.part);
         let Some(RestorePart::BackupId(id)) = first else {
-            return Err(malformed("a restore begins with the id of the backup"));
+            return Err(malformed("the first message must be the backup ID"));
         };
         let id = backup_id(id)?;
         if self
@@ -194,7 +194,9 @@ impl Backup for BackupFront {
             .map_err(not_restored)?
             .is_some()
         {
-            return Err(Status::already_exists("the node has this state already"));
+            return Err(Status::already_exists(
+                "this backup's snapshot is already installed",
+            ));
         }
         let mut incoming = self.raft.receive_state().map_err(not_restored)?;
         receive_state(&mut incoming, &mut parts).await?;
@@ -218,7 +220,9 @@ impl Backup for BackupFront {
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|request| request.part);
         let Some(BlobPart::Start(start)) = first else {
-            return Err(malformed("a blob begins with its start"));
+            return Err(malformed(
+                "the first message must be the blob's digest and size",
+            ));
         };
         let body = parts.map(|part| match part?.part {
             Some(BlobPart::Data(bytes)) => Ok(bytes),
@@ -240,7 +244,7 @@ impl Backup for BackupFront {
 
 /// Refuses a cut for which no hold is open: its blobs may be deleted at any moment.
 fn header(cut: &dyn StateCheckpoint, hold: TicketId) -> Result<wire::StateHeader, Status> {
-    let mut header = Err(Status::unavailable("the cluster has no name yet"));
+    let mut header = Err(Status::unavailable("the cluster has no ID yet"));
     let read = cut.read(&mut |view| {
         if let Some(cluster) = query::cluster(view)? {
             header = match is_hold_open(view, hold)? {
@@ -248,7 +252,9 @@ fn header(cut: &dyn StateCheckpoint, hold: TicketId) -> Result<wire::StateHeader
                     cluster_id: cluster.cluster_id,
                     log_index: cut.applied().index.0,
                 }),
-                false => Err(Status::failed_precondition("the hold is not open")),
+                false => Err(Status::failed_precondition(
+                    "the hold on garbage collection expired or was released",
+                )),
             };
         }
         Ok(())
@@ -303,7 +309,7 @@ async fn receive_state(
                 incoming.write(&bytes).await.map_err(not_restored)?;
             }
             Some(RestorePart::End(end)) if end.size_bytes == received_bytes => return Ok(()),
-            _ => return Err(Status::data_loss("the state is not whole")),
+            _ => return Err(Status::data_loss("snapshot is incomplete")),
         }
     }
 }

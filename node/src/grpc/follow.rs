@@ -20,6 +20,6 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
     let path = call.uri().path().to_owned();
     let response = scoped::answer(scope.clone(), call, next).await;
     let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    scope.enter(|| tracing::debug!(path, elapsed_ms, "call of a node"));
+    scope.enter(|| tracing::debug!(path, elapsed_ms, "peer request"));
     response
 }

@@ -47,7 +47,7 @@ pub(super) fn greeted(
     };
     let paced = incoming.then(|caller| async move {
         if let Err(error) = &caller {
-            tracing::warn!(%error, "accepting a connection of a node failed");
+            tracing::warn!(%error, "failed to accept a gRPC connection");
             tokio::time::sleep(ACCEPT_PAUSE).await;
         }
         caller
@@ -101,7 +101,7 @@ impl Addresses {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let under_way = all.entry(address).or_default();
         if *under_way >= HANDSHAKES_EACH_MAX {
-            return Err(io::Error::other("too many handshakes with one address"));
+            return Err(io::Error::other("too many TLS handshakes from one address"));
         }
         *under_way += 1;
         drop(all);

@@ -61,7 +61,7 @@ impl Guard {
         };
         if !self.credentials.trusts(chain) {
             return Err(Status::unauthenticated(
-                "the caller's certificate is of an authority that was replaced, or has expired",
+                "the client certificate has expired, or its CA is no longer trusted",
             ));
         }
         Bearer::of_certificate(own)
@@ -88,16 +88,18 @@ impl Guard {
         };
         match (allowed, bearer) {
             (_, None) => Err(Status::unauthenticated(
-                "the caller has no certificate of this cluster",
+                "a client certificate of this cluster is required",
             )),
             (Allowed::AnyNode, Some(Bearer::Node(_)))
             | (Allowed::Operators, Some(Bearer::Operator)) => Ok(()),
             (Allowed::Nodes | Allowed::Operators, Some(Bearer::Node(node))) => {
                 self.check_not_removed(NodeId(node))
             }
-            (Allowed::AnyNode | Allowed::Nodes, Some(Bearer::Operator)) => Err(
-                Status::permission_denied("an operator's certificate is of no node"),
-            ),
+            (Allowed::AnyNode | Allowed::Nodes, Some(Bearer::Operator)) => {
+                Err(Status::permission_denied(
+                    "this call requires a node certificate, not an operator certificate",
+                ))
+            }
         }
     }
 
@@ -126,14 +128,12 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
         }
         Ok(None) => match guard.strangers.try_acquire() {
             Ok(_place) => next.run(call).await,
-            Err(_) => {
-                Status::unavailable("too many nodes ask for the secret at once").into_http::<Body>()
-            }
+            Err(_) => Status::unavailable("too many concurrent join requests").into_http::<Body>(),
         },
         Err(refused) => {
             let path = call.uri().path();
             // The caller is told, and one who is not of the cluster must not fill this log.
-            tracing::debug!(path, caller = %address(&call), reason = refused.message(), "a call was refused");
+            tracing::debug!(path, caller = %address(&call), reason = refused.message(), "gRPC request refused");
             refused.into_http::<Body>()
         }
     }

@@ -53,7 +53,7 @@ impl Tokens {
         let credentials = self.credentials.get();
         secret_of(&credentials)?;
         if valid > VALID_MAX {
-            let reason = "a join token is good for 30 days at most";
+            let reason = "join token lifetime must be at most 30 days";
             return Err(Status::invalid_argument(reason));
         }
         let now_ms = self.check_is_new(node)?;
@@ -78,7 +78,7 @@ impl Tokens {
         match read {
             Ok((false, now)) => Ok(now.0),
             Ok((true, _)) => Err(Status::failed_precondition(format!(
-                "node {node} belongs to the cluster, or did: numbers and tokens are used once"
+                "node ID {node} is or was in use; node IDs and join tokens cannot be reused"
             ))),
             Err(error) => Err(status::of_view(&error)),
         }
@@ -107,7 +107,7 @@ fn secret_of(credentials: &Credentials) -> Result<&ClusterSecret, Status> {
     match &credentials.secret {
         None => Err(status::of_trust(&TrustError::NoSecret)),
         Some(secret) if secret.is_being_replaced() => Err(Status::unavailable(
-            "the secret of the cluster is being replaced; nobody joins with a token until that is done",
+            "secret rotation is in progress; join tokens cannot be used until it completes",
         )),
         Some(secret) => Ok(secret),
     }
@@ -136,7 +136,7 @@ impl Join for Tokens {
         let token = JoinToken::verify(&token, secret)
             .map_err(|error| Status::permission_denied(error.to_string()))?;
         if !is_disk_id(&disk_id) {
-            return Err(Status::invalid_argument("no data directory is named"));
+            return Err(Status::invalid_argument("disk ID is missing or malformed"));
         }
         // Only who has a token makes the cluster work, and nothing is written for one that cannot be good any more.
         let deadline = Instant::now() + ANSWER_TIME;
@@ -157,7 +157,11 @@ impl Join for Tokens {
             tracing::warn!(node_id, address, %error, "a join token was refused");
             return Err(error);
         }
-        tracing::info!(node_id, address, "a new node got the secret of the cluster");
+        tracing::info!(
+            node_id,
+            address,
+            "sent the cluster secret to a joining node"
+        );
         Ok(Response::new(wire::RedeemReply {
             secret: secret.to_text(),
         }))

@@ -61,7 +61,7 @@ fn rule(rule: wire::PlacementRule) -> Result<(RepositoryPattern, PlacementTerms)
         "per-region" => Acknowledgement::PerRegion,
         _ => {
             return Err(wrong(
-                "acknowledge is \"majority\", \"all\" or \"per-region\"",
+                "acknowledge must be \"majority\", \"all\" or \"per-region\"",
             ));
         }
     };

@@ -57,13 +57,13 @@ impl Bearer {
     pub fn of_certificate(certificate: &[u8]) -> Result<Bearer, TrustError> {
         let der = CertificateDer::from(certificate);
         let certificate = EndEntityCert::try_from(&der)
-            .map_err(|error| TrustError::Stranger(format!("no known form: {error}")))?;
+            .map_err(|error| TrustError::Stranger(format!("an unknown format: {error}")))?;
         let names: Vec<&str> = certificate.valid_dns_names().collect();
         let mut bearers = names.iter().filter_map(|name| Bearer::of_name(name));
         match (bearers.next(), bearers.next()) {
             (Some(bearer), None) => Ok(bearer),
             _ => Err(TrustError::Stranger(format!(
-                "{:?}, neither of one node nor of an operator",
+                "names {:?}, which do not identify exactly one node or operator",
                 names
             ))),
         }

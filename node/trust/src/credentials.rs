@@ -109,7 +109,7 @@ impl Credentials {
             (key, &credentials.key_pem, "PRIVATE KEY"),
         ] {
             if !blocks(text).iter().any(|block| is_a(block, what)) {
-                return Err(TrustError::malformed(path, format!("no PEM {what} in it")));
+                return Err(TrustError::malformed(path, format!("no PEM {what} found")));
             }
         }
         Ok(credentials)
@@ -121,7 +121,7 @@ impl Credentials {
     /// It cannot be read, or is of nobody in a cluster.
     pub fn bearer(&self) -> Result<Bearer, TrustError> {
         let own = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes())
-            .map_err(|error| TrustError::Stranger(format!("no known form: {error}")))?;
+            .map_err(|error| TrustError::Stranger(format!("an unknown format: {error}")))?;
         Bearer::of_certificate(&own)
     }
 
@@ -179,7 +179,7 @@ impl Credentials {
             }),
             _ => Err(TrustError::malformed(
                 path,
-                "it must hold a key, its certificate and the authorities, in PEM",
+                "expected a key, its certificate and the CA certificates in PEM format",
             )),
         }
     }

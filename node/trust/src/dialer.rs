@@ -80,11 +80,11 @@ pub fn refused_certificate(error: &(dyn Error + 'static)) -> Option<String> {
         cause = cause.source()?;
     };
     Some(if said.contains("not valid for name") {
-        "another node is meant, by the certificate of the one that answers".into()
+        "node ID mismatch: the peer's certificate is for another node".into()
     } else if said.contains("certificate expired") {
-        format!("the certificate of the one that answers has expired ({said})")
+        format!("the peer's certificate has expired ({said})")
     } else {
-        format!("who answers belongs to another cluster, or has another secret ({said})")
+        format!("the peer belongs to another cluster, or has a different secret ({said})")
     })
 }
 
@@ -122,9 +122,9 @@ mod tests {
             ),
             (
                 "certificate not valid for name \"node-2.argosy\"",
-                "another node is meant",
+                "node ID mismatch",
             ),
-            ("UnknownIssuer", "has another secret"),
+            ("UnknownIssuer", "has a different secret"),
         ] {
             let error = io::Error::other(format!("invalid peer certificate: {reason}"));
             let said = no_connection(&error);

@@ -15,7 +15,8 @@ pub enum TrustError {
     },
     /// Others on the machine could read a secret.
     #[error(
-        "{}: others may read it (mode {mode:03o}); it must belong to the user that runs the program alone: chmod 600",
+        "{}: permissions are too open (mode {mode:03o}); restrict the file to the user that runs this process: \
+         chmod 600",
         path.display()
     )]
     Exposed {
@@ -33,16 +34,16 @@ pub enum TrustError {
         message: String,
     },
     /// Whoever replaces a secret does not know all that is in the file.
-    #[error("{}: it holds a secret that is not among the given ones; somebody else replaces them, or did", .0.display())]
+    #[error("{}: contains an unexpected secret; another rotation is in progress or has completed", .0.display())]
     UnknownSecret(PathBuf),
     /// With an authority of the operator's own there is no secret.
-    #[error("the nodes have certificates of your own authority, and no secret")]
+    #[error("the cluster uses an external CA and has no secret")]
     NoSecret,
     /// A certificate is of no node and of no operator.
-    #[error("the certificate is of {0}")]
+    #[error("the certificate has {0}")]
     Stranger(String),
     /// A certificate could not be made.
-    #[error("making a certificate: {0}")]
+    #[error("failed to issue a certificate: {0}")]
     Issue(String),
     /// Certificate and key are no pair, or of a kind that is not supported.
     #[error("the certificates cannot be used: {0}")]
@@ -53,10 +54,10 @@ pub enum TrustError {
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// It is no token.
-    #[error("it is no join token, or not a whole one")]
+    #[error("join token is malformed or truncated")]
     Malformed,
     /// It was not issued with this cluster's secret.
-    #[error("the join token is of another cluster, or was issued with an older secret")]
+    #[error("join token belongs to another cluster, or was issued with an older secret")]
     Foreign,
 }
 

@@ -75,7 +75,7 @@ impl ClusterSecret {
             format!("every line must be {PREFIX}..., as `clusterctl certs new` writes it")
         })?;
         match secrets.len() {
-            0 => Err("there is no secret in it".into()),
+            0 => Err("no secret found".into()),
             1..=SECRETS_MAX => Ok(ClusterSecret(secrets)),
             many => Err(format!("{many} secrets, more than {SECRETS_MAX}")),
         }

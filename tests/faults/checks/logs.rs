@@ -24,7 +24,7 @@ const CAUSES: [&str; 6] = [
 ];
 /// Messages that such a disk explains when its cause stands in the line.
 const DISK: [&str; 7] = [
-    "an entry could not be applied",
+    "failed to apply a log entry",
     "the blob directory does not take bytes",
     "the blob directory failed, it takes no more writes",
     "a sync of the blob directory failed, it takes no more writes",
@@ -105,7 +105,7 @@ mod tests {
         assert!(unexpected(change, false).is_empty());
         let given_up = format!("12:00 ERROR storage::reserve: {FULL} path=/d free_bytes=1");
         assert!(unexpected(&given_up, true).is_empty());
-        let applied = "12:00 ERROR consensus::state_machine: an entry could not be applied log_index=7 error=reading the \
+        let applied = "12:00 ERROR consensus::state_machine: failed to apply a log entry log_index=7 error=reading the \
                        replicated state: IO error: While pread: /d/state/1.sst: Input/output error";
         assert!(unexpected(applied, true).is_empty());
     }

@@ -110,7 +110,7 @@ impl Hold {
             match self.client.clone().renew_hold(renewal).await {
                 Ok(reply) if !reply.get_ref().open => {
                     return CommandError::Refused(
-                        "the hold on garbage collection expired; repeat the backup".to_owned(),
+                        "the hold on garbage collection expired; retry the backup".to_owned(),
                     );
                 }
                 // Without an answer it lasts for a while yet.
@@ -185,7 +185,7 @@ async fn copy_blobs(
     check_missing(&summary.missing, arguments.allow_missing)?;
     if place.read(&layout::list_path(&summary.id)).await?.is_none() {
         return Err(CommandError::Refused(format!(
-            "backup {} was deleted while it was made",
+            "backup {} was deleted while it was being created",
             summary.id
         )));
     }
@@ -198,8 +198,8 @@ fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandE
         return Ok(());
     }
     Err(CommandError::Refused(format!(
-        "{} blobs have no copy on any node, {} for example; --allow-missing notes up to {MISSING_MAX} and goes on \
-         without them",
+        "{} blobs have no copy on any node (for example {}); use --allow-missing to skip and record up to \
+         {MISSING_MAX}",
         missing.len(),
         missing[0]
     )))
@@ -227,7 +227,7 @@ async fn copy_all(
                 // Its last copy may be damaged, or on a node that is gone.
                 Fetched::Withheld(_) if arguments.allow_missing => Ok(Some(*entry)),
                 Fetched::Withheld(reason) => Err(CommandError::Unavailable(format!(
-                    "no node delivers {}: {reason}; --allow-missing goes on without it",
+                    "failed to fetch {} from any node: {reason}; use --allow-missing to skip it",
                     entry.digest
                 ))),
             }
@@ -290,7 +290,7 @@ async fn save_state(
 }
 
 fn cut_off() -> CommandError {
-    CommandError::Unavailable("the node broke off its state; repeat the backup".to_owned())
+    CommandError::Unavailable("the snapshot stream ended early; retry the backup".to_owned())
 }
 
 /// A file that is measured while it is written.

@@ -91,7 +91,7 @@ async fn delete(
     match needed.first() {
         Some(id) if arguments.keep.is_none() => {
             return Err(CommandError::Refused(format!(
-                "backup {id} is being made or restored"
+                "backup {id} is being created or restored"
             )));
         }
         _ => backups.retain(|id| !needed.contains(id)),
@@ -210,7 +210,7 @@ impl Lists {
             };
             if let Some(problem) = problem {
                 return Err(CommandError::Refused(format!(
-                    "nothing was deleted, because it is not known what backup {id} needs: {problem}"
+                    "nothing was deleted: failed to read the blob list of backup {id}: {problem}"
                 )));
             }
             let mut entries = Entries::open(place, id).await?;
@@ -352,7 +352,10 @@ mod tests {
         assert_eq!(run(&keeping).await.unwrap(), "");
         let named = arguments(&directory, &["2"], None);
         let refused = run(&named).await.unwrap_err().to_string();
-        assert!(refused.contains("is being made or restored"), "{refused}");
+        assert!(
+            refused.contains("is being created or restored"),
+            "{refused}"
+        );
         assert_eq!(blobs(&place, &["a", "b", "c"]).await, "abc");
         for claim in claims {
             claim.end().await;
@@ -404,7 +407,7 @@ mod tests {
         let named = arguments(&directory, &["5"], None);
         let refused = delete(&place, &named, Some(&lock)).await.unwrap_err();
         assert!(
-            refused.to_string().contains("what backup 4 needs"),
+            refused.to_string().contains("blob list of backup 4"),
             "{refused}"
         );
         assert_eq!(blobs(&place, &all).await, "cde", "nothing was deleted");

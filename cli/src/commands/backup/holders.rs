@@ -113,7 +113,7 @@ impl Holders {
         for round in 1..=ROUNDS {
             if !located.is_known {
                 return Err(CommandError::Refused(format!(
-                    "{} was deleted while it was to be copied: the hold on garbage collection expired; repeat the backup",
+                    "{} was deleted before it was copied: the hold on garbage collection expired; retry the backup",
                     entry.digest
                 )));
             }
@@ -158,7 +158,7 @@ impl Holders {
             }
             match hasher.finish() {
                 found if found == digest => Ok(()),
-                _ => Err(Failure::Node("it sent other bytes".to_owned())),
+                _ => Err(Failure::Node("digest mismatch".to_owned())),
             }
         };
         match received.await {
@@ -181,7 +181,7 @@ impl Holders {
             offset_bytes: 0,
         };
         let asked = timeout(STALL_TIME, node.fetch_blob(request)).await;
-        let asked = asked.map_err(|_| Failure::Node("no answer".to_owned()))?;
+        let asked = asked.map_err(|_| Failure::Node("no response".to_owned()))?;
         Ok(asked.map_err(of_node)?.into_inner())
     }
 
@@ -203,7 +203,7 @@ async fn next(
     replies: &mut tonic::Streaming<proto::blob::FetchBlobReply>,
 ) -> Result<Option<bytes::Bytes>, Failure> {
     let reply = timeout(STALL_TIME, replies.message()).await;
-    let reply = reply.map_err(|_| Failure::Node("it stopped sending".to_owned()))?;
+    let reply = reply.map_err(|_| Failure::Node("transfer stalled".to_owned()))?;
     Ok(match reply.map_err(of_node)?.map(|reply| reply.part) {
         None => None,
         Some(Some(Part::Data(bytes))) => Some(bytes),

@@ -81,14 +81,14 @@ impl Summary {
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if format != FORMAT {
             return Err(CommandError::Refused(format!(
-                "backup {id} has format {format}, which this version does not know"
+                "backup {id} has unsupported format {format}; use the clusterctl version that created it"
             )));
         }
         let summary: Summary =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         match summary.id == id {
             true => Ok(Some(summary)),
-            false => Err(damaged(format!("it is that of {}", summary.id))),
+            false => Err(damaged(format!("it belongs to backup {}", summary.id))),
         }
     }
 
@@ -127,7 +127,9 @@ fn check_id(id: &str) -> Result<(), CommandError> {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     match !id.is_empty() && id.len() <= 64 && id.bytes().all(is_part) {
         true => Ok(()),
-        false => Err(CommandError::Usage(format!("{id:?} is no id of a backup"))),
+        false => Err(CommandError::Usage(format!(
+            "{id:?} is not a valid backup ID"
+        ))),
     }
 }
 
@@ -253,8 +255,12 @@ pub(super) mod tests {
         let file = directory.path().join(summary_path(&summary.id));
         let text = std::fs::read_to_string(&file).unwrap();
         for (from, to, why) in [
-            ("\"format\": 1", "\"format\": 2", "has format 2"),
-            (&summary.id[..8], "19700101", "it is that of 19700101"),
+            ("\"format\": 1", "\"format\": 2", "has unsupported format 2"),
+            (
+                &summary.id[..8],
+                "19700101",
+                "it belongs to backup 19700101",
+            ),
             ("{", "", "is damaged"),
         ] {
             std::fs::write(&file, text.replacen(from, to, 1)).unwrap();

@@ -40,7 +40,7 @@ fn row(id: &str, summary: &Loaded) -> Vec<String> {
             summary.blobs.to_string(),
             output::size(summary.blob_bytes),
         ],
-        Ok(None) => vec![id.to_owned(), "not complete".to_owned()],
+        Ok(None) => vec![id.to_owned(), "incomplete".to_owned()],
         Err(error) => vec![id.to_owned(), error.to_string()],
     }
 }

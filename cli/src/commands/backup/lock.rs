@@ -112,7 +112,7 @@ impl Lock {
 }
 
 fn lost() -> CommandError {
-    let why = "somebody else works at the place; repeat the command";
+    let why = "another process took the lock on the backup store; retry the command";
     CommandError::Refused(why.to_owned())
 }
 

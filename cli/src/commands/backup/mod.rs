@@ -33,33 +33,33 @@ const PARALLEL: usize = 8;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a backup. The cluster goes on serving; blobs that are at the place already are not copied again.
+    /// Create a backup while the cluster is serving. Blobs already in the backup store are not copied again.
     Create(CreateArguments),
     /// List backups, oldest first.
     List(ListArguments),
-    /// Read backups again, every byte, and say what is wrong with them. Exit code 1 when something is.
+    /// Verify every byte of backups against their checksums. Exits with 1 if there are problems.
     Verify(VerifyArguments),
-    /// Make a new cluster from a backup, on a new node that waits for it (cluster.wait_for_init). May be repeated when
-    /// it was interrupted.
+    /// Restore a backup as a new cluster, on an empty node running with cluster.wait_for_init. Safe to retry if
+    /// interrupted.
     Restore(RestoreArguments),
-    /// Print the rules of placement that were in force, as a file that `placement set` takes. A restore leaves them out: the
-    /// new cluster may have other regions.
+    /// Print a backup's placement rules as a file for `placement set`. A restore does not apply them, because the new
+    /// cluster may have different regions.
     Rules(RulesArguments),
-    /// Delete backups, and the blobs that no other backup needs. May be repeated when it was interrupted.
+    /// Delete backups and the blobs that no other backup references. Safe to retry if interrupted.
     Delete(DeleteArguments),
 }
 
 /// What is copied, and where to.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArguments {
-    /// A directory, or s3://BUCKET/PREFIX with the usual AWS_ variables (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
-    /// AWS_REGION, AWS_ENDPOINT_URL).
+    /// Backup store: a directory or s3://BUCKET/PREFIX. S3 uses the standard AWS_ variables (AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL).
     #[arg(long, value_name = "URL")]
     to: String,
-    /// Go on without blobs of which no node has a copy any more, and note them.
+    /// Skip blobs that have no copy on any node, and record them as missing.
     #[arg(long)]
     allow_missing: bool,
-    /// Blobs copied at once.
+    /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
 }
@@ -67,7 +67,7 @@ pub(crate) struct CreateArguments {
 /// Where backups are.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
-    /// Where they are, as for create --to.
+    /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
 }
@@ -75,13 +75,13 @@ pub(crate) struct ListArguments {
 /// Which backups, and where they are.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArguments {
-    /// The backup; without it all of them.
+    /// Backup ID. Defaults to all backups.
     #[arg(value_name = "ID")]
     id: Option<String>,
-    /// Where they are, as for create --to.
+    /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// Blobs read at once.
+    /// Number of blobs to verify in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
 }
@@ -89,16 +89,16 @@ pub(crate) struct VerifyArguments {
 /// Which backup, and where it is.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
-    /// The backup.
+    /// Backup ID.
     #[arg(value_name = "ID")]
     id: String,
-    /// Where it is, as for create --to.
+    /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// Restore what is there when blobs are missing or damaged, and list the others.
+    /// Skip and list missing or corrupt blobs instead of failing.
     #[arg(long)]
     allow_missing: bool,
-    /// Blobs copied at once.
+    /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
 }
@@ -106,10 +106,10 @@ pub(crate) struct RestoreArguments {
 /// Whose rules, and where it is.
 #[derive(Debug, Args)]
 pub(crate) struct RulesArguments {
-    /// The backup.
+    /// Backup ID.
     #[arg(value_name = "ID")]
     id: String,
-    /// Where it is, as for create --to.
+    /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
 }
@@ -117,16 +117,16 @@ pub(crate) struct RulesArguments {
 /// Which backups go, and where they are.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
-    /// The backups. One that is not complete may be among them, unless it is being made.
+    /// Backup IDs. An incomplete backup can be deleted unless it is still being created.
     #[arg(value_name = "ID", required_unless_present = "keep")]
     ids: Vec<String>,
-    /// All but the newest N of each cluster, and what is older than those and not complete.
+    /// Keep the newest N backups of each cluster; delete the rest, and incomplete backups older than those kept.
     #[arg(long, value_name = "N", conflicts_with = "ids", value_parser = parse_count)]
     keep: Option<usize>,
-    /// Where they are, as for create --to.
+    /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// Only say what would be deleted.
+    /// Show what would be deleted without deleting it.
     #[arg(long)]
     dry_run: bool,
 }
@@ -134,7 +134,7 @@ pub(crate) struct DeleteArguments {
 fn parse_count(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(count) if count > 0 => Ok(count),
-        _ => Err("expected a number from 1".into()),
+        _ => Err("expected a number of at least 1".into()),
     }
 }
 

@@ -167,7 +167,7 @@ impl Place {
         if size_bytes > max_bytes {
             let name = &self.name;
             return Err(CommandError::Refused(format!(
-                "{name}: {path} has {size_bytes} bytes, which it never should"
+                "{name}: {path} is too large: {size_bytes} bytes, limit {max_bytes}"
             )));
         }
         let mut whole = Vec::new();

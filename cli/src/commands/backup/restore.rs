@@ -45,7 +45,9 @@ pub(super) async fn run(
     // The place may be one that this operator can only read.
     let claim = Claim::begin(&place, id).await;
     if let Err(error) = &claim {
-        eprintln!("clusterctl: {error}; take care that nobody deletes this backup meanwhile");
+        eprintln!(
+            "clusterctl: {error}; this backup is not protected from deletion during the restore"
+        );
     }
     let done = restore(endpoints, format, &arguments, &place).await;
     if let Ok(claim) = claim {
@@ -87,8 +89,8 @@ async fn restore(
         let rules = restore.summary.rules.rules.len();
         if rules > 0 {
             println!(
-                "{rules} rules of placement are not in force here; set them before you add nodes: clusterctl backup rules \
-                 prints them"
+                "{rules} placement rules were not restored; print them with `clusterctl backup rules` and set \
+                 them before adding nodes"
             );
         }
         let add = endpoints.command("member add ID=HOST:PORT");
@@ -162,8 +164,8 @@ impl Restore {
     fn check(&self, damage: &Findings, allow_missing: bool) -> Result<(), CommandError> {
         match damage.problems.first() {
             Some(first) if !allow_missing => Err(CommandError::Refused(format!(
-                "backup {} has {} damaged or missing blobs, and nothing was restored: {first}; backup verify names all, \
-                 --allow-missing restores the others",
+                "backup {} has {} damaged or missing blobs, and nothing was restored: {first}; list them with \
+                 `backup verify`, or use --allow-missing to restore the rest",
                 self.summary.id, damage.count
             ))),
             _ => Ok(()),
@@ -285,7 +287,7 @@ impl Restore {
             return Ok(Err(Refusal::Damaged(problem)));
         };
         if size_bytes != entry.size_bytes {
-            let problem = format!("blob {digest} has {size_bytes} bytes");
+            let problem = format!("blob {digest} has the wrong size: {size_bytes} bytes");
             return Ok(Err(Refusal::Damaged(problem)));
         }
         let (pieces, failure) = pieces(bytes);
@@ -301,9 +303,9 @@ impl Restore {
         }
         Ok(match reply {
             Ok(reply) => Ok(reply.into_inner().stored),
-            Err(status) if status.code() == Code::DataLoss => {
-                Err(Refusal::Damaged(format!("blob {digest} has other bytes")))
-            }
+            Err(status) if status.code() == Code::DataLoss => Err(Refusal::Damaged(format!(
+                "blob {digest} does not match its digest"
+            ))),
             Err(status) => Err(Refusal::Node(status)),
         })
     }
@@ -368,8 +370,8 @@ fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {
                 println!("{problem}");
             }
             println!(
-                "cluster {cluster_id} has the state of backup {} at log index {}; {} blobs restored, {}; {} were there, {} \
-                 are missing",
+                "cluster {cluster_id} restored from backup {} at log index {}; {} blobs restored, {}; {} already \
+                 present, {} missing",
                 summary.id,
                 summary.log_index,
                 done.restored,

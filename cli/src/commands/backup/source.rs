@@ -81,7 +81,7 @@ impl Entries {
     }
 
     fn damaged(&self) -> CommandError {
-        CommandError::Refused(format!("{} is no ascending list of blobs", self.path))
+        CommandError::Refused(format!("{} is not a sorted list of blobs", self.path))
     }
 }
 
@@ -142,7 +142,7 @@ async fn read_file(
             "{path} has {} bytes instead of {}",
             found.bytes, expected.bytes
         )),
-        false => Some(format!("{path} has other bytes than were written")),
+        false => Some(format!("{path} does not match its checksum")),
     })
 }
 
@@ -183,7 +183,9 @@ async fn read_blob(
     }
     Ok(match hasher.finish() {
         found if found == digest => None,
-        found => Some(format!("blob {digest} has other bytes, those of {found}")),
+        found => Some(format!(
+            "blob {digest} does not match its digest: computed {found}"
+        )),
     })
 }
 
@@ -235,7 +237,7 @@ mod tests {
             (None, Some("is missing")),
             (Some("content"), None),
             (Some("conten"), Some("has 6 bytes instead of 7")),
-            (Some("Content"), Some("has other bytes")),
+            (Some("Content"), Some("does not match its digest")),
         ] {
             if let Some(bytes) = bytes {
                 std::fs::write(&path, bytes).unwrap();

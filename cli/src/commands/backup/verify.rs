@@ -70,7 +70,7 @@ pub(super) async fn complete(place: &Place, id: &str) -> Result<Summary, Command
         .iter()
         .any(|found| found == id);
     Err(CommandError::Refused(match is_begun {
-        true => format!("backup {id} is not complete: it has no backup.json"),
+        true => format!("backup {id} is incomplete: it has no backup.json"),
         false => format!("there is no backup {id}"),
     }))
 }
@@ -209,10 +209,10 @@ fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) 
                 println!("{problem}");
             }
             for id in &findings.incomplete {
-                println!("{id} is not complete; it may be removed");
+                println!("{id} is incomplete and can be deleted");
             }
             if missing > 0 {
-                println!("{missing} blobs were lost already when the backups were made");
+                println!("{missing} blobs were already lost when the backups were created");
             }
             println!(
                 "backups: {}, blobs: {}, {}",

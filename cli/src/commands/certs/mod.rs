@@ -17,25 +17,25 @@ const SHOWN: usize = 16;
 /// What to do with certificates.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make the secret of a new cluster. Whoever has it belongs to the cluster.
+    /// Generate a cluster secret. It grants full access to the cluster.
     New {
-        /// Where to write it, for its owner alone; standard output without.
+        /// Output file, readable only by its owner. Defaults to standard output.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Leave a secret that is there already, for scripts that run again.
+        /// Keep the secret if the file already exists.
         #[arg(long, requires = "out")]
         if_missing: bool,
     },
-    /// Write a certificate with which an operator can do without the secret.
+    /// Issue an operator certificate, for use with --identity instead of the cluster secret.
     Operator {
-        /// Where to write it with its key, for its owner alone.
+        /// Output file for the certificate and its key, readable only by its owner.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Replace the secret by a new one on all nodes, and in the file it is read from here, while the cluster serves. May be
-    /// repeated when it was interrupted.
+    /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
+    /// interrupted.
     Rotate,
-    /// Show which authorities each node trusts, of which the first signs its certificate, and until when that is good.
+    /// Show each node's signing CA, other trusted CAs and certificate expiry.
     Status,
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn run(
         }
         Command::Rotate => {
             let file = secret_file.ok_or_else(|| {
-                CommandError::Usage("name the secret to be replaced with --secret-file".into())
+                CommandError::Usage("no secret to rotate; pass it with --secret-file".into())
             })?;
             rotate::run(&endpoints()?, file, format).await
         }
@@ -159,6 +159,6 @@ fn row(who: String, shown: &Shown) -> [String; 4] {
     };
     let until = shown
         .not_after_ms
-        .map_or_else(|| "for ever".to_owned(), output::moment);
+        .map_or_else(|| "no expiry".to_owned(), output::moment);
     [who, signer, until, short.collect::<Vec<_>>().join(", ")]
 }

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TOLD: [&str; 3] = [
     "trusts the new secret too",
     "signs with the new secret",
-    "trusts the new secret alone",
+    "trusts only the new secret",
 ];
 
 /// What every node has one after the other. Each was made from its secret, for an operator.
@@ -50,8 +50,8 @@ impl Rotation {
         if !planned.has_all_of(&old) {
             let (file, unfinished) = (file.display(), unfinished.display());
             return Err(CommandError::Refused(format!(
-                "{unfinished} is left of a change that did not end, and {file} was replaced since; remove {unfinished} if all \
-                 nodes have the secret of {file}: clusterctl certs status"
+                "{unfinished} is from an interrupted rotation, but {file} has changed since; remove {unfinished} \
+                 if `clusterctl certs status` shows that all nodes use the secret in {file}"
             )));
         }
         let (new, old) = planned.split();
@@ -95,7 +95,7 @@ impl Rotation {
         };
         let first = self.status(endpoints).await?;
         if first.members.is_empty() {
-            let reason = "the node that was asked belongs to no cluster yet";
+            let reason = "the contacted node is not a member of a cluster yet";
             return Err(CommandError::Refused(reason.into()));
         }
         let mut nodes = Vec::new();
@@ -103,7 +103,7 @@ impl Rotation {
             let endpoints = endpoints.at(&member.grpc_address);
             let away = |why: String| {
                 CommandError::Unavailable(format!(
-                    "node {}: {why}; every member must answer, or it would stay behind",
+                    "node {}: {why}; rotation requires every member to be reachable",
                     member.id
                 ))
             };
@@ -115,7 +115,7 @@ impl Rotation {
             }
             // A node that was added with the old secret alone, and does not know the leader's any more, knows nobody.
             if !reply.members.is_empty() && ids(&reply) != ids(&first) {
-                return Err(away("it knows other members".into()));
+                return Err(away("its member list differs".into()));
             }
             nodes.push(Node {
                 id: member.id,
@@ -164,15 +164,16 @@ impl Rotation {
             let now: BTreeSet<u64> = nodes.iter().map(|node| node.id).collect();
             if let Some(new) = now.difference(&known).next() {
                 return Err(CommandError::Refused(format!(
-                    "node {new} was added meanwhile, perhaps by somebody who should not have the old secret, and was not told \
-                     the new one; remove it, or repeat this command if it is yours"
+                    "node {new} was added during the rotation, possibly with a leaked secret, and was not sent \
+                     the new one; remove it, or retry this command if you trust it"
                 )));
             }
             let least = nodes.iter().map(|node| node.step).min();
             if least.is_none_or(|least| least + 1 >= self.steps.len()) {
                 for gone in known.difference(&now) {
                     eprintln!(
-                        "clusterctl: node {gone} was removed meanwhile and may know the new secret; replace it once more"
+                        "clusterctl: node {gone} was removed during the rotation and may have the new secret; \
+                         rotate again"
                     );
                 }
                 return Ok(now.into_iter().collect());
@@ -203,7 +204,7 @@ pub(super) async fn run(
     let nodes = rotation.members(endpoints).await?;
     if rotation.is_resumed {
         eprintln!(
-            "clusterctl: going on with the change that {} is left of; for a newer secret repeat this command",
+            "clusterctl: resuming the rotation saved in {}; run this command again afterwards for a fresh secret",
             rotation.unfinished.display()
         );
     } else {
@@ -212,7 +213,7 @@ pub(super) async fn run(
     }
     let replaced = rotation.advance_all(endpoints, nodes).await;
     let nodes = replaced.inspect_err(|_| {
-        eprintln!("clusterctl: the change is not at its end; once that is mended, the same command goes on with it");
+        eprintln!("clusterctl: the rotation is incomplete; fix the error and run the same command to resume");
     })?;
     let (new, known) = (rotation.secret(3)?, rotation.secret(1)?);
     new.replace(file, known).map_err(failed)?;
@@ -222,8 +223,8 @@ pub(super) async fn run(
     match format {
         Format::Json => println!("{:#}", json!({ "replaced": nodes })),
         Format::Table => println!(
-            "every node has a new secret, and so has {}; other copies of the old one, join tokens and operators' \
-             certificates made with it are worthless now",
+            "rotated the secret on every node and in {}; the old secret and the join tokens and operator \
+             certificates issued with it are no longer valid",
             file.display()
         ),
     }

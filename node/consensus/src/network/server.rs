@@ -53,7 +53,9 @@ impl Service {
             .get(TARGET_HEADER)
             .and_then(|value| value.to_str().ok());
         if meant != Some(self.node.options.node.to_string().as_str()) {
-            return Err(Status::failed_precondition("another node is meant"));
+            return Err(Status::failed_precondition(
+                "node ID mismatch: the request is for another node",
+            ));
         }
         let theirs = headers
             .get(CLUSTER_HEADER)
@@ -75,7 +77,9 @@ impl Service {
         }
         if other_disk.is_some() {
             self.node.refuse_disk();
-            return Err(Status::failed_precondition("this node has another disk"));
+            return Err(Status::failed_precondition(
+                "disk ID mismatch: this node is registered with another disk",
+            ));
         }
         Ok(())
     }
@@ -105,7 +109,7 @@ impl Service {
 pub(super) fn speaks_for_itself(bearer: Option<Bearer>, speaker: u64) -> Result<(), Status> {
     match bearer {
         Some(bearer) if bearer != Bearer::Node(speaker) => Err(Status::permission_denied(format!(
-            "the certificate is of {bearer}, the call of node {speaker}"
+            "the certificate identifies {bearer}, but the request is from node {speaker}"
         ))),
         _ => Ok(()),
     }
@@ -113,7 +117,7 @@ pub(super) fn speaks_for_itself(bearer: Option<Bearer>, speaker: u64) -> Result<
 
 /// What may be proposed for `bearer`.
 fn check_entry(entry: &Bytes, bearer: Option<Bearer>) -> Result<(), Status> {
-    let not_an_entry = || Status::invalid_argument("not an entry");
+    let not_an_entry = || Status::invalid_argument("malformed log entry");
     if entry.len() > MAX_ENTRY_BYTES {
         return Err(not_an_entry());
     }
@@ -137,7 +141,7 @@ impl Raft for Service {
         let leader = request.vote.leader_id;
         if self.node.went_back(leader, acknowledged).map_err(stopped)? {
             return Err(Status::failed_precondition(
-                "this node lost what it had acknowledged",
+                "this node lost acknowledged log entries",
             ));
         }
         let response = self

@@ -74,7 +74,7 @@ impl Connection {
             skipped_bytes,
             ..Default::default()
         };
-        tracing::info!(node_id = %self.target, log_index = index, skipped_bytes, "sending the state");
+        tracing::info!(node_id = %self.target, log_index = index, skipped_bytes, "sending a snapshot");
         let exported = snapshot::export(lent.copy.clone(), skipped_bytes);
         let parts = parts(header, exported, self.outgoing.clone());
         let request = self.peers.request(self.target, parts);
@@ -139,7 +139,7 @@ fn parts(
                 (Part::Data(data), size_bytes)
             }
             Some(Err(error)) => {
-                tracing::warn!(%error, "could not read the state for a peer");
+                tracing::warn!(%error, "failed to read a snapshot for a peer");
                 // The next try gets another copy.
                 let _ = blocking(move || outgoing.give_up()).await;
                 return None;
@@ -199,7 +199,7 @@ impl RaftNode {
             let outgoing = self.outgoing.clone();
             let review = move || outgoing.review(is_replaced);
             if let Err(error) = tokio::task::spawn_blocking(review).await {
-                tracing::warn!(%error, "the copy of the state was not reviewed");
+                tracing::warn!(%error, "failed to check whether the outgoing snapshot is still needed");
             }
             if let Ok(mut partial) = self.receiving.try_lock() {
                 let resume = self.options.snapshot_resume;
@@ -223,7 +223,7 @@ impl RaftNode {
         let closed = self.tasks.token();
         let (vote, snapshot, _turn) = tokio::select! {
             received = self.receive_snapshot(bearer, parts) => received?,
-            () = closed.cancelled() => return Err(Status::unavailable("this node stops")),
+            () = closed.cancelled() => return Err(Status::unavailable("this node is shutting down")),
         };
         let response = self.cluster.raft.install_full_snapshot(vote, snapshot);
         let response = response.await.map_err(stopped)?;
@@ -241,7 +241,7 @@ impl RaftNode {
     ) -> Result<(Vote, Snapshot, MutexGuard<'_, Option<Incoming>>), Status> {
         let first = parts.message().await?.and_then(|chunk| chunk.part);
         let Some(Part::Header(header)) = first else {
-            let why = "a snapshot begins with its header";
+            let why = "snapshot header is missing";
             return Err(Status::invalid_argument(why));
         };
         let vote = convert::vote_from_wire(header.vote).map_err(malformed)?;
@@ -249,7 +249,9 @@ impl RaftNode {
         // Before it costs what came from the right leader.
         let saved = self.log.saved_vote().map_err(failed)?;
         if saved.is_some_and(|saved| saved.leader_id > vote.leader_id) {
-            return Err(Status::failed_precondition("there is a later leader"));
+            return Err(Status::failed_precondition(
+                "snapshot is from a stale leader",
+            ));
         }
         let last = header.last.map(convert::log_id_from_wire);
         let membership = convert::stored_membership_from_wire(header.membership.clone());
@@ -290,7 +292,9 @@ impl RaftNode {
         let (skipped_bytes, digest) = (header.skipped_bytes, &header.skipped_digest);
         match partial {
             Some(partial) if partial.is_followed_by(last, skipped_bytes, digest) => Ok(partial),
-            _ if skipped_bytes > 0 => Err(Status::aborted("the part that is here is another one")),
+            _ if skipped_bytes > 0 => Err(Status::aborted(
+                "cannot resume the snapshot: the partial data does not match",
+            )),
             other => {
                 drop(other);
                 let directory = &self.options.snapshot_directory;
@@ -314,9 +318,9 @@ impl RaftNode {
                     added.map_err(|error| Broken::Part(failed(error)))?;
                 }
                 Some(Part::End(end)) if end.size_bytes == incoming.size_bytes => return Ok(()),
-                None => return Err(Status::data_loss("the snapshot has no end").into()),
+                None => return Err(Status::data_loss("snapshot is truncated").into()),
                 Some(Part::End(_) | Part::Header(_)) => {
-                    let why = "the snapshot has another length than its leader says";
+                    let why = "snapshot size differs from the size the leader declared";
                     return Err(Broken::Part(Status::data_loss(why)));
                 }
             }

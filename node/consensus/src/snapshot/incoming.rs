@@ -120,7 +120,7 @@ impl ReceivedFile {
 impl Drop for ReceivedFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "could not remove a received snapshot");
+            tracing::warn!(path = %self.0.display(), %error, "failed to remove a received snapshot");
         }
     }
 }

@@ -127,7 +127,10 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
             failed.await.unwrap().to_string()
         }
     };
-    assert!(refused.contains("put back to an older state"), "{refused}");
+    assert!(
+        refused.contains("was rolled back, for example"),
+        "{refused}"
+    );
     assert!(!has_tag(cluster.node(other), "t9"));
     put(cluster.node(leader), "goes-on").await.unwrap();
     // It remembers, when nobody is left who could tell it.

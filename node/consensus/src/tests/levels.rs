@@ -80,7 +80,7 @@ async fn a_node_that_went_back_too_late_stops_and_says_why() {
         }
         Err(refused) => refused.to_string(),
     };
-    assert!(why.contains("this program is too old"), "{why}");
+    assert!(why.contains("this binary is too old"), "{why}");
     put(cluster.node(2), "goes-on").await.unwrap();
 }
 

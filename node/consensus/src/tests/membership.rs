@@ -38,7 +38,7 @@ async fn membership_changes_only_on_the_leader() {
         ..member
     };
     let refused = leader.add_voter(&other, soon()).await.unwrap_err();
-    let is_named = refused.to_string().contains("another node is meant");
+    let is_named = refused.to_string().contains("node ID mismatch");
     assert!(is_named, "{refused}");
     assert_eq!(leader.status().members.len(), 3);
     put(leader, "goes-on").await.unwrap();
