@@ -11,6 +11,7 @@ use proto::admin::heal_client::HealClient;
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::{StatusReply, StatusRequest};
 use proto::blob::blob_service_client::BlobServiceClient;
+use proto::error_code;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -43,6 +44,9 @@ pub(crate) enum CommandError {
     /// A node answered with an error.
     #[error("{0}")]
     Refused(String),
+    /// The request names a node that was removed from the cluster.
+    #[error("{0}")]
+    NodeRemoved(String),
     /// A node could not do it now.
     #[error("{0}")]
     Unavailable(String),
@@ -61,6 +65,7 @@ impl CommandError {
             CommandError::Unreachable(_) | CommandError::Unavailable(_) => true,
             CommandError::Usage(_)
             | CommandError::Refused(_)
+            | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
             | CommandError::Denied(_) => false,
         }
@@ -71,6 +76,7 @@ impl CommandError {
         match self {
             CommandError::Refused(_)
             | CommandError::Unavailable(_)
+            | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
             | CommandError::Denied(_) => 1,
             CommandError::Usage(_) => 2,
@@ -82,6 +88,10 @@ impl CommandError {
 impl From<tonic::Status> for CommandError {
     fn from(status: tonic::Status) -> CommandError {
         let message = status.message().to_owned();
+        let code = status.metadata().get(error_code::KEY);
+        if code.and_then(|code| code.to_str().ok()) == Some(error_code::NODE_REMOVED) {
+            return CommandError::NodeRemoved(message);
+        }
         match status.code() {
             // Not the leader, and no other one is known: `FailedPrecondition` is of requests that no leader would do.
             // `Unknown` is a connection that broke, or a change that nobody knows the end of.

@@ -9,6 +9,14 @@
 //!
 //! With feature `grpc` the clients and servers of the services are there as well.
 
+/// Machine-readable codes for admin API errors that share a gRPC status code.
+pub mod error_code {
+    /// The key in the metadata of a gRPC status. A node that forwards a request returns the leader's metadata.
+    pub const KEY: &str = "argosy-error-code";
+    /// The request names a node that was removed from the cluster. Sent with `FAILED_PRECONDITION`.
+    pub const NODE_REMOVED: &str = "NODE_REMOVED";
+}
+
 /// Wraps the code generated for package `argosy.<topic>.v1`. The nesting follows the package, because
 /// generated code names other packages by relative paths.
 macro_rules! schema {

@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 use proto::admin::{DrainReply, DrainRequest, RemoveMemberReply, RemoveMemberRequest};
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
@@ -114,7 +115,15 @@ pub(crate) async fn replace(
             wait_until_drained(endpoints, node, first, Some(deadline)).await?;
         }
         // This is the same command once more. When the node is a member still, what follows finishes that.
-        Err(CommandError::Refused(reason)) if reason.contains("was removed") => {}
+        Err(CommandError::NodeRemoved(_)) => {}
+        // A 0.1.0 leader sends no error code; a read-only request shows whether the node was removed.
+        Err(refused @ CommandError::Refused(_)) => {
+            let probe = async || ask(endpoints, node, None).await;
+            let probed = client::insist(endpoints, deadline, probe).await;
+            if !matches!(probed, Err(CommandError::NodeRemoved(_))) {
+                return Err(refused);
+            }
+        }
         Err(error) => return Err(error),
     }
     let arguments = RemoveArguments {
@@ -200,7 +209,19 @@ async fn ask(
         draining,
     });
     let mut client = client::connect(endpoints).await?;
-    Ok(client.drain(request).await?.into_inner())
+    match client.drain(request).await {
+        Ok(reply) => Ok(reply.into_inner()),
+        Err(status) => Err(drain_error(status, draining)),
+    }
+}
+
+/// A read-only drain request has one precondition: that the node was not removed.
+fn drain_error(status: Status, draining: Option<bool>) -> CommandError {
+    if draining.is_none() && status.code() == Code::FailedPrecondition {
+        CommandError::NodeRemoved(status.message().to_owned())
+    } else {
+        CommandError::from(status)
+    }
 }
 
 /// Looks again. Without an answer, for example while a leader is elected, what was known stays.
@@ -278,5 +299,27 @@ mod tests {
             left,
             "6 blobs with 600 bytes have to be copied, about 1 min 30 s more"
         );
+    }
+
+    #[test]
+    fn a_removed_node_is_recognised_by_code_and_not_by_text() {
+        let mut coded = Status::failed_precondition("no");
+        let code = tonic::metadata::MetadataValue::from_static("NODE_REMOVED");
+        coded.metadata_mut().insert("argosy-error-code", code);
+        for (status, draining, expected) in [
+            (coded, Some(true), true),
+            (Status::failed_precondition("no"), None, true),
+            (
+                Status::failed_precondition("was removed"),
+                Some(true),
+                false,
+            ),
+            (Status::not_found("no"), None, false),
+        ] {
+            let error = drain_error(status, draining);
+            let is_removed = matches!(error, CommandError::NodeRemoved(_));
+            assert_eq!(is_removed, expected, "{error:?}");
+            assert_eq!((error.exit_code(), error.may_pass()), (1, false));
+        }
     }
 }

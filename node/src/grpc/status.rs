@@ -4,9 +4,11 @@ use consensus::{MembershipError, RestoreError};
 use metadata::log::LogError;
 use metadata::response::Rejection;
 use metadata::view::{Stopped, ViewError};
+use proto::error_code;
 use registry::gc::GcError;
 use registry::placement::PlacementError;
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 use trust::TrustError;
 
 /// Says why a change of membership was refused.
@@ -20,7 +22,6 @@ pub(super) fn of_membership(error: &MembershipError) -> Status {
         MembershipError::Unknown { .. } => Status::not_found(message),
         MembershipError::SilentSuccessor { .. }
         | MembershipError::NoSuccessor
-        | MembershipError::Removed { .. }
         | MembershipError::Edge { .. }
         | MembershipError::TooOld { .. }
         | MembershipError::TooFewNodes { .. }
@@ -29,6 +30,7 @@ pub(super) fn of_membership(error: &MembershipError) -> Status {
         | MembershipError::TooFewVoters { .. }
         | MembershipError::NoMajority { .. }
         | MembershipError::CopiesLeft { .. } => Status::failed_precondition(message),
+        MembershipError::Removed { .. } => node_removed(message),
         MembershipError::Refused(rejection) => of_rejection(rejection, message),
         MembershipError::Log(error) => of_log(error, message),
         MembershipError::View(error) => of_view(error),
@@ -40,6 +42,13 @@ pub(super) fn of_membership(error: &MembershipError) -> Status {
         MembershipError::OutcomeUnknown => Status::unknown(message),
         MembershipError::Fatal(_) => Status::internal(message),
     }
+}
+
+fn node_removed(message: String) -> Status {
+    let mut status = Status::failed_precondition(message);
+    let code = MetadataValue::from_static(error_code::NODE_REMOVED);
+    status.metadata_mut().insert(error_code::KEY, code);
+    status
 }
 
 /// Says why a secret was not replaced, or is none.
@@ -142,11 +151,11 @@ pub(super) fn of_rejection(rejection: &Rejection, message: String) -> Status {
         | Rejection::NodeTooOld(_)
         | Rejection::NodeNotUp(_)
         | Rejection::NodeHoldsCopies(_)
-        | Rejection::NodeRemoved(_)
         | Rejection::NotAHolder(_)
         | Rejection::GcPaused
         | Rejection::BlobsHeld
         | Rejection::NodeOutsideRegions(_) => Status::failed_precondition(message),
+        Rejection::NodeRemoved(_) => node_removed(message),
         Rejection::TokenExpired | Rejection::TokenUsed { .. } => Status::permission_denied(message),
         Rejection::StaleEpoch { .. } | Rejection::StaleRules { .. } | Rejection::RequestTooOld => {
             Status::aborted(message)
@@ -185,5 +194,26 @@ mod tests {
         assert_eq!(of_gc(&GcError::NotLeader).code(), Code::Unavailable);
         let paused = GcError::Paused("why".to_owned());
         assert_eq!(of_gc(&paused).code(), Code::FailedPrecondition);
+    }
+
+    #[test]
+    fn a_removed_node_is_refused_with_a_code_that_survives_forwarding() {
+        let node = NodeId(4);
+        for error in [
+            MembershipError::Removed { node },
+            MembershipError::Refused(Rejection::NodeRemoved(node)),
+        ] {
+            let mut status = of_membership(&error);
+            // Leader to follower, follower to client.
+            for _ in 0..2 {
+                let response = status.into_http::<()>();
+                status = Status::from_header_map(response.headers()).unwrap();
+            }
+            assert_eq!(status.code(), Code::FailedPrecondition);
+            let code = status.metadata().get("argosy-error-code").unwrap();
+            assert_eq!(code.to_str().unwrap(), "NODE_REMOVED");
+            // clusterctl 0.1.0 matches this phrase.
+            assert!(status.message().contains("was removed"), "{error}");
+        }
     }
 }
