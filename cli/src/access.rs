@@ -30,6 +30,7 @@ pub(crate) struct Access {
     #[arg(
         long,
         global = true,
+        help_heading = "Global options",
         env = "CLUSTERCTL_ENDPOINTS",
         value_delimiter = ',',
         default_value = "127.0.0.1:5100"
@@ -37,7 +38,13 @@ pub(crate) struct Access {
     endpoints: Vec<String>,
 
     /// Operator certificate, key and CA bundle, as written by `clusterctl certs operator`.
-    #[arg(long, global = true, env = "CLUSTERCTL_IDENTITY", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        env = "CLUSTERCTL_IDENTITY",
+        value_name = "FILE"
+    )]
     identity: Option<PathBuf>,
 
     /// Cluster secret file, instead of --identity. If no credentials are given, argosy-data/secret is used if it
@@ -45,6 +52,7 @@ pub(crate) struct Access {
     #[arg(
         long,
         global = true,
+        help_heading = "Global options",
         env = "CLUSTERCTL_SECRET_FILE",
         value_name = "FILE"
     )]
@@ -52,7 +60,13 @@ pub(crate) struct Access {
 
     /// Admin socket of a local node, instead of --identity or --secret-file. If no other credentials are found,
     /// /run/argosy/admin.sock is used.
-    #[arg(long, global = true, env = "CLUSTERCTL_SOCKET", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        env = "CLUSTERCTL_SOCKET",
+        value_name = "FILE"
+    )]
     socket: Option<PathBuf>,
 }
 

@@ -181,4 +181,17 @@ mod tests {
         );
         assert!(!invocation.has_default_endpoints);
     }
+
+    #[test]
+    fn global_flags_have_their_own_heading() {
+        let program = Arguments::command();
+        for flag in program.get_arguments().filter(|flag| flag.is_global_set()) {
+            assert_eq!(flag.get_help_heading(), Some("Global options"));
+        }
+        let words = ["clusterctl", "member", "add", "--help"];
+        let help = program.try_get_matches_from(words).unwrap_err().to_string();
+        let (own, global) = help.split_once("Global options:").unwrap();
+        assert!(own.contains("--learner"), "{help}");
+        assert!(global.contains("--endpoints"), "{help}");
+    }
 }

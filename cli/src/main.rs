@@ -35,7 +35,7 @@ struct Arguments {
     access: Access,
 
     /// Output format.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
+    #[arg(long, global = true, help_heading = "Global options", value_enum, default_value_t = Format::Table)]
     output: Format,
 
     #[command(subcommand)]
