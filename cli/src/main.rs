@@ -12,6 +12,7 @@ mod commands;
 mod invocation;
 mod output;
 mod placement_rules;
+mod reference;
 mod voters;
 
 use std::ffi::OsString;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+use crate::reference;
 
 /// What to do with deleted manifests.
 #[derive(Debug, Subcommand)]
@@ -23,7 +24,7 @@ pub(crate) enum Command {
         /// Repository name, or REPOSITORY@DIGEST.
         repository: String,
         /// Manifest digest, unless given as REPOSITORY@DIGEST.
-        digest: String,
+        digest: Option<String>,
     },
 }
 
@@ -41,6 +42,7 @@ pub(crate) async fn run(
             list_deleted(endpoints, format, repository.unwrap_or_default(), limit).await
         }
         Command::Restore { repository, digest } => {
+            let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
             let mut client = client::gc(endpoints).await?;
             let request = client::request(RestoreManifestRequest {
                 repository: repository.clone(),

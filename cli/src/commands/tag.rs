@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+use crate::reference;
 
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
@@ -15,7 +16,7 @@ pub(crate) enum Command {
         /// Repository name, or REPOSITORY:TAG.
         repository: String,
         /// Tag, unless given as REPOSITORY:TAG.
-        tag: String,
+        tag: Option<String>,
         /// Maximum number of changes to list.
         #[arg(long, default_value_t = 50)]
         limit: u32,
@@ -25,7 +26,7 @@ pub(crate) enum Command {
         /// Repository name, or REPOSITORY:TAG.
         repository: String,
         /// Tag, unless given as REPOSITORY:TAG.
-        tag: String,
+        tag: Option<String>,
         /// Roll the tag back to this revision (see `tag history`), even if the tag still exists.
         #[arg(long)]
         revision: Option<u64>,
@@ -38,13 +39,14 @@ pub(crate) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
-    let mut client = client::gc(endpoints).await?;
     match command {
         Command::History {
             repository,
             tag,
             limit,
         } => {
+            let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
+            let mut client = client::gc(endpoints).await?;
             let request = client::request(TagHistoryRequest {
                 repository,
                 tag,
@@ -58,6 +60,8 @@ pub(crate) async fn run(
             tag,
             revision,
         } => {
+            let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
+            let mut client = client::gc(endpoints).await?;
             let request = client::request(RestoreTagRequest {
                 repository: repository.clone(),
                 tag: tag.clone(),
