@@ -65,9 +65,7 @@ pub async fn take_over(
     }
     let mut others: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     if !others.remove(&survivor) {
-        return Err(StartError::Options(format!(
-            "node {survivor} is not a voter"
-        )));
+        return Err(StartError::Options(format!("node {survivor} cannot vote")));
     }
     if others.is_empty() {
         return Ok(());
