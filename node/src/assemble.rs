@@ -57,15 +57,15 @@ pub enum StartupError {
     Trust(#[from] TrustError),
     /// There is no secret.
     #[error(
-        "cluster.secret_file is not set, and a cluster of several nodes needs a secret: write one with \
-         `clusterctl certs new --out FILE` and give every node the same"
+        "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \
+         new --out FILE` and copy it to every node"
     )]
     NoSecret,
     /// A certificate is somebody else's.
-    #[error("grpc.certificate_file is of {0}, not of this node")]
+    #[error("grpc.certificate_file was issued to {0}, not to this node")]
     NotOurs(trust::Bearer),
     /// The cluster does not take the join token.
-    #[error("joining: {0}")]
+    #[error("failed to join the cluster: {0}")]
     Join(String),
     /// An address cannot be listened on.
     #[error("{key} = {address:?}: {source}")]
@@ -84,7 +84,7 @@ pub enum StartupError {
     #[error("opening the stores was interrupted")]
     Interrupted,
     /// Signals cannot be waited for.
-    #[error("waiting for signals: {0}")]
+    #[error("failed to install signal handlers: {0}")]
     Signals(std::io::Error),
 }
 
@@ -341,7 +341,7 @@ impl Node {
                 Ok(Ok(false)) => tokio::time::sleep(BIND_INTERVAL).await,
                 // A full or failing disk of the blobs: the node serves what it can, and notes the name when it can.
                 Ok(Err(StartupError::Storage(error @ StorageError::Io { .. }))) => {
-                    tracing::warn!(%error, "the cluster's name cannot be noted yet");
+                    tracing::warn!(%error, "failed to persist the cluster ID");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Err(error)) => return error,
@@ -358,20 +358,20 @@ impl Node {
         let drained = tokio::time::Instant::now() + self.drain;
         http_stop.cancel();
         if http.await.is_err() {
-            tracing::warn!("the HTTP front broke");
+            tracing::warn!("failed to run the HTTP server");
         }
         // Clients that go on later do so when this node is back.
         let _ = tokio::time::timeout_at(drained, self.registry.uploads_at_rest()).await;
         if let Err(late) = self.work.close_and_wait(STOP_TIME).await {
-            tracing::warn!(%late, "background work was cut off");
+            tracing::warn!(%late, "failed to finish background tasks before shutdown");
         }
         if let Err(error) = self.raft.shutdown(Instant::now() + STOP_TIME).await {
-            tracing::warn!(%error, "consensus did not close cleanly");
+            tracing::warn!(%error, "failed to shut down Raft cleanly");
         }
         let (grpc_stop, grpc) = self.grpc;
         grpc_stop.cancel();
         if tokio::time::timeout(STOP_TIME, grpc).await.is_err() {
-            tracing::warn!("the gRPC front did not end in time");
+            tracing::warn!("failed to stop the gRPC server before the timeout");
         }
         drop(self.state);
         tracing::info!("node stopped");
@@ -416,7 +416,9 @@ fn tend_reserve(reserve: Reserve, work: &Shutdown) {
             let tended = reserve.clone();
             match tokio::task::spawn_blocking(move || tended.tend()).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "the reserve could not be tended"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to maintain the disk space reserve")
+                }
                 Err(_) => return,
             }
         }

@@ -79,7 +79,7 @@ impl Keeper {
 
     fn take(&self, new: Credentials) -> Result<(), TrustError> {
         self.live.replace(new)?;
-        tracing::info!("the new secret or certificates are in use");
+        tracing::info!("reloaded the secret or certificates");
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl Tended {
             Err(error) => {
                 self.failed_looks = self.failed_looks.saturating_add(1);
                 if self.failed_looks == 2 {
-                    tracing::warn!(%error, "the secret or the certificates cannot be read again; those of before stay in use");
+                    tracing::warn!(%error, "failed to reload the secret or certificates; keeping the previous ones");
                 }
             }
         }
@@ -143,8 +143,8 @@ impl Tended {
             self.reminded = Some(Instant::now());
             tracing::warn!(
                 days = left.as_secs() / 86_400,
-                "the certificate of this node expires soon, and then no node talks to it; replace the files that \
-                 grpc.certificate_file and key_file name"
+                "the certificate of this node expires soon and peers will then reject it; replace the files at \
+                 grpc.certificate_file and grpc.key_file"
             );
         }
     }

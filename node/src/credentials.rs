@@ -148,7 +148,11 @@ async fn join(file: &Path, node: u64, disk_id: &str) -> Result<ClusterSecret, St
                 Ok(secret) => return ClusterSecret::parse(&secret).map_err(StartupError::Join),
                 Err(status) if may_pass(&status) => {
                     last = format!("{address}: {}", status.message());
-                    tracing::warn!(address, error = status.message(), "cannot join yet");
+                    tracing::warn!(
+                        address,
+                        error = status.message(),
+                        "failed to join the cluster through this address"
+                    );
                 }
                 Err(status) => {
                     return Err(StartupError::Join(format!(

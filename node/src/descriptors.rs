@@ -17,7 +17,7 @@ pub(crate) fn raise() {
         maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "the limit of file descriptors cannot be raised");
+        tracing::warn!(%error, "failed to raise the file descriptor limit");
     }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn connections_max(configured: usize, descriptors: Option<u64>) -> us
             descriptors,
             connections = possible,
             configured,
-            "the limit of file descriptors (`ulimit -n`) allows fewer connections than `limits.connections_max`"
+            "the file descriptor limit (`ulimit -n`) allows fewer connections than `limits.connections_max`"
         );
     }
     configured.min(possible)

@@ -56,7 +56,7 @@ impl LocalSocket {
         let answering = async move {
             loop {
                 if let Err(error) = self.answer_next(&raft, &own).await {
-                    tracing::warn!(%error, "a caller of the local socket got no answer");
+                    tracing::warn!(%error, "failed to serve a request on the local socket");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -109,7 +109,7 @@ fn check_user(caller: &UnixStream) -> io::Result<()> {
     match user == 0 || user == rustix::process::geteuid().as_raw() {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "user {user} is neither root nor the one of this node"
+            "user {user} is neither root nor the user running this node"
         ))),
     }
 }

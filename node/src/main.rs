@@ -30,31 +30,31 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node. Without configuration: a registry of one node on port 5000.
+    /// Run a node. Without configuration, runs a single-node registry on port 5000.
     Serve(Settings),
-    /// Look at the configuration.
+    /// Validate or print the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Make a copy of a data directory the one that counts, after it was moved to another disk or restored.
+    /// Accept a copied data directory after moving it to another disk or restoring it.
     ///
-    /// Only a copy that was made while the node was stopped, and only if the original is never started again and was
-    /// not started since: a node that runs twice, or that forgets what it acknowledged, loses data.
+    /// The copy must have been made while the node was stopped. The original must not have run since, and must never
+    /// run again: a node that runs twice, or that forgets acknowledged writes, loses data.
     AcceptCopy(AcceptCopy),
-    /// Go on with this node alone after a majority of the voters was lost for good. The node must not run.
+    /// Recover from permanent quorum loss by making this node a new cluster. The node must be stopped.
     ///
-    /// What the others acknowledged without it is lost. It becomes another cluster, which nodes of the old one cannot
-    /// join; choose the node that has the most, and never start the others again.
+    /// Writes that did not reach this node are lost. The cluster gets a new ID, and nodes of the old cluster cannot
+    /// join it. Choose the node with the most recent log, and never start the other voters again.
     Recover(Recover),
-    /// Check data directories of nodes that do not run, each for itself and all together. Changes nothing.
+    /// Check the data directories of stopped nodes, individually and against each other. Read-only.
     ///
-    /// Exit code 0: nothing is wrong; 1: something is; 2: not everything could be checked.
+    /// Exit codes: 0 no errors, 1 errors found, 2 check incomplete.
     Fsck(Fsck),
 }
 
 /// Which copy.
 #[derive(Debug, Args)]
 struct AcceptCopy {
-    /// The data directory.
+    /// The copied data directory.
     #[arg(long = "data")]
     directory: PathBuf,
 }
@@ -64,7 +64,7 @@ struct AcceptCopy {
 struct Recover {
     #[command(flatten)]
     settings: Settings,
-    /// The other voters, which are lost, all of them.
+    /// Node IDs of all other voters, separated by commas.
     #[arg(long, required = true, value_delimiter = ',', value_name = "NODES")]
     without: Vec<u64>,
 }
@@ -72,23 +72,23 @@ struct Recover {
 /// What to check.
 #[derive(Debug, Args)]
 struct Fsck {
-    /// Data directories; give all of a cluster to compare them with each other.
+    /// Data directories. Pass all of a cluster's directories to compare them.
     #[arg(long = "data", required = true, num_args = 1.., value_name = "DIR")]
     directories: Vec<PathBuf>,
-    /// Compare the lengths of blobs and do not read them.
+    /// Check blob sizes only, without reading their content.
     #[arg(long)]
     quick: bool,
-    /// The nodes ran undisturbed for a while: what they should have removed by then is wrong.
+    /// Treat orphaned files as errors. Use when the nodes had time to clean up before they stopped.
     #[arg(long)]
     settled: bool,
-    /// How to print what is found.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Output {
-    /// One line each, in words.
+    /// One line per finding.
     #[default]
     Text,
     /// One JSON object.
@@ -97,34 +97,34 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Say whether the configuration is valid.
+    /// Validate the configuration.
     Check(Settings),
-    /// Print every value and where it comes from.
+    /// Print every setting and its source.
     Show(Settings),
 }
 
 /// Where settings come from. Flags beat ARGOSY__SECTION__KEY variables, which beat the file.
 #[derive(Debug, Args)]
 struct Settings {
-    /// A TOML file.
+    /// TOML configuration file. ARGOSY__SECTION__KEY variables override it, and flags override both.
     #[arg(long, env = "ARGOSY_CONFIG")]
     config: Option<PathBuf>,
-    /// node.id
+    /// Node ID (node.id).
     #[arg(long)]
     node_id: Option<String>,
-    /// node.data_dir
+    /// Data directory (node.data_dir).
     #[arg(long)]
     data: Option<String>,
-    /// http.listen
+    /// Listen address of the registry API (http.listen).
     #[arg(long)]
     http: Option<String>,
-    /// grpc.listen
+    /// Listen address for peers and clusterctl (grpc.listen).
     #[arg(long)]
     grpc: Option<String>,
-    /// telemetry.format: human or json
+    /// Log format: human or json (telemetry.format).
     #[arg(long)]
     log_format: Option<String>,
-    /// telemetry.level
+    /// Log level or filter, such as warn, info or debug (telemetry.level).
     #[arg(long)]
     log_level: Option<String>,
 }
@@ -224,7 +224,9 @@ fn check(loaded: &Loaded) -> ExitCode {
             let members = loaded.config.raw.cluster.members.len();
             if members > 0 && members.is_multiple_of(2) {
                 let fewer = members - 1;
-                eprintln!("argosy: {members} members survive no more losses than {fewer}");
+                eprintln!(
+                    "argosy: {members} members tolerate no more failures than {fewer}; use an odd number"
+                );
             }
             ExitCode::SUCCESS
         }
@@ -262,11 +264,12 @@ fn recover(loaded: &Loaded, without: Vec<u64>) -> ExitCode {
             let node = loaded.config.raw.node.id;
             let (applied, cluster_id) = (recovered.applied, recovered.cluster_id);
             println!(
-                "node {node} is cluster {cluster_id} now, with everything through log entry {applied}"
+                "node {node} recovered as cluster {cluster_id}, with everything through log entry {applied}"
             );
             let elsewhere = recovered.elsewhere;
             println!(
-                "{} blobs with {} bytes have no copy here; once the node runs, this gives them up and lists them:",
+                "{} blobs with {} bytes have no copy here; start the node, then run this to list them and accept their \
+                 loss:",
                 elsewhere.blobs, elsewhere.bytes
             );
             for lost in recovered.lost {
@@ -286,7 +289,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
         .enable_all()
         .build()
         .map_err(|error| {
-            eprintln!("argosy: starting the runtime: {error}");
+            eprintln!("argosy: failed to start the runtime: {error}");
             ExitCode::FAILURE
         })
 }
@@ -302,13 +305,13 @@ fn serve(loaded: &Loaded) -> ExitCode {
     let code = match runtime.block_on(run(loaded)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(error = %error, "the node cannot go on");
+            tracing::error!(error = %error, "failed to run the node");
             eprintln!("argosy: {error}");
             if error.is_about_data() {
                 let data = remedy::quoted(&loaded.config.raw.node.data_dir);
                 eprintln!(
-                    "argosy: `argosy fsck --data {data}` says what else is wrong; deploy/README.md, Damaged files, what \
-                     to do about it"
+                    "argosy: run `argosy fsck --data {data}` to check for further damage; see deploy/docs/recovery.md, \
+                     Damaged files"
                 );
                 print_repair(&error, loaded);
             }
@@ -342,7 +345,7 @@ async fn run(loaded: &Loaded) -> Result<(), StartupError> {
         _ = interrupt.recv() => None,
     };
     let Some(node) = started else {
-        tracing::info!("stopped while it started");
+        tracing::info!("stopped during startup");
         return Ok(());
     };
     let ended = tokio::select! {
@@ -356,8 +359,8 @@ async fn run(loaded: &Loaded) -> Result<(), StartupError> {
             // A second signal means: now. What was acknowledged is durable at any moment.
             tokio::select! {
                 () = node.stop() => {}
-                _ = terminate.recv() => tracing::warn!("stopped at once"),
-                _ = interrupt.recv() => tracing::warn!("stopped at once"),
+                _ = terminate.recv() => tracing::warn!("forced shutdown"),
+                _ = interrupt.recv() => tracing::warn!("forced shutdown"),
             }
             Ok(())
         }

@@ -57,7 +57,7 @@ pub(crate) async fn page(
     consensus(&mut page, raft);
     if let Some(left) = certificates::left(credentials) {
         let help =
-            "How long the certificate of this node is good; absent where it does not expire.";
+            "Milliseconds until this node's certificate expires; absent if it does not expire.";
         page.gauge("argosy_trust_certificate_left_ms", help, left.as_millis());
     }
     collection(&mut page, raft, registry)?;
@@ -65,7 +65,7 @@ pub(crate) async fn page(
     cache(&mut page, registry);
     // A disk that fails must not take with it what tells so.
     if let Err(error) = blob_directory(&mut page, registry, blobs).await {
-        tracing::warn!(%error, "some metrics are missing");
+        tracing::warn!(%error, "failed to collect some metrics");
     }
     Ok(page.0)
 }
@@ -87,40 +87,40 @@ fn consensus(page: &mut Page, raft: &RaftNode) {
     let leads = u8::from(status.role == Role::Leader);
     page.gauge(
         "argosy_consensus_leader",
-        "1 on the node that leads.",
+        "1 if this node is the Raft leader.",
         leads,
     );
     let index = |index: Option<metadata::ids::LogIndex>| index.map_or(0, |index| index.0);
     let last = index(status.last_log_index);
     page.gauge(
         "argosy_consensus_last_log_index",
-        "Last entry in the log.",
+        "Index of the last Raft log entry.",
         last,
     );
     let committed = index(status.committed);
     page.gauge(
         "argosy_consensus_committed_index",
-        "Last entry committed.",
+        "Index of the last committed entry.",
         committed,
     );
     page.gauge(
         "argosy_consensus_applied_index",
-        "Last entry applied.",
+        "Index of the last applied entry.",
         status.applied.0,
     );
 }
 
 async fn disk(page: &mut Page, blobs: &dyn BlobStore) -> Result<(), String> {
     let usage = blobs.usage().await.map_err(|error| error.to_string())?;
-    let total = "Size of the file system of the blobs.";
+    let total = "Size of the blob file system in bytes.";
     page.gauge("argosy_storage_disk_total_bytes", total, usage.total_bytes);
-    let free = "What is free of it.";
+    let free = "Free bytes on the blob file system.";
     page.gauge("argosy_storage_disk_free_bytes", free, usage.free_bytes);
     let trash = blobs
         .trash_usage()
         .await
         .map_err(|error| error.to_string())?;
-    let help = "Deleted blobs that are still on disk.";
+    let help = "Bytes of deleted blobs still in the trash.";
     page.gauge("argosy_storage_trash_bytes", help, trash.bytes);
     Ok(())
 }
@@ -137,7 +137,7 @@ fn collection(page: &mut Page, raft: &RaftNode, registry: &Registry) -> Result<(
     page.gauge("argosy_metadata_blobs", "Blobs.", stats.blobs);
     page.gauge(
         "argosy_metadata_blob_bytes",
-        "Their bytes, each once.",
+        "Total size of all blobs in bytes, before replication.",
         stats.blob_bytes,
     );
     let paused = u8::from(gc.paused.is_some());
@@ -149,25 +149,25 @@ fn collection(page: &mut Page, raft: &RaftNode, registry: &Registry) -> Result<(
     let collected = gc.collected;
     page.counter(
         "argosy_gc_blobs_deleted",
-        "Blobs ever deleted.",
+        "Blobs deleted by garbage collection.",
         collected.blobs,
     );
-    let help = "Bytes of copies ever deleted.";
+    let help = "Bytes freed by garbage collection, over all copies.";
     page.counter("argosy_gc_freed_bytes", help, collected.copy_bytes);
     page.counter(
         "argosy_gc_links_removed",
-        "Links ever removed.",
+        "Blob links removed by garbage collection.",
         collected.links,
     );
     page.counter(
         "argosy_gc_manifests_purged",
-        "Manifests ever purged.",
+        "Manifests purged by garbage collection.",
         collected.manifests,
     );
     let (rounds, busy_rounds) = registry.gc_rounds();
-    let help = "Rounds of collection finished by this node since it started.";
+    let help = "Garbage collection rounds finished by this node since it started.";
     page.counter("argosy_gc_rounds", help, rounds);
-    let help = "Those that found something to do.";
+    let help = "Garbage collection rounds on this node that found work.";
     page.counter("argosy_gc_busy_rounds", help, busy_rounds);
     Ok(())
 }
@@ -182,12 +182,12 @@ fn reads(page: &mut Page, registry: &Registry) {
         (format!("{{level=\"{level}\"}}"), count)
     });
     let name = "argosy_registry_reads";
-    page.head(name, "counter", "Reads at each level.");
+    page.head(name, "counter", "Reads by read level.");
     for (labels, count) in &counts {
         page.line(name, labels, count.reads);
     }
     let name = "argosy_registry_reads_asked";
-    let help = "Those of a weaker level that had to ask the cluster all the same.";
+    let help = "Bounded or local reads that had to contact the cluster.";
     page.head(name, "counter", help);
     for (labels, count) in &counts {
         page.line(name, labels, count.asked);
@@ -195,19 +195,31 @@ fn reads(page: &mut Page, registry: &Registry) {
 }
 
 fn cache(page: &mut Page, registry: &Registry) {
-    let help = "Blobs that began to arrive from other nodes, however many clients read them.";
+    let help = "Blob fetches started from other nodes; concurrent readers share one.";
     page.counter("argosy_replication_transfers", help, registry.transfers());
     let Some(cache) = registry.cache_status() else {
         return;
     };
-    page.gauge("argosy_cache_blobs", "Blobs this edge keeps.", cache.blobs);
-    page.gauge("argosy_cache_bytes", "Their bytes.", cache.bytes);
-    page.gauge("argosy_cache_max_bytes", "Their limit.", cache.max_bytes);
-    let help = "Reads of blobs that were here.";
+    page.gauge(
+        "argosy_cache_blobs",
+        "Blobs in the edge cache.",
+        cache.blobs,
+    );
+    page.gauge(
+        "argosy_cache_bytes",
+        "Bytes in the edge cache.",
+        cache.bytes,
+    );
+    page.gauge(
+        "argosy_cache_max_bytes",
+        "Size limit of the edge cache in bytes.",
+        cache.max_bytes,
+    );
+    let help = "Blob reads served from the edge cache.";
     page.counter("argosy_cache_hits", help, cache.hits);
-    let help = "Reads of blobs that had to come from another node.";
+    let help = "Blob reads that missed the edge cache.";
     page.counter("argosy_cache_misses", help, cache.misses);
-    let help = "Blobs that made room for others.";
+    let help = "Blobs evicted from the edge cache.";
     page.counter("argosy_cache_evictions", help, cache.evictions);
 }
 
@@ -216,7 +228,7 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
         .repair_status()
         .await
         .map_err(|error| error.to_string())?;
-    let help = "Blobs of the cluster with too few copies.";
+    let help = "Under-replicated blobs in the cluster.";
     page.gauge(
         "argosy_heal_under_replicated_blobs",
         help,
@@ -224,32 +236,36 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
     );
     page.gauge(
         "argosy_heal_missing_copies",
-        "Copies to make.",
+        "Missing blob copies in the cluster.",
         status.missing_copies,
     );
     let running = status.running.len();
     page.gauge(
         "argosy_heal_repairs_running",
-        "Copies this node is making.",
+        "Repairs running on this node.",
         running,
     );
-    let help = "Blobs that wait here after a failure.";
+    let help = "Repairs on this node in backoff after a failure.";
     page.gauge("argosy_heal_repairs_waiting", help, status.backed_off);
     let counts = status.counts;
-    page.counter("argosy_heal_repairs_done", "Copies made.", counts.repaired);
+    page.counter(
+        "argosy_heal_repairs_done",
+        "Repairs completed.",
+        counts.repaired,
+    );
     page.counter(
         "argosy_heal_repaired_bytes",
-        "Their bytes.",
+        "Bytes copied by repairs.",
         counts.repaired_bytes,
     );
     page.counter(
         "argosy_heal_repairs_failed",
-        "Attempts that failed.",
+        "Failed repair attempts.",
         counts.failed,
     );
     page.counter(
         "argosy_heal_copies_adopted",
-        "Files counted again.",
+        "Orphaned blob files adopted as copies.",
         counts.adopted,
     );
     page.counter(
@@ -259,17 +275,17 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
     );
     page.counter(
         "argosy_heal_copies_damaged",
-        "Bad copies found.",
+        "Damaged or missing copies found.",
         counts.damaged,
     );
     page.counter(
         "argosy_heal_copies_quarantined",
-        "Of them, moved to quarantine.",
+        "Damaged copies moved to quarantine.",
         counts.quarantined,
     );
     page.counter(
         "argosy_heal_copies_lost",
-        "Of them, reported lost.",
+        "Damaged or missing copies reported lost.",
         counts.reported_lost,
     );
     page.counter(
@@ -286,21 +302,21 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
 fn suspects(page: &mut Page, status: &RepairStatus) {
     page.gauge(
         "argosy_heal_suspect_copies",
-        "Copies that somebody found bad and that are being read again.",
+        "Copies reported as damaged and being verified.",
         status.suspect_copies,
     );
     let nodes = status.nodes.iter();
     let suspect = nodes.filter(|node| node.silence.is_some()).count();
     page.gauge(
         "argosy_heal_suspect_nodes",
-        "On the leader: nodes that do not answer it.",
+        "Nodes unreachable from the leader; reported by the leader only.",
         suspect,
     );
 }
 
 fn conditions(page: &mut Page, status: &RepairStatus) {
     let name = "argosy_heal_node_state";
-    page.head(name, "gauge", "1 for the state a node is in.");
+    page.head(name, "gauge", "1 for the current state of each node.");
     for node in &status.nodes {
         for state in ["up", "down", "draining"] {
             let labels = format!("{{node=\"{}\",state=\"{state}\"}}", node.node);
@@ -308,7 +324,11 @@ fn conditions(page: &mut Page, status: &RepairStatus) {
         }
     }
     let name = "argosy_storage_health";
-    page.head(name, "gauge", "1 for the condition of the blob directory.");
+    page.head(
+        name,
+        "gauge",
+        "1 for the current health of the blob directory.",
+    );
     for health in [
         BlobHealth::Healthy,
         BlobHealth::Full,
@@ -326,16 +346,32 @@ async fn scrub(page: &mut Page, registry: &Registry) -> Result<(), String> {
         .await
         .map_err(|error| error.to_string())?;
     let progress = status.progress.unwrap_or_default();
-    page.gauge("argosy_scrub_pass", "Number of the pass.", progress.pass);
+    page.gauge(
+        "argosy_scrub_pass",
+        "Number of the latest scrub pass.",
+        progress.pass,
+    );
     let is_running = progress.pass > 0 && progress.ended_at_ms == 0;
-    let help = "1 while a pass is under way.";
+    let help = "1 while a scrub pass is running.";
     page.gauge("argosy_scrub_running", help, u8::from(is_running));
-    let help = "When the last pass ended, in unix time.";
+    let help = "End of the latest scrub pass, in Unix milliseconds.";
     page.gauge("argosy_scrub_ended_ms", help, progress.ended_at_ms);
-    page.gauge("argosy_scrub_blobs", "Blobs read in it.", progress.blobs);
-    page.gauge("argosy_scrub_bytes", "Bytes read in it.", progress.bytes);
-    page.gauge("argosy_scrub_bad_blobs", "Bad ones of them.", progress.bad);
-    let help = "Damaged copies that are the last of their blob.";
+    page.gauge(
+        "argosy_scrub_blobs",
+        "Blobs read in the latest scrub pass.",
+        progress.blobs,
+    );
+    page.gauge(
+        "argosy_scrub_bytes",
+        "Bytes read in the latest scrub pass.",
+        progress.bytes,
+    );
+    page.gauge(
+        "argosy_scrub_bad_blobs",
+        "Bad blobs found in the latest scrub pass.",
+        progress.bad,
+    );
+    let help = "Damaged blobs with no other copy.";
     page.gauge(
         "argosy_scrub_unrecoverable_blobs",
         help,
@@ -355,7 +391,7 @@ async fn scrub(page: &mut Page, registry: &Registry) -> Result<(), String> {
     );
     page.gauge(
         "argosy_storage_quarantine_bytes",
-        "Their bytes.",
+        "Bytes in quarantine.",
         status.quarantine.bytes,
     );
     Ok(())

@@ -17,10 +17,10 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
 
 fn of_raft(raft: &RaftNode) -> Option<String> {
     if raft.is_claimed_elsewhere() {
-        return Some("another cluster knows this node with another disk".to_owned());
+        return Some("this node ID is registered in another cluster with another disk".to_owned());
     }
     if raft.disk_hangs() {
-        return Some("the disk of the Raft log hangs".to_owned());
+        return Some("the Raft log disk is stalled".to_owned());
     }
     let status = raft.status();
     if raft.is_removed() {
@@ -40,7 +40,7 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
     Some(match status.leader {
         None => "no leader is known".to_owned(),
         Some(leader) => format!(
-            "leader {leader} is out of reach, or this node lags: applied {} of {}",
+            "leader {leader} is unreachable, or this node lags: applied {} of {}",
             status.applied,
             status
                 .committed

@@ -142,7 +142,7 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     if others.is_empty() {
         return vec![
             format!(
-                "{aside}    # {when}, and no other node has its data: else see deploy/README.md, Damaged files"
+                "{aside}    # {when}, and no other node has its data: else see deploy/docs/recovery.md, Damaged files"
             ),
             format!("cp -a BACKUP {}", quoted(data)),
             format!("argosy accept-copy --data {}", quoted(data)),
@@ -164,7 +164,7 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
         format!("{aside}    # {when}"),
         format!(
             "ARGOSY__CLUSTER__MEMBERS='[]' ARGOSY__CLUSTER__WAIT_FOR_INIT=true {variables}{} --node-id {new} &    # a \
-             number that was never used; put it into the configuration",
+             node ID that was never used; put it into the configuration",
             without_node_id(command_line)
         ),
         format!(

@@ -306,7 +306,7 @@ class Case:
         message = [line for line in text.splitlines() if line.startswith("argosy: ")]
         check(len(message) in (2, 3), f"{self.name}: no message and what to do:\n{text}")
         check(self.names_it(message[0]), f"{self.name}: the message does not name it: {message[0]}")
-        check("argosy fsck" in message[1] and "README" in message[1], f"{self.name}: what to do is not said: {message}")
+        check("argosy fsck" in message[1] and "deploy/docs/recovery.md" in message[1], f"{self.name}: what to do is not said: {message}")
         commands = repair_commands(self.node)
         if self.kind in REPAIRED and not any(command.startswith("mv ") for command in commands):
             self.repair(commands)

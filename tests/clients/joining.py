@@ -35,7 +35,7 @@ def join_token_once():
         (new.directory / "data").rename(own)
         # Somebody else has the token, too, and asks a node that did not take it before.
         (new.directory / "data").mkdir()
-        refused_start(new, 1, "this join token was used already, by 127.0.0.1")
+        refused_start(new, 1, "this join token was already used by 127.0.0.1")
         check(not secret.exists(), "the secret was given twice")
         (new.directory / "data").rename(other)
         own.rename(new.directory / "data")

@@ -186,7 +186,7 @@ def is_left_out(others):
 
 
 def failed_copies(nodes):
-    return sum(node.log.read_text(errors="replace").count("a copy to a peer failed") for node in nodes)
+    return sum(node.log.read_text(errors="replace").count("failed to copy a blob to a peer") for node in nodes)
 
 
 def not_ready(node):

@@ -83,7 +83,7 @@ def initialise():
 def serves(node):
     """It is ready, or lacks nothing but a word of its leader, who may have stood still for two seconds."""
     answer = node.registry().request("GET", "/readyz")
-    return answer.status == 200 or re.search(rb"out of reach, .* applied (\d+) of \1\n", answer.body)
+    return answer.status == 200 or re.search(rb"is unreachable, .* applied (\d+) of \1\n", answer.body)
 
 
 @scenario("grow", "one node grows into a cluster of three, and nothing has to be pushed again")
@@ -206,7 +206,7 @@ def configuration():
         done = argosy(good)
         check(done.returncode == 0, f"a good file was refused: {done.stderr}")
         even = argosy(good.replace("members = [", 'members = [{ id = 4, grpc = "127.0.0.1:5104" }, '))
-        check(even.returncode == 0 and "4 members survive no more losses than 3" in even.stderr, f"four members: {even}")
+        check(even.returncode == 0 and "4 members tolerate no more failures than 3" in even.stderr, f"four members: {even}")
         shown = argosy(good, "show", ARGOSY__RAFT__HEARTBEAT_MS="140")
         check("140" in shown.stdout and "ARGOSY__RAFT__HEARTBEAT_MS" in shown.stdout, f"show said {shown.stdout[:500]}")
         for text, word in (("[node]\nid = 1\ncolour = 2\n", "line 3"), ("[nodes]\nid = 1\n", "line 1"),

@@ -35,7 +35,7 @@ def recovered():
         # What node 1 has not heard of it cannot miss.
         expect(first.registry().blob("team/app", digest, "HEAD"), 200)
         old_name = status(first)["cluster_id"]
-        check("another process uses it" in recover(first, "2", "3").stderr, "while it runs")
+        check("locked by another process" in recover(first, "2", "3").stderr, "while it runs")
         for node in (second, third):
             early = clusterctl(first, "recover", check=False)
             check(early.returncode == 1 and "the quorum is not lost" in early.stderr, f"{early}")

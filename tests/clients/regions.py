@@ -124,9 +124,9 @@ def rules():
         for text, reason in [
             ('[[rule]]\nrepositories = "EU/*"\n', "no repository can match"),
             ('[[rule]]\nrepositories = "eu/*"\nregions = ["mars"]\n', "no node of the region"),
-            ('[[rule]]\nrepositories = "eu/*"\nregions = ["us"]\n', "have no room"),
+            ('[[rule]]\nrepositories = "eu/*"\nregions = ["us"]\n', "copies required, but only"),
             ('[[rule]]\nrepositories = "eu/*"\ncopys = 2\n', "unknown field"),
-            (f"revision = 7\n{RULES}", "by now"),
+            (f"revision = 7\n{RULES}", "changed concurrently"),
         ]:
             path = cluster.directory / "wrong.toml"
             path.write_text(text)

@@ -56,7 +56,7 @@ def failing_read():
         sicken(node, "blob_before_read=return(EIO)")
         node.registry().holds("team/app", digest, data)
         check("failpoint blob_before_read fired" in node.log.read_text(), "nothing was read from the disk")
-        check("a blob cannot be read" in node.log.read_text(), "the error is not in the log")
+        check("failed to read a blob" in node.log.read_text(), "the error is not in the log")
         wait_for(lambda: "quarantine" in node.log.read_text(), "the copy in quarantine", 60)
         sicken(node)
         wait_for(lambda: complete(cluster.nodes[0], 3), "three copies again", 60)

@@ -125,7 +125,7 @@ def own_authority():
         check(wrong.returncode == 3 and "certificate" in wrong.stderr and len(wrong.stderr.splitlines()) == 1, f"{wrong}")
         first.stop()
         first.environment["ARGOSY__GRPC__CERTIFICATE_FILE"], first.environment["ARGOSY__GRPC__KEY_FILE"] = map(str, node_9)
-        refused_start(first, 1, "of node 9, not of this node")
+        refused_start(first, 1, "issued to node 9, not to this node")
         first.environment["ARGOSY__GRPC__KEY_FILE"] = ""
         refused_start(first, 2, "grpc.key_file")
 

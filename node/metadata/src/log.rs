@@ -24,8 +24,8 @@ pub enum LogError {
     QuorumLost,
     /// The command is newer than what the cluster may use yet. Nothing was proposed.
     #[error(
-        "this needs feature level {needed}, which is not in force until every node is upgraded; clusterctl status names \
-         those that are not"
+        "feature level {needed} is required but not active until every node is upgraded; `clusterctl status` lists the \
+         nodes to upgrade"
     )]
     NotInForce {
         /// The level that the command needs.

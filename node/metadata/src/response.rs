@@ -111,7 +111,7 @@ pub enum Rejection {
     #[error("tag unknown")]
     TagUnknown,
     /// Blobs or child manifests that the repository does not have, in the order of the manifest.
-    #[error("the manifest names {} unknown blobs or manifests", .0.len())]
+    #[error("the manifest references {} unknown blobs or manifests", .0.len())]
     ReferencesUnknown(Vec<Digest>),
     /// A descriptor claims another size than the blob has.
     #[error("the size of {digest} is {actual_bytes} bytes, not {claimed_bytes}")]
@@ -124,7 +124,7 @@ pub enum Rejection {
         actual_bytes: u64,
     },
     /// A manifest of the repository names the blob.
-    #[error("the blob is named by manifest {manifest}")]
+    #[error("the blob is referenced by manifest {manifest}")]
     BlobReferenced {
         /// One such manifest.
         manifest: Digest,
@@ -153,13 +153,13 @@ pub enum Rejection {
     #[error("node {0} is not up")]
     NodeNotUp(NodeId),
     /// The node cannot be forgotten while copies are counted on it.
-    #[error("copies are counted on node {0}")]
+    #[error("node {0} still holds counted copies")]
     NodeHoldsCopies(NodeId),
     /// The node was removed. Its number is never used again.
     #[error("node {0} was removed")]
     NodeRemoved(NodeId),
     /// The node's program does not know the feature level that is, or should be, in force.
-    #[error("node {0} runs a program that is too old")]
+    #[error("node {0} runs a version that is too old")]
     NodeTooOld(NodeId),
     /// The node is registered with another disk.
     #[error("node {0} is registered with another disk")]
@@ -171,7 +171,7 @@ pub enum Rejection {
     #[error("the command is out of bounds")]
     OutOfBounds,
     /// The request is older than the answers still remembered for its node.
-    #[error("the request is too old to be repeated")]
+    #[error("the request is too old to be retried")]
     RequestTooOld,
     /// The step belongs to another epoch of garbage collection.
     #[error("garbage collection is in epoch {current}")]
@@ -183,13 +183,13 @@ pub enum Rejection {
     #[error("garbage collection is paused")]
     GcPaused,
     /// A backup is being made: its blobs must not be deleted.
-    #[error("no blob is deleted while a backup is being made")]
+    #[error("blob deletion is suspended while a backup is running")]
     BlobsHeld,
     /// What should be restored is there.
-    #[error("it is not deleted")]
+    #[error("nothing to restore: it is not deleted")]
     NotDeleted,
     /// The rules of placement were changed since the proposer read them.
-    #[error("the placement rules have revision {current} by now")]
+    #[error("the placement rules changed concurrently and are now at revision {current}")]
     StaleRules {
         /// The one in force.
         current: LogIndex,
@@ -201,7 +201,7 @@ pub enum Rejection {
     #[error("the join token has expired")]
     TokenExpired,
     /// Another data directory brought the join token before.
-    #[error("this join token was used already, by {by}")]
+    #[error("this join token was already used by {by}")]
     TokenUsed {
         /// The address it asked from.
         by: String,

@@ -7,7 +7,7 @@ use crate::ids::LogIndex;
 
 /// A read failed below the state machine. Fatal for whoever applies, 500 for whoever serves.
 #[derive(Debug, thiserror::Error)]
-#[error("reading the replicated state: {0}")]
+#[error("failed to read the replicated state: {0}")]
 pub struct ViewError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
 /// An ordered map of the whole state at one log index.
@@ -42,7 +42,7 @@ pub struct Stoppable<'v> {
 
 /// Why reads of a [`Stoppable`] fail.
 #[derive(Debug, thiserror::Error)]
-#[error("nobody waits for it any more, or the node stops")]
+#[error("the request was cancelled or the node is shutting down")]
 pub struct Stopped;
 
 impl Stoppable<'_> {

@@ -67,7 +67,7 @@ pub enum ParseError {
         reason: &'static str,
     },
     /// The page size `n` is not a number at or above zero.
-    #[error("page size {text:?} is not a number at or above zero")]
+    #[error("page size {text:?} is not a non-negative integer")]
     Page {
         /// Excerpt of the input.
         text: String,

@@ -162,7 +162,7 @@ fn agree(
         (_, Some(declared)) => Ok(declared),
         (Some(sent), None) => Ok(sent.clone()),
         (None, None) => Err(invalid(
-            "neither mediaType nor Content-Type says what this is",
+            "neither mediaType nor Content-Type gives the manifest type",
         )),
     }
 }
@@ -192,7 +192,7 @@ struct Body {
 impl Body {
     fn into_image(self, media_type: MediaType) -> Result<Manifest, ParseError> {
         if self.manifests.is_some() {
-            return Err(invalid("an image manifest has no manifests"));
+            return Err(invalid("an image manifest must not have a manifests field"));
         }
         let config = self.config.ok_or_else(|| invalid("config is missing"))?;
         let entries = self.layers.ok_or_else(|| invalid("layers is missing"))?;
@@ -209,7 +209,7 @@ impl Body {
 
     fn into_index(self, media_type: MediaType) -> Result<Manifest, ParseError> {
         if self.layers.is_some() || self.config.is_some() {
-            return Err(invalid("an index has neither config nor layers"));
+            return Err(invalid("an index must not have config or layers"));
         }
         Ok(Manifest {
             media_type,

@@ -122,7 +122,7 @@ fn check(essence: &str) -> Result<(), &'static str> {
     if is_restricted_name(kind) && is_restricted_name(subtype) {
         Ok(())
     } else {
-        Err("not a name of RFC 6838")
+        Err("not a valid RFC 6838 name")
     }
 }
 

@@ -169,7 +169,7 @@ pub enum RouteError {
     #[error(transparent)]
     TagInvalid(ParseError),
     /// No upload session can have this id: 404 BLOB_UPLOAD_UNKNOWN.
-    #[error("no upload session can have this id")]
+    #[error("malformed upload ID")]
     UploadInvalid,
     /// The endpoint exists but not with this method: 405 with `Allow`.
     #[error("method not allowed")]

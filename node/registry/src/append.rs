@@ -113,7 +113,7 @@ impl Registry {
         let mut taken_bytes = 0;
         while let Some(frame) = chunk.body.next().await {
             let bytes = frame.map_err(|error| {
-                tracing::debug!(error = %error, "an upload broke off");
+                tracing::debug!(error = %error, "upload interrupted");
                 Stop::Client(RegistryError::BodyInterrupted)
             })?;
             if session.is_closed() {
@@ -147,7 +147,7 @@ impl Registry {
         ) {
             Ok(spread) => receiving.spread = Some(spread),
             // Tried again at the end, where it matters.
-            Err(error) => tracing::warn!(error = %error, "no copies were started"),
+            Err(error) => tracing::warn!(error = %error, "failed to start blob replication"),
         }
     }
 }

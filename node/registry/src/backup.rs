@@ -170,7 +170,7 @@ impl Registry {
 
     async fn discard_restored(&self, staged: StagedBlob) {
         if let Err(error) = self.blobs.discard(staged).await {
-            tracing::warn!(%error, "the bytes of a restored blob could not be discarded");
+            tracing::warn!(%error, "failed to discard the staged data of a restored blob");
         }
     }
 }
@@ -200,7 +200,7 @@ async fn receive(
     }
     match received_bytes == size_bytes {
         true => Ok(()),
-        false => Err(GcError::Interrupted("too few or too many bytes".into())),
+        false => Err(GcError::Interrupted("blob size mismatch".into())),
     }
 }
 

@@ -201,7 +201,7 @@ impl Registry {
                 value: BlobInfo { digest, size_bytes },
             })),
             Ok(other) => Err(RegistryError::Internal(format!(
-                "a mount was answered by {:?}",
+                "unexpected response to a mount: {:?}",
                 other.value
             ))),
             Err(RegistryError::BlobUnknown(_)) => Ok(None),

@@ -33,7 +33,7 @@ pub enum RegistryError {
         offset_bytes: u64,
     },
     /// A body is not as long as its headers say.
-    #[error("the length of the body is not what its headers say")]
+    #[error("the body length does not match the request headers")]
     SizeInvalid {
         /// Where the upload stands.
         offset_bytes: u64,
@@ -60,7 +60,7 @@ pub enum RegistryError {
         limit_bytes: u64,
     },
     /// Blobs or manifests named by a manifest are not in the repository.
-    #[error("the manifest names content that the repository does not have")]
+    #[error("the manifest references content that is not in the repository")]
     ReferencesUnknown(Vec<Digest>),
     /// A descriptor claims a wrong size.
     #[error("the size of {digest} is {actual_bytes} bytes, the manifest says {claimed_bytes}")]
@@ -73,7 +73,7 @@ pub enum RegistryError {
         actual_bytes: u64,
     },
     /// A manifest of the repository names the blob.
-    #[error("the blob is named by manifest {manifest}")]
+    #[error("the blob is referenced by manifest {manifest}")]
     BlobReferenced {
         /// One such manifest.
         manifest: Digest,
@@ -88,13 +88,13 @@ pub enum RegistryError {
     #[error("the registry is read-only")]
     ReadOnly,
     /// Deletes are switched off.
-    #[error("deleting is switched off")]
+    #[error("deletion is disabled")]
     DeletesDisabled,
     /// Too much at once; the client may retry.
     #[error("too many requests")]
     Overloaded,
     /// The blob directory of this node takes no writes; other nodes take the upload.
-    #[error("this node takes no uploads: its blob directory is failing or read-only")]
+    #[error("this node cannot accept uploads: its blob directory is failing or read-only")]
     Unwritable,
     /// No space is left on enough nodes.
     #[error("no space left")]
@@ -200,7 +200,7 @@ fn listed(nodes: &[NodeId]) -> String {
 }
 
 fn unexpected(rejection: &Rejection) -> RegistryError {
-    RegistryError::Internal(format!("the log refused: {rejection}"))
+    RegistryError::Internal(format!("command rejected: {rejection}"))
 }
 
 /// The log gave no answer. None of its reasons is the client's fault, and each may pass.
@@ -221,7 +221,7 @@ pub(crate) fn not_stored(error: BlobError) -> RegistryError {
         // An earlier request to the same upload is still ending.
         BlobError::InUse { .. } => RegistryError::Overloaded,
         error if error.is_failing_disk() => {
-            tracing::error!(%error, "the blob directory does not take bytes");
+            tracing::error!(%error, "failed to write to the blob directory");
             RegistryError::Unwritable
         }
         BlobError::Io { .. }

@@ -128,7 +128,7 @@ fn distinct<'a>(
             None => references.push(ManifestReference::from(descriptor)),
             Some(size_bytes) if size_bytes == descriptor.size_bytes => {}
             Some(_) => {
-                let reason = format!("{} is named with two sizes", descriptor.digest);
+                let reason = format!("{} is referenced with two sizes", descriptor.digest);
                 return Err(RegistryError::ManifestInvalid(ParseError::Manifest {
                     reason,
                 }));

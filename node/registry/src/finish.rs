@@ -375,7 +375,7 @@ impl Registry {
             Writer::Idle | Writer::Closed => Ok(()),
         };
         if let Err(error) = outcome {
-            tracing::warn!(error = %error, "the bytes of an upload were not removed");
+            tracing::warn!(error = %error, "failed to remove upload data");
         }
     }
 
@@ -389,7 +389,7 @@ impl Registry {
             Err(error) => Err(error),
         };
         if let Err(error) = closed {
-            tracing::warn!(%ticket, error = %error, "a ticket is left to expire");
+            tracing::warn!(%ticket, error = %error, "failed to close a ticket; it will expire");
         }
     }
 }

@@ -75,7 +75,7 @@ impl OpenBlob {
         let source = match registry.blobs.open(&info.digest).await {
             Ok(Some(reader)) if reader.size_bytes() == info.size_bytes => BlobSource::Local(reader),
             Ok(Some(reader)) => {
-                tracing::warn!(digest = %info.digest, bytes = reader.size_bytes(), "a local blob has a wrong size");
+                tracing::warn!(digest = %info.digest, bytes = reader.size_bytes(), "local blob size mismatch");
                 drop(registry.suspect_copy(info.digest));
                 registry.remote(&info, &holders).await?
             }
@@ -207,7 +207,7 @@ impl Registry {
     /// Has a copy of this node that could not be read looked at, and waits a moment for it: a copy that is fetched
     /// before the damage is recorded would not replace it.
     async fn damaged(self: &Arc<Self>, info: &BlobInfo, error: &BlobError) {
-        tracing::warn!(digest = %info.digest, error = %error, "a local blob cannot be read");
+        tracing::warn!(digest = %info.digest, error = %error, "failed to read a local blob");
         if let Some(inspection) = self.suspect_copy(info.digest) {
             // The inspection goes on by itself when this takes longer.
             drop(tokio::time::timeout(REPORT_WAIT, inspection).await);
@@ -217,7 +217,7 @@ impl Registry {
     /// Removes a blob of this node that nothing needs any more.
     pub(crate) async fn unlink(&self, digest: &oci::Digest) {
         if let Err(error) = self.unlink_if_unneeded(digest).await {
-            tracing::warn!(%digest, %error, "a blob was not removed");
+            tracing::warn!(%digest, %error, "failed to remove a blob");
         }
     }
 }

@@ -43,7 +43,7 @@ pub enum PlacementError {
         why: String,
     },
     /// There are more links than a rehearsal counts.
-    #[error("the cluster has too many blobs to tell beforehand what would move")]
+    #[error("the cluster has too many blobs for a dry run")]
     TooLarge,
     /// The log refused.
     #[error("{0}")]
@@ -204,7 +204,7 @@ fn check(topology: &Topology, terms: &PlacementTerms) -> std::result::Result<(),
     };
     match places < asked as usize {
         true => Err(format!(
-            "{asked} copies have no room on the {places} nodes that hold blobs there"
+            "{asked} copies required, but only {places} eligible nodes hold blobs"
         )),
         false => Ok(()),
     }

@@ -46,7 +46,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
                 return;
             }
             if let Err(error) = registry.follow_tags(&mut *followed.lock().await).await {
-                tracing::warn!(%error, "images are not fetched ahead");
+                tracing::warn!(%error, "failed to prefetch images");
             }
         })
     });
@@ -179,10 +179,12 @@ impl Registry {
                 .copy_here(&digest, size_bytes, blob.holders);
             match copied.await {
                 Ok(()) => return,
-                Err(error) => tracing::debug!(%digest, %error, "a blob is not here yet"),
+                Err(error) => {
+                    tracing::debug!(%digest, %error, "failed to prefetch a blob in this attempt")
+                }
             }
             tokio::time::sleep(pauses.next_delay()).await;
         }
-        tracing::info!(%digest, "a blob was not fetched ahead; it comes when it is asked for");
+        tracing::info!(%digest, "failed to prefetch a blob; it will be fetched on demand");
     }
 }

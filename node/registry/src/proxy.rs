@@ -162,7 +162,7 @@ impl Registry {
             | PeerError::Source(_)
             | PeerError::Timeout(_)
             | PeerError::Abandoned) => {
-                tracing::debug!(peer = %owner, error = %error, "the owner of an upload did not answer");
+                tracing::debug!(peer = %owner, error = %error, "failed to reach the upload owner");
                 RegistryError::OwnerUnreachable
             }
         })
@@ -188,7 +188,7 @@ fn request(
 fn passed_on(chunk: Chunk) -> UploadChunk {
     let bytes = chunk.body.map(|frame| {
         frame.map_err(|error| {
-            tracing::debug!(error = %error, "an upload broke off");
+            tracing::debug!(error = %error, "upload interrupted");
             PeerError::BodyInterrupted
         })
     });
@@ -225,14 +225,14 @@ fn understood(owner: NodeId, answer: UploadAnswer) -> RegistryError {
         UploadAnswer::TooLarge { limit_bytes } => RegistryError::BlobTooLarge { limit_bytes },
         UploadAnswer::NodesDown(nodes) => RegistryError::NodesDown(nodes),
         UploadAnswer::Unavailable { reason } => {
-            tracing::warn!(peer = %owner, %reason, "the owner of an upload cannot go on");
+            tracing::warn!(peer = %owner, %reason, "upload owner is unavailable");
             RegistryError::OwnerUnreachable
         }
         answer @ (UploadAnswer::Open { .. }
         | UploadAnswer::Finished { .. }
-        | UploadAnswer::Cancelled) => RegistryError::Internal(format!(
-            "node {owner} answered something else than was asked: {answer:?}"
-        )),
+        | UploadAnswer::Cancelled) => {
+            RegistryError::Internal(format!("unexpected response from node {owner}: {answer:?}"))
+        }
     }
 }
 

@@ -58,17 +58,17 @@ impl Registry {
     pub(crate) async fn tend_uploads(&self) {
         let sessions = self.sessions.all();
         if let Err(error) = self.renew(&sessions).await {
-            tracing::warn!(error = %error, "the tickets of uploads were not renewed");
+            tracing::warn!(error = %error, "failed to renew upload tickets");
         }
         for session in sessions {
             match self.is_closed(session.ticket()) {
                 Ok(true) => self.clear(&session).await,
                 Ok(false) => {}
-                Err(error) => tracing::warn!(error = %error, "a ticket cannot be read"),
+                Err(error) => tracing::warn!(error = %error, "failed to read a ticket"),
             }
         }
         if let Err(error) = self.clear_staged().await {
-            tracing::warn!(error = %error, "what uploads left behind cannot be told");
+            tracing::warn!(error = %error, "failed to list leftover upload files");
         }
     }
 
@@ -125,7 +125,7 @@ impl Registry {
                 continue;
             }
             if let Err(error) = self.blobs.discard_name(&name).await {
-                tracing::warn!(upload_id = %name, error = %error, "what an upload left behind was not removed");
+                tracing::warn!(upload_id = %name, error = %error, "failed to remove a leftover upload file");
             }
         }
         Ok(())

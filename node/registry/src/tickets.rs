@@ -145,7 +145,7 @@ impl Tickets {
                 Ok((0..u64::from(count)).map(nth).collect())
             }
             other => {
-                tracing::warn!(response = ?other, "no tickets were opened");
+                tracing::warn!(response = ?other, "failed to open tickets");
                 Err(LogError::NoLeader)
             }
         }

@@ -250,7 +250,7 @@ impl Cache {
                 Ok(Unlink::Absent) => {}
                 Ok(Unlink::Needed) => lock(order).touch(&oldest),
                 Err(error) => {
-                    tracing::warn!(digest = %oldest, %error, "a cached blob could not make room");
+                    tracing::warn!(digest = %oldest, %error, "failed to evict a cached blob");
                     return false;
                 }
             }
@@ -281,9 +281,11 @@ impl Cache {
         let known = self.order.get_or_try_init(|| async {
             // After a power cut the state may be older than what this node did with its blobs.
             let confirmed = self.log.barrier(Instant::now() + ANSWER_TIME).await;
-            confirmed.map_err(|error| tracing::debug!(%error, "nothing is cached yet"))?;
+            confirmed.map_err(
+                |error| tracing::debug!(%error, "caching postponed until this node has caught up"),
+            )?;
             let loaded = self.load().await;
-            loaded.map_err(|error| tracing::warn!(%error, "what is cached cannot be told"))
+            loaded.map_err(|error| tracing::warn!(%error, "failed to list cached blobs"))
         });
         known.await.ok()
     }
@@ -317,7 +319,7 @@ impl Cache {
         if let Some(note) = note
             && let Err(error) = self.blobs.save_note(NOTE, note).await
         {
-            tracing::warn!(%error, "the order in which blobs were used is not remembered");
+            tracing::warn!(%error, "failed to save the LRU order of the cache");
         }
     }
 }

@@ -20,7 +20,7 @@ pub enum PeerError {
     #[error("node {0} has no known address")]
     UnknownNode(NodeId),
     /// It does not have the blob, or only a damaged copy.
-    #[error("node {node} has no good copy of {digest}")]
+    #[error("node {node} has no intact copy of {digest}")]
     Absent {
         /// Which peer.
         node: NodeId,
@@ -42,7 +42,7 @@ pub enum PeerError {
     #[error(transparent)]
     Source(#[from] BlobError),
     /// The deadline passed.
-    #[error("node {0} did not answer in time")]
+    #[error("request to node {0} timed out")]
     Timeout(NodeId),
     /// The push was abandoned.
     #[error("abandoned")]
@@ -61,10 +61,10 @@ pub enum ReplicationError {
         wanted: u32,
     },
     /// There are too few copies, and nodes that are needed for more are down.
-    #[error("nodes that copies are needed on are down: {0:?}")]
+    #[error("nodes required for copies are down: {0:?}")]
     NodesDown(Vec<NodeId>),
     /// No holder could deliver the blob.
-    #[error("no holder could deliver {0}")]
+    #[error("failed to fetch {0} from any holder")]
     NoSource(Digest),
     /// The transfer of a blob failed on this node; the log says how.
     #[error("the transfer of {0} was interrupted on this node")]

@@ -133,7 +133,7 @@ impl Replication {
             tickets: vec![ticket],
         });
         if let Err(error) = self.propose(command).await {
-            tracing::debug!(%ticket, %error, "a repair ticket is left to expire");
+            tracing::debug!(%ticket, %error, "failed to close a repair ticket; it will expire");
         }
     }
 }
@@ -143,13 +143,13 @@ async fn discard_staged(blobs: &dyn BlobStore, unwanted: impl Fn(&str) -> bool) 
     let names = match blobs.staged_names().await {
         Ok(names) => names,
         Err(error) => {
-            tracing::warn!(%error, "cannot list what is staged");
+            tracing::warn!(%error, "failed to list staged files");
             return;
         }
     };
     for name in names.iter().filter(|name| unwanted(name)) {
         if let Err(error) = blobs.discard_name(name).await {
-            tracing::warn!(name, %error, "cannot discard what an earlier boot staged");
+            tracing::warn!(name, %error, "failed to discard a file staged before the restart");
         }
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn members(log: &dyn MetadataLog) -> Vec<NodeId> {
     log::read(log, query::nodes)
         .map(|nodes| nodes.into_iter().map(|record| record.node).collect())
         .unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the nodes of the cluster");
+            tracing::error!(%error, "failed to read cluster nodes");
             Vec::new()
         })
 }
@@ -77,7 +77,7 @@ pub(crate) fn members(log: &dyn MetadataLog) -> Vec<NodeId> {
 /// Log time, as far as this node has applied it.
 pub(crate) fn log_time(log: &dyn MetadataLog) -> LogTime {
     log::read(log, |view| Ok(query::time(view)?.0)).unwrap_or_else(|error| {
-        tracing::error!(%error, "cannot read log time");
+        tracing::error!(%error, "failed to read log time");
         LogTime::default()
     })
 }
@@ -85,7 +85,7 @@ pub(crate) fn log_time(log: &dyn MetadataLog) -> LogTime {
 /// Where the gRPC services of a node are.
 pub(crate) fn grpc_address(log: &dyn MetadataLog, node: NodeId) -> Option<String> {
     let record = log::read(log, |view| query::node(view, node)).unwrap_or_else(|error| {
-        tracing::error!(%error, "cannot read the address of a node");
+        tracing::error!(%error, "failed to read the address of a node");
         None
     });
     record.map(|record| record.grpc_address)

@@ -84,7 +84,7 @@ impl Replication {
                 stock.fresh_until = opened_after.plus_ms(ttl_ms / 10);
             }
             answer => {
-                tracing::info!(?answer, "no tickets for copies");
+                tracing::info!(?answer, "failed to open tickets for copies");
                 stock.failures += 1;
             }
         }

@@ -75,7 +75,7 @@ impl Shutdown {
         let late = StillInside {
             tasks: self.0.with_inside(|inside| inside.clone()),
         };
-        tracing::warn!(tasks = %late, elapsed_ms = deadline.as_millis(), "tasks kept the door open past the deadline");
+        tracing::warn!(tasks = %late, elapsed_ms = deadline.as_millis(), "tasks still running after the shutdown timeout");
         Err(late)
     }
 

@@ -101,7 +101,7 @@ fn check_place(key: &'static str, name: &str) -> Result<(), ConfigError> {
     let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     if name.len() > MAX_PLACE_BYTES || !name.bytes().all(is_plain) {
         let message = format!(
-            "lower-case letters, digits and \"-\", at most {MAX_PLACE_BYTES}; not {name:?}"
+            "must be at most {MAX_PLACE_BYTES} lower-case letters, digits or \"-\", not {name:?}"
         );
         return invalid("node", key, message);
     }
@@ -111,7 +111,7 @@ fn check_place(key: &'static str, name: &str) -> Result<(), ConfigError> {
 /// The number of members, after checking that ids and addresses are distinct and this node is one of them.
 fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
     if raw.node.id == 0 {
-        return invalid("node", "id", "node numbers start at 1");
+        return invalid("node", "id", "node IDs start at 1");
     }
     let members = &raw.cluster.members;
     if members.is_empty() {
@@ -120,7 +120,7 @@ fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
     let ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
     let addresses: BTreeSet<&str> = members.iter().map(|member| member.grpc.as_str()).collect();
     if ids.contains(&0) {
-        return invalid("cluster", "members", "node numbers start at 1");
+        return invalid("cluster", "members", "node IDs start at 1");
     }
     if ids.len() != members.len() {
         return invalid("cluster", "members", "two members have the same id");
@@ -136,7 +136,7 @@ fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
         return invalid(
             "cluster",
             "members",
-            format!("node.id {} is not among them", raw.node.id),
+            format!("does not include node.id {}", raw.node.id),
         );
     }
     for member in members {
@@ -148,7 +148,7 @@ fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
             );
         }
     }
-    u32::try_from(members.len()).or_else(|_| invalid("cluster", "members", "too many"))
+    u32::try_from(members.len()).or_else(|_| invalid("cluster", "members", "too many members"))
 }
 
 /// R and W by the rule of protocols.md section 0: f+1 <= W <= R <= N and W <= N-f.
@@ -276,12 +276,12 @@ fn check_certificates(raw: &RawConfig) -> Result<(), ConfigError> {
         Some((key, _)) if files.iter().filter(is_missing).count() < files.len() => invalid(
             "grpc",
             key,
-            "is missing: authorities, certificate and key go together",
+            "is missing: the CA, certificate and key files must be set together",
         ),
         None if !raw.cluster.secret_file.as_os_str().is_empty() => invalid(
             "cluster",
             "secret_file",
-            "is not used with grpc.authorities_file: choose one of them",
+            "cannot be combined with grpc.authorities_file: choose one of them",
         ),
         _ if !raw.cluster.secret_file.as_os_str().is_empty()
             && !raw.cluster.join_token_file.as_os_str().is_empty() =>
@@ -289,7 +289,7 @@ fn check_certificates(raw: &RawConfig) -> Result<(), ConfigError> {
             invalid(
                 "cluster",
                 "join_token_file",
-                "is not used with cluster.secret_file: choose one of them",
+                "cannot be combined with cluster.secret_file: choose one of them",
             )
         }
         _ => Ok(()),
@@ -338,7 +338,7 @@ fn advertised(raw: &RawConfig) -> Result<(String, String), ConfigError> {
             match members.find(|member| member.id == raw.node.id) {
                 Some(own) => own.grpc.clone(),
                 None if raw.cluster.waits_to_be_added() => {
-                    let message = "must say where the other nodes reach this one, which listens on every address";
+                    let message = "must be set to an address that peers can reach when grpc.listen is a wildcard address";
                     return invalid("grpc", "advertise", message);
                 }
                 None => format!("127.0.0.1:{port}"),

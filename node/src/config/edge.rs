@@ -35,7 +35,7 @@ pub(super) fn check(raw: &RawConfig) -> Result<PrefetchOptions, ConfigError> {
         return invalid("edge", "prefetch_parallel", "must be from 1 to 32");
     }
     if !section.prefetch.is_empty() && raw.node.blobs != BlobDuty::Cache {
-        let message = "is for an edge: a node with node.blobs = \"cache\"";
+        let message = "applies only to an edge (node.blobs = \"cache\")";
         return invalid("edge", "prefetch", message);
     }
     let patterns = section.prefetch.iter().map(|text| {
@@ -44,7 +44,7 @@ pub(super) fn check(raw: &RawConfig) -> Result<PrefetchOptions, ConfigError> {
             None => invalid(
                 "edge",
                 "prefetch",
-                format!("{text:?} is no pattern of repository names: lower-case names with * for any characters"),
+                format!("{text:?} is not a valid repository pattern: use lower-case names with * as a wildcard"),
             ),
         }
     });
@@ -62,7 +62,7 @@ fn check_duty(raw: &RawConfig) -> Result<(), ConfigError> {
         BlobDuty::Cache if !waits => invalid(
             "node",
             "blobs",
-            "an edge is added to a cluster: set cluster.wait_for_init = true, and use `clusterctl member add`",
+            "an edge must join an existing cluster: set cluster.wait_for_init = true, and use `clusterctl member add`",
         ),
         BlobDuty::Cache if raw.storage.cache_max_bytes == 0 => invalid(
             "storage",

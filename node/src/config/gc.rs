@@ -94,7 +94,7 @@ impl GcSection {
                     "gc",
                     "untagged",
                     format!(
-                        "{:?} is no pattern of repository names: lower-case names with * for any characters",
+                        "{:?} is not a valid repository pattern: use lower-case names with * as a wildcard",
                         rule.pattern
                     ),
                 ),

@@ -117,7 +117,7 @@ fn identify(path: &Path, directory: &OfflineDir, report: &mut Report) {
         Ok(Some(original)) => report.warning(
             path,
             format!(
-                "it is a copy of {}: no node starts on it before `argosy accept-copy`",
+                "it is a copy of {}: run `argosy accept-copy` before starting a node on it",
                 original.display()
             ),
         ),
@@ -138,8 +138,8 @@ fn against_log(
         report.error(
             path,
             format!(
-                "the state has applied entries through {applied}, and the log was purged through {purged}: what is in \
-                 between is gone; replace this node"
+                "the state has applied entries through {applied}, but the log was purged through {purged}: the entries \
+                 in between are lost; replace this node"
             ),
         );
         return false;
@@ -157,7 +157,7 @@ fn against_log(
         // It ends there until the next start: a state is taken over first, and the log begins behind it then.
         None if taken_over == Some(applied) => report.note(
             path,
-            format!("the state was taken over through entry {applied}, and nothing was written since"),
+            format!("a snapshot was installed through entry {applied}, and nothing was written since"),
         ),
         None => report.error(
             path,
@@ -187,12 +187,12 @@ fn laws(path: &Path, state: &OfflineState, report: &mut Report) -> Option<Finger
         .map_err(|error| report.error(path, format!("state: {error}")))
         .ok()?;
     for violation in &violations {
-        report.error(path, format!("state: a law is {violation}"));
+        report.error(path, format!("state: invariant {violation}"));
     }
     if violations.is_empty() {
         report.note(
             path,
-            format!("state: every law holds, fingerprint {fingerprint}"),
+            format!("state: all invariants hold, fingerprint {fingerprint}"),
         );
     }
     Some(fingerprint)
@@ -239,7 +239,7 @@ fn copies(
     let how = if quick {
         "have the right length"
     } else {
-        "are whole"
+        "are intact"
     };
     report.note(
         path,
@@ -272,7 +272,7 @@ fn counted(
             if !whole.contains(&digest) {
                 lost += 1;
                 if lost <= LISTED {
-                    let what = "the state counts this copy, and there is no whole one";
+                    let what = "the state counts this copy, but it is missing or damaged";
                     not_here(path, is_behind, format!("blob {digest}: {what}"), report);
                 }
             }
@@ -282,7 +282,7 @@ fn counted(
         not_here(
             path,
             is_behind,
-            format!("{lost} counted copies are not here"),
+            format!("{lost} counted copies are missing or damaged"),
             report,
         );
     }
@@ -293,7 +293,10 @@ fn counted(
 
 fn not_here(path: &Path, is_behind: bool, what: String, report: &mut Report) {
     match is_behind {
-        true => report.warning(path, format!("{what} (or the log removes it)")),
+        true => report.warning(
+            path,
+            format!("{what} (an unapplied log entry may remove it)"),
+        ),
         false => report.error(path, what),
     }
 }
@@ -303,7 +306,7 @@ fn leftovers(path: &Path, blobs: &OfflineBlobs, report: &mut Report) {
     let counts = || -> Result<String, storage::error::BlobError> {
         let (trash, quarantine) = (blobs.trash(), blobs.quarantine()?);
         Ok(format!(
-            "beside blobs: {} pins, {} in the trash ({} bytes), {} in quarantine ({} bytes)",
+            "other data: {} pins, {} in the trash ({} bytes), {} in quarantine ({} bytes)",
             blobs.pin_count()?,
             trash.files,
             trash.bytes,

@@ -91,7 +91,7 @@ async fn what_cannot_be_checked_is_said() {
     let _running = DataDir::open(root.path(), NodeId(1)).unwrap();
     let report = fsck(&[root.path()], true);
     assert_eq!(report.exit_code(), 2);
-    assert!(says(&report, "another process uses it"), "{report}");
+    assert!(says(&report, "locked by another process"), "{report}");
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn a_state_that_was_just_taken_over_is_no_old_log() {
     let report = fsck(&[root.path()], true);
     assert_eq!(report.exit_code(), 0, "{report}");
     assert!(
-        says(&report, "the state was taken over through entry 300"),
+        says(&report, "a snapshot was installed through entry 300"),
         "{report}"
     );
 
@@ -230,7 +230,7 @@ async fn more_lost_blobs_than_a_page_are_counted() {
     grow(root.path(), 0..newest + 1, newest, changes);
     let report = fsck(&[root.path(), other.path()], true);
     assert!(
-        says(&report, "1100 of 1100 blobs have too few whole copies"),
+        says(&report, "1100 of 1100 blobs have too few intact copies"),
         "{report}"
     );
 }
@@ -282,14 +282,14 @@ async fn a_file_without_a_reason_is_wrong_once_the_node_had_time() {
     std::fs::write(&stray, b"nobody's").unwrap();
     assert_eq!(settled().exit_code(), 1);
     assert!(says(&settled(), "blob sha256:0000"), "{}", settled());
-    assert!(says(&settled(), "1 files have no reason"));
+    assert!(says(&settled(), "1 orphaned files"));
     let usual = fsck(&[root.path()], true);
     assert_eq!(usual.exit_code(), 0, "{usual}");
-    assert!(says(&usual, "1 files have no reason"), "{usual}");
+    assert!(says(&usual, "1 orphaned files"), "{usual}");
     std::fs::remove_file(&stray).unwrap();
     let foreign = stray.with_file_name("notes.txt");
     std::fs::write(&foreign, b"an operator's").unwrap();
-    assert!(says(&settled(), "notes.txt: a node makes no such file"));
+    assert!(says(&settled(), "notes.txt: unexpected file"));
     assert_eq!(settled().exit_code(), 1);
     std::fs::remove_file(foreign).unwrap();
     let upload = format!(
@@ -309,6 +309,6 @@ async fn a_file_without_a_reason_is_wrong_once_the_node_had_time() {
         "{}",
         settled()
     );
-    assert!(says(&settled(), "2 files have no reason"));
+    assert!(says(&settled(), "2 orphaned files"));
     assert_eq!(settled().exit_code(), 1);
 }

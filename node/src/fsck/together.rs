@@ -115,7 +115,7 @@ fn enough_copies(
         Ok((seen.len(), poor))
     })?;
     for (digest, good) in poor.iter().take(LISTED) {
-        let what = format!("blob {digest}: only {good} whole copies are left");
+        let what = format!("blob {digest}: only {good} intact copies are left");
         match latest.is_behind {
             // What follows in the log may have removed it.
             true => report.warning(&latest.path(), what),
@@ -125,11 +125,11 @@ fn enough_copies(
     if poor.is_empty() {
         report.note(
             &latest.path(),
-            format!("together: each of {blobs} blobs has enough whole copies"),
+            format!("together: each of {blobs} blobs has enough intact copies"),
         );
     } else if !latest.is_behind {
         report.error_between(format!(
-            "{} of {blobs} blobs have too few whole copies",
+            "{} of {blobs} blobs have too few intact copies",
             poor.len()
         ));
     }

@@ -54,7 +54,7 @@ impl Unaccounted<'_> {
             }
         }
         for path in &strays.foreign {
-            others.push(format!("{}: a node makes no such file", path.display()));
+            others.push(format!("{}: unexpected file", path.display()));
         }
         Ok(Found {
             blobs,
@@ -90,15 +90,15 @@ impl Unaccounted<'_> {
         report.note(self.path, staged);
         let count = found.blobs.len() + found.others.len();
         if count == 0 {
-            return report.note(self.path, "every file has a reason to be here");
+            return report.note(self.path, "no orphaned files");
         }
-        let why = "neither does the state count it here nor does an open ticket protect it";
+        let why = "orphaned: not counted on this node, and no open ticket protects it";
         let blobs = found.blobs.iter();
         let blobs = blobs.map(|digest| format!("blob {digest}: {why}"));
         let listed = blobs.chain(found.others.iter().cloned());
         let listed = listed.take(LISTED).filter(|_| is_settled);
         let sum = format!(
-            "{count} files have no reason to be here; what is a blob or an upload the node counts or removes when it runs"
+            "{count} orphaned files; a running node adopts or removes those that are blobs or uploads"
         );
         for text in listed.chain([sum]) {
             match is_settled {

@@ -15,6 +15,6 @@ pub(super) fn subject(_headers: &HeaderMap) -> Subject {
 pub fn warn_about_open_access(address: &str) {
     tracing::warn!(
         address,
-        "anonymous access: whoever reaches this address may push, pull and delete everything"
+        "anonymous access: anyone who can reach this address can push, pull and delete everything"
     );
 }

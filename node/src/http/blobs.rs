@@ -35,8 +35,9 @@ fn blob_headers(status: StatusCode, digest: &Digest, revision: LogIndex) -> resp
 /// Finishes an answer whose headers are valid by construction.
 pub(super) fn finish(builder: response::Builder, body: Body) -> Result<Response, HttpError> {
     builder.body(body).map_err(|error| {
-        let error =
-            registry::error::RegistryError::Internal(format!("building the answer: {error}"));
+        let error = registry::error::RegistryError::Internal(format!(
+            "failed to build the response: {error}"
+        ));
         HttpError::from(error)
     })
 }

@@ -216,7 +216,7 @@ fn public_message(error: &RegistryError, status: StatusCode) -> String {
         {
             "the cluster cannot do this until every node is upgraded"
         }
-        StatusCode::SERVICE_UNAVAILABLE => "the cluster cannot answer now, try again",
+        StatusCode::SERVICE_UNAVAILABLE => "the cluster is unavailable, try again",
         StatusCode::INSUFFICIENT_STORAGE => "the registry has no space left for this upload",
         _ => "an internal error occurred",
     };
@@ -265,7 +265,7 @@ impl From<RegistryError> for HttpError {
 
 /// One error for each missing reference, as the spec asks.
 fn references_unknown(digests: &[Digest]) -> HttpError {
-    let message = "the manifest names content that the repository does not have";
+    let message = "the manifest references content that is not in the repository";
     HttpError {
         status: StatusCode::BAD_REQUEST,
         errors: digests

@@ -46,7 +46,7 @@ fn unusable<T>(message: &str) -> Result<T, HttpError> {
 /// Content under its digest has nothing to compare with but the digest itself.
 fn condition_on_digest(headers: &HeaderMap, digest: &Digest) -> Result<(), HttpError> {
     if headers.contains_key(IF_NONE_MATCH) {
-        return unusable("If-None-Match is about a tag, and the request names none");
+        return unusable("If-None-Match requires a tag in the request");
     }
     match EntityTags::read(headers, &IF_MATCH) {
         Some(tags) if !tags.matches(digest) => Err(RegistryError::PreconditionFailed {
@@ -122,9 +122,7 @@ impl Front {
     ) -> Result<Response, HttpError> {
         let precondition = precondition(&head.parts.headers)?;
         if precondition != Precondition::None && reference.tag().is_none() && tags.is_empty() {
-            return unusable(
-                "If-Match and If-None-Match are about tags, and the request names none",
-            );
+            return unusable("If-Match and If-None-Match require a tag in the request");
         }
         let content_type = match head.parts.headers.get(CONTENT_TYPE) {
             None => None,

@@ -24,7 +24,7 @@ pub(super) fn wish(headers: &HeaderMap) -> Result<Option<ReadWish>, HttpError> {
         None => Err(HttpError::new(
             StatusCode::BAD_REQUEST,
             ErrorCode::Unsupported,
-            "Argosy-Read is one of: linearizable; local; bounded, with max-ms=N and max-entries=N if wanted",
+            "Argosy-Read must be one of: linearizable; local; bounded, with optional max-ms=N and max-entries=N",
         )),
     }
 }

@@ -39,7 +39,7 @@ impl Refusals {
             return;
         };
         tokio::spawn(RequestScope::fresh().run(async move {
-            tracing::debug!("too many connections, one is refused");
+            tracing::debug!("connection limit reached; refusing a connection");
             if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer(stream)).await {
                 tracing::debug!(%error, "a refused connection ended early");
             }

@@ -158,7 +158,7 @@ impl Stream for IdleLimited {
                     return match this.timer.as_mut().poll(context) {
                         Poll::Ready(()) => {
                             this.finished = true;
-                            Poll::Ready(Some(Err("no byte arrived in time".into())))
+                            Poll::Ready(Some(Err("timed out reading the request body".into())))
                         }
                         Poll::Pending => Poll::Pending,
                     };
@@ -179,7 +179,7 @@ pub(super) async fn collect(
     loop {
         let frame = tokio::time::timeout(idle, body.frame())
             .await
-            .map_err(|_| "no byte arrived in time")?;
+            .map_err(|_| "timed out reading the request body")?;
         let Some(frame) = frame else { break };
         let Ok(data) = frame?.into_data() else {
             continue;

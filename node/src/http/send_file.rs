@@ -175,7 +175,7 @@ impl AsyncWrite for FileStream {
         // hyper flushes when it has written all it was given. A file that is still to be sent means that its
         // placeholder was copied: a bug that must end the connection, not go unnoticed.
         if !self.queue.lock().is_empty() {
-            tracing::error!("a placeholder was written instead of its file");
+            tracing::error!("failed to send a file: its placeholder was written instead");
             return Poll::Ready(Err(io::Error::other("a placeholder was copied")));
         }
         Pin::new(&mut self.stream).poll_flush(context)

@@ -64,7 +64,7 @@ pub async fn serve(
         let stream = match accepted {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "accepting a connection failed");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -84,7 +84,7 @@ pub async fn serve(
                     }
                 }
                 () = silence(asked, options.header_timeout) => {
-                    tracing::debug!("a connection asked nothing in time");
+                    tracing::debug!("connection timed out waiting for a request");
                 }
             }
             drop(place);
@@ -93,7 +93,7 @@ pub async fn serve(
     drop(listener);
     let drained = tokio::time::timeout(options.drain, graceful.shutdown()).await;
     if drained.is_err() {
-        tracing::warn!("requests were still in flight when the drain time ended");
+        tracing::warn!("requests still in flight after the drain timeout");
     }
 }
 
@@ -134,10 +134,10 @@ fn connection(
 ) -> impl GracefulConnection<Error = BoxError> + Send + 'static {
     // Small answers must not wait for a full segment.
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "setting TCP_NODELAY failed");
+        tracing::debug!(%error, "failed to set TCP_NODELAY");
     }
     if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS) {
-        tracing::debug!(%error, "setting TCP_USER_TIMEOUT failed");
+        tracing::debug!(%error, "failed to set TCP_USER_TIMEOUT");
     }
     let queue = FileQueue::default();
     let stream = FileStream::new(stream, queue.clone());

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// What an operator does about a directory that lost something it had acknowledged.
-pub(crate) const REPLACE: &str = "replace this node (deploy/README.md, Damaged files)";
+pub(crate) const REPLACE: &str = "replace this node (deploy/docs/recovery.md, Damaged files)";
 
 /// An error of the log store, the state store or the layout of the data directory.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum StorageError {
     },
     /// A database does not open: a file of it is damaged or missing, or another process has it.
     #[error(
-        "the database {} cannot be opened: {source}; if a file of it is damaged, {}", path.display(), REPLACE
+        "the database {} cannot be opened: {source}; if one of its files is damaged, {}", path.display(), REPLACE
     )]
     Unopenable {
         /// Its directory. The source names the file.
@@ -56,7 +56,7 @@ pub enum StorageError {
         why: String,
     },
     /// Appended entries do not continue the log.
-    #[error("entry {found} does not follow the log, entry {expected} does")]
+    #[error("log entry out of order: got index {found}, expected {expected}")]
     NotNext {
         /// The index that would continue the log.
         expected: u64,
@@ -152,7 +152,7 @@ pub enum BlobError {
     #[error(transparent)]
     View(#[from] ViewError),
     /// The blob directory failed an fsync, or is not the one that was opened, and takes no more writes.
-    #[error("the blob directory failed earlier and takes no writes")]
+    #[error("writes to the blob directory are disabled after an earlier failure")]
     Failed,
     /// The local index failed.
     #[error(transparent)]

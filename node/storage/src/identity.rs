@@ -55,7 +55,7 @@ impl Identity {
             Some(identity) => Ok(Some(identity)),
             None => Err(StorageError::Corrupt {
                 path,
-                what: "it is not an identity; put the right disk back, or replace this node",
+                what: "invalid identity file; mount the right disk, or replace this node",
             }),
         }
     }

@@ -135,12 +135,12 @@ impl DataDir {
             Some(bound) if bound == cluster_id => return Ok(()),
             Some(bound) => {
                 return refused(format!(
-                    "it belongs to cluster {bound}, not {cluster_id}; repeat `argosy recover` if that was cut off, else \
-                     a node joins another cluster with an empty data directory"
+                    "it belongs to cluster {bound}, not {cluster_id}; repeat `argosy recover` if it was interrupted, \
+                     or use an empty data directory to join another cluster"
                 ));
             }
             None if !identity::is_cluster_id(cluster_id) => {
-                return refused(format!("{cluster_id:?} cannot name a cluster"));
+                return refused(format!("{cluster_id:?} is not a valid cluster ID"));
             }
             None => {}
         }
@@ -216,7 +216,7 @@ fn move_uploads(root: &Path) -> Result<(), StorageError> {
     }
     // It may be a mount of its own.
     if let Err(error) = durable::remove_file(&former) {
-        tracing::debug!(%error, "the former directory of uploads stays");
+        tracing::debug!(%error, "failed to remove the old uploads directory");
     }
     durable::sync_dir(&root.join(UPLOADS))
 }
@@ -229,8 +229,8 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
         Placed::Unknown => Place::save(&raft, root),
         Placed::Copy(original) => {
             let why = format!(
-                "it says that {} is a copy of the data directory made at {}, and a node that runs twice loses what it \
-                 acknowledged; if the original is never started again, run `argosy accept-copy --data {}`",
+                "{} is a copy of the data directory made at {}, and running both loses acknowledged writes; if the \
+                 original is never started again, run `argosy accept-copy --data {}`",
                 root.display(),
                 original.display(),
                 root.display()
@@ -258,7 +258,7 @@ pub fn accept_copy(root: &Path) -> Result<NodeId, StorageError> {
         && inspect(&original).is_ok_and(|other| other.disk_id == identity.disk_id)
     {
         let why = format!(
-            "the original is still there, at {}; remove it or its file {} first: of the two only one may ever run again",
+            "the original is still there, at {}; remove it or its file {} first: only one of the two may ever run again",
             original.display(),
             original.join(FORMAT_FILE).display()
         );
@@ -284,7 +284,7 @@ pub(crate) fn lock_existing(root: &Path) -> Result<DirectoryLock, StorageError> 
     let path = root.join(LOCK);
     if !path.is_file() {
         let why =
-            "it is no file: this is no data directory of a node, or it was removed and the next start makes it again"
+            "lock file not found: this is not a data directory, or the file was deleted and the next start recreates it"
                 .to_owned();
         return Err(StorageError::Refused { path, why });
     }
@@ -294,7 +294,8 @@ pub(crate) fn lock_existing(root: &Path) -> Result<DirectoryLock, StorageError> 
 /// Reads the identity of a directory that was created, without changing it.
 pub(crate) fn inspect(root: &Path) -> Result<Identity, StorageError> {
     if !has_format(root)? {
-        let why = "its format file is missing: no node ever finished creating it".to_owned();
+        let why =
+            "its format file is missing: the directory was never fully initialised".to_owned();
         return Err(StorageError::Refused {
             path: root.to_path_buf(),
             why,
@@ -324,7 +325,7 @@ fn lock(root: &Path) -> Result<DirectoryLock, StorageError> {
     match file.try_lock() {
         Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => {
-            let why = "another process uses it; stop that one first".to_owned();
+            let why = "locked by another process; stop that process first".to_owned();
             Err(StorageError::Refused {
                 path: root.to_path_buf(),
                 why,
@@ -349,12 +350,12 @@ fn has_format(root: &Path) -> Result<bool, StorageError> {
             let why = match other > FORMAT {
                 true => {
                     format!(
-                        "it has format {other}, and this version knows {FORMAT}; run a newer version"
+                        "it has format {other}, but this version supports {FORMAT}; run a newer version"
                     )
                 }
                 false => format!(
-                    "it has format {other}, of before the first release, and this version knows {FORMAT}; push its \
-                     images to a new cluster"
+                    "it has pre-release format {other}, but this version supports {FORMAT}; push its images to a new \
+                     cluster"
                 ),
             };
             Err(StorageError::Refused {
@@ -364,7 +365,7 @@ fn has_format(root: &Path) -> Result<bool, StorageError> {
         }
         _ => Err(StorageError::Corrupt {
             path,
-            what: "it does not name a known format",
+            what: "unknown data format",
         }),
     }
 }
@@ -377,7 +378,7 @@ fn create(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
         durable::create_dir(&directory)?;
         if let Some(found) = unexpected_entry(&directory)? {
             let why = format!(
-                "it holds {found}, but {} is missing, which every data directory has; restore it or replace this node",
+                "it holds {found}, but the required {} is missing; restore it or replace this node",
                 root.join(FORMAT_FILE).display()
             );
             return Err(StorageError::Refused {
@@ -442,7 +443,7 @@ fn read_identity(root: &Path) -> Result<Identity, StorageError> {
         let directory = root.join(name);
         Identity::load(&directory)?.ok_or_else(|| StorageError::Refused {
             path: directory.join(identity::FILE),
-            why: "it is missing: an empty disk in place of the right one? Mount or restore the right one, or replace \
+            why: "it is missing, possibly because an empty disk is mounted; mount or restore the right one, or replace \
                   this node"
                 .to_owned(),
         })

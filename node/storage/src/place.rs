@@ -49,8 +49,8 @@ impl Place {
         let Some(place) = Place::decode(&bytes) else {
             return Err(StorageError::Corrupt {
                 path,
-                what: "it does not say where the directory was made; if no copy of this directory is in use, \
-                       `argosy accept-copy --data DIR` makes it again",
+                what: "invalid record of the directory's location; if no copy of this directory is in use, `argosy \
+                       accept-copy --data DIR` recreates it",
             });
         };
         let metadata = std::fs::metadata(&path).map_err(StorageError::io("stat", &path))?;

@@ -74,7 +74,7 @@ impl Reserve {
         if free_bytes < self.size_bytes / 2 {
             if held_bytes > 0 {
                 tracing::error!(path = %self.path.display(), free_bytes,
-                    "the disk is full, the reserve is given up so that deletes can make room");
+                    "the disk is full; releasing the reserve so that deletes can free space");
                 durable::remove_file(&self.path)?;
             }
             return Ok(ReserveState::GivenUp);
@@ -103,7 +103,7 @@ impl Reserve {
             Ok(()) => Ok(ReserveState::Kept),
             Err(error) => {
                 // Somebody was quicker, or the file system cannot do this: there is no reserve, and no half of one.
-                tracing::warn!(path = %self.path.display(), %error, "no space could be reserved");
+                tracing::warn!(path = %self.path.display(), %error, "failed to reserve disk space");
                 let is_impossible = error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error());
                 self.is_impossible.store(is_impossible, Ordering::Relaxed);
                 durable::remove_file(&self.path)?;

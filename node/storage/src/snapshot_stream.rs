@@ -153,12 +153,12 @@ impl<'a> SnapshotReader<'a> {
         };
         if &reader.array::<8>()? != MAGIC {
             return Err(StorageError::DamagedStream {
-                what: "it does not start like one",
+                what: "invalid header",
             });
         }
         if u32::from_be_bytes(reader.array()?) != FORMAT {
             return Err(StorageError::DamagedStream {
-                what: "it has a format that this version does not know",
+                what: "unsupported format version",
             });
         }
         let index = LogIndex(u64::from_be_bytes(reader.array()?));
@@ -196,7 +196,7 @@ impl<'a> SnapshotReader<'a> {
             let ((key, value), after) = split_record(rest)?;
             if self.last_key.as_deref().is_some_and(|last| last >= key) {
                 return Err(StorageError::DamagedStream {
-                    what: "its keys do not ascend",
+                    what: "keys are out of order",
                 });
             }
             let last_key = self.last_key.get_or_insert_default();
@@ -287,7 +287,7 @@ fn length(bytes: &[u8]) -> Result<[u8; 4], StorageError> {
 fn read_failed(source: std::io::Error) -> StorageError {
     match source.kind() {
         std::io::ErrorKind::UnexpectedEof => StorageError::DamagedStream {
-            what: "it ends too early",
+            what: "unexpected end of stream",
         },
         _ => StorageError::Stream {
             action: "read the snapshot stream",
@@ -387,7 +387,7 @@ mod tests {
             assert!(matches!(
                 read(&stream[..kept]),
                 Err(StorageError::DamagedStream {
-                    what: "it ends too early"
+                    what: "unexpected end of stream"
                 })
             ));
         }
@@ -405,7 +405,7 @@ mod tests {
             assert!(matches!(
                 read(&stream),
                 Err(StorageError::DamagedStream {
-                    what: "its keys do not ascend"
+                    what: "keys are out of order"
                 })
             ));
         }

@@ -80,7 +80,7 @@ pub(crate) fn check_settled(
 }
 
 fn is_unaccounted(line: &str) -> bool {
-    line.starts_with("WRONG") && line.contains("have no reason to be here")
+    line.starts_with("WRONG") && line.contains("orphaned files")
 }
 
 /// What the check says when something is wrong.

@@ -19,17 +19,17 @@ const CAUSES: [&str; 6] = [
     "Input/output error",
     "Read-only file system",
     "Structure needs cleaning",
-    "the blob directory failed earlier and takes no writes",
+    "writes to the blob directory are disabled after an earlier failure",
     "Writer has previous error",
 ];
 /// Messages that such a disk explains when its cause stands in the line.
 const DISK: [&str; 7] = [
     "failed to apply a log entry",
-    "the blob directory does not take bytes",
-    "the blob directory failed, it takes no more writes",
+    "failed to write to the blob directory",
+    "failed to use the blob directory; writes are disabled",
     "a sync of the blob directory failed, it takes no more writes",
-    "the log takes no more writes",
-    "the node cannot go on",
+    "failed to persist the Raft log; writes are disabled",
+    "failed to run the node",
     "request failed",
 ];
 /// Whatever openraft says of such a disk, it says it before the node ends with one of the messages above.
@@ -39,7 +39,7 @@ const CHANGE: &str = "openraft::raft::api::management: the ";
 /// What a node may say until it is replaced by one with another number.
 const REMOVED: &str = "this node was removed from the cluster; stop it";
 /// This one says itself that the disk is full.
-const FULL: &str = "the disk is full, the reserve is given up so that deletes can make room";
+const FULL: &str = "the disk is full; releasing the reserve so that deletes can free space";
 
 /// Errors in the logs of all nodes that nothing explains.
 pub(crate) fn check(cluster: &Cluster, had_disk_faults: bool, report: &Report) -> Result<()> {
@@ -92,7 +92,7 @@ mod tests {
         let again = "12:00 ERROR openraft::storage::callback: io_completed: IOFlushed error: sync the log: syncing the log \
                      failed: IO error: Writer has previous error., while flushing IO";
         assert!(unexpected(again, true).is_empty() && unexpected(again, false).len() == 1);
-        let index = "12:00 ERROR storage::blob::space: the blob directory failed, it takes no more writes path=/d \
+        let index = "12:00 ERROR storage::blob::space: failed to use the blob directory; writes are disabled path=/d \
                      error=IO error: While fdatasync: /d/local/000044.log: Input/output error";
         assert!(unexpected(index, true).is_empty());
         let warning = "12:00 WARN openraft::replication: GoAway(b\"\", NO_ERROR, Remote)";
@@ -114,10 +114,10 @@ mod tests {
     fn neither_a_known_message_nor_a_disk_error_alone_explains_one() {
         for line in [
             "12:00 ERROR openraft::core::raft_core: RaftCore::main error: when Write Log: refused",
-            "12:00 ERROR node: the node cannot go on error=raft panicked",
+            "12:00 ERROR node: failed to run the node error=raft panicked",
             "12:00 ERROR node::http::trace: request failed status=500 error=\"the log refused\"",
             "12:00 ERROR storage::blob: a copy is missing error=Input/output error (os error 5)",
-            "12:00 ERROR registry: a copy of this node is bad digest=sha256:00 what=\"it is not there\" others=2",
+            "12:00 ERROR registry: local copy is damaged or missing digest=sha256:00 what=\"it is not there\" others=2",
         ] {
             assert_eq!(unexpected(line, true), [line]);
         }

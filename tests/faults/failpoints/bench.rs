@@ -282,13 +282,13 @@ pub(crate) fn set(node: &Node, text: &str) -> Result<()> {
 const EXPLAINED: [&str; 11] = [
     "failpoint",
     "no storage space",
-    "takes no more writes",
-    "takes no writes",
-    "cannot go on",
+    "writes are disabled",
+    "disabled after an earlier failure",
+    "failed to run the node",
     "request failed",
-    "goes to quarantine",
+    "moving it to quarantine",
     "a copy is missing",
-    "a copy of this node is bad",
+    "local copy is damaged or missing",
     "a stored blob is damaged",
     "openraft::raft::api::management: the ",
 ];

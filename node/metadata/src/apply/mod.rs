@@ -57,7 +57,7 @@ pub enum ApplyError {
     #[error(transparent)]
     View(#[from] ViewError),
     /// The state contradicts itself; `invariants::check` says where.
-    #[error("the replicated state is broken: {law}")]
+    #[error("replicated state violates an invariant: {law}")]
     Broken {
         /// The law that does not hold.
         law: &'static str,

@@ -43,7 +43,7 @@ pub enum CodecError {
         field: &'static str,
     },
     /// A key is not laid out as its table says.
-    #[error("a key is not laid out as its table says")]
+    #[error("key does not match the layout of its table")]
     Key,
 }
 

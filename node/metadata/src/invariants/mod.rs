@@ -165,7 +165,7 @@ impl Checker<'_> {
         self.each_record::<NodeRecord>(Table::Node, |checker, key, _, record| {
             checker.nodes.insert(record.node);
             let knows = record.profile.knows(level);
-            checker.expect(knows, "every node knows the feature level in force", key);
+            checker.expect(knows, "every node supports the active feature level", key);
             Ok(())
         })?;
         self.each_record::<RevisionRecord>(
@@ -209,7 +209,7 @@ impl Checker<'_> {
         let key = key::single(Table::Totals);
         let stored: TotalsRecord = self.load(&key)?.unwrap_or_default();
         let holds = stored == self.totals;
-        self.expect(holds, "the totals are what a count gives", &key);
+        self.expect(holds, "the stored totals match a recount", &key);
         Ok(())
     }
 }

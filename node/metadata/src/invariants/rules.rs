@@ -26,7 +26,7 @@ fn numbers(checker: &mut Checker<'_>) {
     let is_given = ids.last().is_none_or(|last| *last <= rules.last_id);
     let holds = is_distinct && is_given && rules.revision <= checker.view.applied();
     let key = key::single(Table::PlacementRules);
-    checker.expect(holds, "every rule has a number of its own", &key);
+    checker.expect(holds, "every rule has a unique ID", &key);
 }
 
 fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {

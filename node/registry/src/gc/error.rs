@@ -9,13 +9,13 @@ use storage::error::BlobError;
 #[derive(Debug, thiserror::Error)]
 pub enum GcError {
     /// Rounds happen on the leader only.
-    #[error("this node does not lead the cluster")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// An operator or the verifier paused garbage collection.
     #[error("garbage collection is paused: {0}")]
     Paused(String),
     /// As many rounds wait as may.
-    #[error("too many rounds are asked for at once")]
+    #[error("too many concurrent garbage collection requests")]
     Busy,
     /// The log refused.
     #[error("{0}")]
@@ -30,10 +30,10 @@ pub enum GcError {
     #[error(transparent)]
     Blobs(#[from] BlobError),
     /// The log answered something else than was asked.
-    #[error("unexpected answer of the log: {0:?}")]
+    #[error("unexpected response from the state machine: {0:?}")]
     Unexpected(Box<Response>),
     /// The bytes of a blob did not arrive.
-    #[error("the bytes of the blob did not arrive: {0}")]
+    #[error("failed to fetch the blob: {0}")]
     Interrupted(String),
     /// This node stops.
     #[error("shutting down")]

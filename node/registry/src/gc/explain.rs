@@ -104,14 +104,14 @@ impl Words<'_> {
             }
             (None, Some(deleted)) => lines.push(self.deleted_blob(deleted)),
             (None, None) if lines.is_empty() => lines.push(format!(
-                "the cluster knows no blob and no manifest with this digest, and has deleted none in the last {}",
+                "no blob or manifest has this digest, and none was deleted in the last {}",
                 time(DELETED_TTL_MS)
             )),
             (None, None) => {}
         }
         if let Some(reason) = &self.gc.paused {
             lines.push(format!(
-                "garbage collection is paused, nothing goes: {reason}"
+                "garbage collection is paused, nothing is deleted: {reason}"
             ));
         }
         lines
@@ -143,14 +143,16 @@ impl Words<'_> {
         let Some(since) = manifest.unneeded_since else {
             return match &manifest.subject {
                 Some(subject) => format!("{place}: kept, it refers to {subject}"),
-                None => format!("{place}: kept, a deleted index needs it that can be restored"),
+                None => {
+                    format!("{place}: kept, referenced by a deleted index that can be restored")
+                }
             };
         };
         let why = match &manifest.subject {
             Some(subject) if manifest.lost_subject => {
                 format!("it referred to {subject}, which was deleted")
             }
-            _ => "untagged and needed by nothing".to_owned(),
+            _ => "untagged and unreferenced".to_owned(),
         };
         let rules = &self.options.untagged;
         match UntaggedRule::soonest(rules, &manifest.repository, manifest.lost_subject) {
@@ -159,7 +161,7 @@ impl Words<'_> {
                 self.when(since, rule.min_age_ms)
             ),
             None => format!(
-                "{place}: kept; nothing needs it, but untagged manifests of this repository are not collected"
+                "{place}: kept; unreferenced, but untagged manifests of this repository are not collected"
             ),
         }
     }
@@ -199,7 +201,7 @@ impl Words<'_> {
             DeleteReason::Unneeded { since } => {
                 let unneeded = time(at.0.saturating_sub(since.0));
                 format!(
-                    "{ago} ago by garbage collection (log index {index}), untagged and needed by nothing for {unneeded}"
+                    "{ago} ago by garbage collection (log index {index}), untagged and unreferenced for {unneeded}"
                 )
             }
         }
@@ -246,15 +248,15 @@ impl Words<'_> {
         let here = |naming: &&Naming| naming.repository == link.repository;
         let named_by: Vec<&Naming> = facts.edges.iter().filter(here).collect();
         if !named_by.is_empty() {
-            return format!("{place}: kept, named by {}", list(&named_by));
+            return format!("{place}: kept, referenced by {}", list(&named_by));
         }
         if let Some(since) = link.unreferenced_since {
             let when = self.when(since, self.options.grace_ms);
-            return format!("{place}: no manifest names it; the link is removed {when}");
+            return format!("{place}: no manifest references it; the link is removed {when}");
         }
         let held_by: Vec<&Naming> = facts.deleted_edges.iter().filter(here).collect();
         if held_by.is_empty() {
-            return format!("{place}: kept, manifests name it");
+            return format!("{place}: kept, referenced by manifests");
         }
         format!(
             "{place}: kept for deleted manifests that can be restored: {}",

@@ -90,7 +90,7 @@ impl Registry {
             (Some(reply), outcome) => drop(reply.send(outcome)),
             (None, Ok(_) | Err(GcError::Paused(_))) => {}
             (None, Err(error)) => {
-                tracing::debug!(error = %error, "a round of garbage collection ended early");
+                tracing::debug!(error = %error, "failed to finish a garbage collection round");
             }
         }
     }

@@ -85,7 +85,7 @@ impl Registry {
             Ok(true) => started.elapsed(),
             Ok(false) => interval,
             Err(error) => {
-                tracing::warn!(error = %error, "sweeping blobs failed, it will be tried again");
+                tracing::warn!(error = %error, "failed to sweep blobs; will retry");
                 interval
             }
         }
@@ -239,7 +239,7 @@ impl Registry {
         for orphan in &found.orphans {
             let digest = &orphan.digest;
             if let Err(error) = self.adopt_or_discard(digest).await {
-                tracing::warn!(%digest, %error, "an orphan was neither counted nor removed");
+                tracing::warn!(%digest, %error, "failed to adopt or remove an orphaned blob");
             }
         }
         for name in &found.staged {
@@ -247,7 +247,7 @@ impl Registry {
                 continue;
             }
             if let Err(error) = self.blobs.discard_name(name).await {
-                tracing::warn!(name, %error, "a leftover was not removed");
+                tracing::warn!(name, %error, "failed to remove a leftover file");
             }
         }
     }

@@ -34,7 +34,7 @@ impl Registry {
             return;
         }
         if let Err(error) = self.log.barrier(Instant::now() + CATCH_UP_TIME).await {
-            tracing::debug!(%error, "the copies of this node are checked once it is up to date");
+            tracing::debug!(%error, "check of local copies postponed until this node has caught up");
             return;
         }
         self.check_copies().await;
@@ -52,7 +52,7 @@ impl Registry {
                 memory.last_check = Some(now);
             }
             Err(error) => {
-                tracing::warn!(error = %error, "the copies of this node were not checked")
+                tracing::warn!(error = %error, "failed to check local copies")
             }
         }
     }

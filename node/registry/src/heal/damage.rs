@@ -42,7 +42,7 @@ impl Registry {
         };
         match self.verify_at_once(digest).await {
             Ok(verdict) => drop(self.judge(digest, &verdict).await),
-            Err(error) => tracing::warn!(%digest, error = %error, "a copy cannot be verified"),
+            Err(error) => tracing::warn!(%digest, error = %error, "failed to verify a copy"),
         }
     }
 
@@ -59,12 +59,12 @@ impl Registry {
                 return true;
             }
             Verified::Damaged(damage) => damage.to_string(),
-            Verified::Missing | Verified::Absent => "it is not there".to_owned(),
+            Verified::Missing | Verified::Absent => "the copy is missing".to_owned(),
         };
         match self.replace(digest, verdict, &what).await {
             Ok(is_fine) => is_fine,
             Err(error) => {
-                tracing::warn!(%digest, what, error = %error, "a bad copy is not replaced yet");
+                tracing::warn!(%digest, what, error = %error, "failed to replace a damaged or missing copy");
                 false
             }
         }
@@ -77,11 +77,11 @@ impl Registry {
             if !matches!(verdict, Verified::Absent)
                 && let Err(error) = self.unlink_uncounted(digest).await
             {
-                tracing::warn!(%digest, %error, "a bad copy that does not count was not removed");
+                tracing::warn!(%digest, %error, "failed to remove a damaged uncounted copy");
             }
             return Ok(true);
         }
-        tracing::error!(%digest, what, others, "a copy of this node is bad");
+        tracing::error!(%digest, what, others, "local copy is damaged or missing");
         self.heal.memory().counts.damaged += 1;
         if matches!(verdict, Verified::Damaged(_)) {
             return self.give_up_damaged(digest, others).await;
@@ -131,7 +131,7 @@ impl Registry {
         match self.blobs.quarantine(digest).await.map_err(not_stored)? {
             Quarantined::Moved => self.heal.memory().counts.quarantined += 1,
             Quarantined::Full => {
-                tracing::error!(%digest, "the quarantine is full: the damaged bytes give way to a good copy");
+                tracing::error!(%digest, "quarantine is full; discarding the damaged copy to replace it");
             }
             Quarantined::Missing | Quarantined::Absent | Quarantined::Sound => {}
         }
@@ -174,7 +174,7 @@ impl Registry {
             Ok::<bool, BlobError>(is_new)
         };
         listed.await.unwrap_or_else(|error| {
-            tracing::warn!(%digest, is_damaged, %error, "the list of damaged copies was not changed");
+            tracing::warn!(%digest, is_damaged, %error, "failed to update the list of damaged copies");
             false
         })
     }

@@ -24,7 +24,7 @@ impl Registry {
             let rules = match self.look(PlacementRules::load) {
                 Ok(rules) => rules.value,
                 Err(error) => {
-                    tracing::warn!(error = %error, "the rules of placement cannot be read");
+                    tracing::warn!(error = %error, "failed to read placement rules");
                     return;
                 }
             };
@@ -36,7 +36,7 @@ impl Registry {
                 budget: LINKS_PER_ENTRY,
             });
             if let Err(error) = self.upkeep(command).await {
-                tracing::debug!(error = %error, "links were not counted anew");
+                tracing::debug!(error = %error, "failed to recount links");
                 return;
             }
             tokio::time::sleep(PAUSE).await;

@@ -47,7 +47,7 @@ impl Registry {
         let (blobs, topology) = match self.look(|view| missing(view, self.log.node_id())) {
             Ok(found) => found.value,
             Err(error) => {
-                tracing::warn!(error = %error, "missing copies cannot be told");
+                tracing::warn!(error = %error, "failed to list under-replicated blobs");
                 return;
             }
         };
@@ -110,7 +110,7 @@ impl Registry {
             Err(error) => {
                 memory.planner.failed(&blob.digest, now);
                 memory.counts.failed += 1;
-                tracing::info!(digest = %blob.digest, error = %error, "a missing copy was not made");
+                tracing::info!(digest = %blob.digest, error = %error, "failed to repair a missing copy");
                 if matches!(error, RegistryError::NoSpace) {
                     return Repaired::NotHere;
                 }
@@ -145,7 +145,7 @@ impl Registry {
         // Sources whose bytes turned out wrong are asked last the second time.
         let copied = match copy().await {
             Err(error) if now.holders.len() > 1 => {
-                tracing::info!(%digest, error = %error, "a copy is tried again");
+                tracing::info!(%digest, error = %error, "retrying a repair");
                 copy().await
             }
             copied => copied,
@@ -222,7 +222,7 @@ impl Registry {
         match self.blobs.health().await {
             Ok(health) => health.is_writable(),
             Err(error) => {
-                tracing::warn!(error = %error, "the health of the blob directory cannot be told");
+                tracing::warn!(error = %error, "failed to determine blob directory health");
                 false
             }
         }

@@ -51,7 +51,7 @@ impl Registry {
             }
         };
         if let Err::<(), _>(error) = scrubbed.await {
-            tracing::warn!(error = %error, "the scrub stopped and is tried again");
+            tracing::warn!(error = %error, "failed to finish the scrub; will retry");
         }
     }
 
@@ -102,7 +102,7 @@ impl Registry {
         match self.blobs.verify(digest, &pace).await {
             Ok(verdict) => self.judge(digest, &verdict).await,
             Err(error) => {
-                tracing::warn!(%digest, error = %error, "a copy cannot be verified");
+                tracing::warn!(%digest, error = %error, "failed to verify a copy");
                 false
             }
         }

@@ -62,7 +62,7 @@ impl Registry {
     pub(crate) async fn trim_surplus(self: &Arc<Self>) {
         match self.due_surplus() {
             Ok(due) => self.drop_copies(due).await,
-            Err(error) => tracing::warn!(error = %error, "surplus copies cannot be told"),
+            Err(error) => tracing::warn!(error = %error, "failed to list surplus copies"),
         }
         self.give_up_displaced().await;
     }
@@ -93,7 +93,7 @@ impl Registry {
                     self.unlink(&digest).await;
                     self.heal.memory().counts.trimmed += 1;
                 }
-                Err(error) => tracing::debug!(%digest, error = %error, "a copy was not dropped"),
+                Err(error) => tracing::debug!(%digest, error = %error, "failed to drop a copy"),
             }
         };
         futures::stream::iter(digests)
@@ -107,7 +107,7 @@ impl Registry {
         let me = self.log.node_id();
         match self.look(|view| displaced_of(view, me)) {
             Ok(displaced) => self.drop_copies(displaced.value).await,
-            Err(error) => tracing::warn!(error = %error, "displaced copies cannot be told"),
+            Err(error) => tracing::warn!(error = %error, "failed to list misplaced copies"),
         }
     }
 }

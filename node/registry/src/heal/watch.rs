@@ -71,7 +71,7 @@ impl Registry {
         let (nodes, now_ms) = match seen {
             Ok(seen) => seen.value,
             Err(error) => {
-                tracing::warn!(error = %error, "the nodes of the cluster cannot be read");
+                tracing::warn!(error = %error, "failed to read cluster nodes");
                 return;
             }
         };
@@ -100,14 +100,14 @@ impl Registry {
                 .look(&nodes, now_ms, options.suspect_after, options.down_after_ms)
         };
         for (node, is_down) in changes {
-            tracing::warn!(peer = %node, is_down, "a node changes its state");
+            tracing::warn!(peer = %node, is_down, "changing node state");
             let change = SetNodeState::down(node, is_down);
             let changed = match hit("node_state_before_propose") {
                 Ok(()) => self.upkeep(Command::SetNodeState(change)).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = changed {
-                tracing::warn!(error = %error, "the state of a node was not changed");
+                tracing::warn!(error = %error, "failed to change node state");
             }
         }
     }

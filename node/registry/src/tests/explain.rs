@@ -48,7 +48,10 @@ async fn bytes_of_an_upload_that_is_not_done_are_told_with_its_ticket() {
         let explained = cluster.registry(2).gc_explain(&digest).await.unwrap();
         assert!(explained.facts.blob.is_none() && explained.facts.links.is_empty());
         let words = explained.lines.join("\n");
-        assert!(words.contains("knows no blob"), "{words}");
+        assert!(
+            words.contains("no blob or manifest has this digest"),
+            "{words}"
+        );
         let nothing = copy_on(&cluster, 3, &digest).await;
         assert_eq!((nothing.size_bytes, nothing.tickets), (None, vec![]));
 
@@ -70,7 +73,7 @@ async fn bytes_of_an_upload_that_is_not_done_are_told_with_its_ticket() {
         let explained = registry.gc_explain(&digest).await.unwrap();
         let words = explained.lines.join("\n");
         assert!(
-            words.contains("no manifest names it; the link is removed in 24 h"),
+            words.contains("no manifest references it; the link is removed in 24 h"),
             "{words}"
         );
     }

@@ -410,7 +410,10 @@ async fn it_can_say_why_something_is_kept_and_when_it_goes() {
     cluster.log.advance_ms(HOUR_MS).unwrap();
     run(&cluster).await;
     expect(lines(layer).await, &["deleted 0 ms ago"]);
-    expect(lines(sha256(b"never")).await, &["knows no blob"]);
+    expect(
+        lines(sha256(b"never")).await,
+        &["no blob or manifest has this digest"],
+    );
     registry.gc_pause("looking", "").await.unwrap();
     expect(lines(layer).await, &["paused", "looking"]);
 }

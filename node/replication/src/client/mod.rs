@@ -125,7 +125,7 @@ impl GrpcPeers {
             .map(Arc::new)
             .map_err(|error| PeerError::Unreachable {
                 node,
-                reason: format!("its address is unusable: {error}"),
+                reason: format!("invalid address: {error}"),
             })?;
         connections.insert(node, connection.clone());
         Ok(connection)
@@ -321,6 +321,6 @@ impl BlobPeers for GrpcPeers {
 fn unexpected(node: NodeId) -> PeerError {
     PeerError::Refused {
         node,
-        reason: "an unexpected reply".into(),
+        reason: "unexpected response".into(),
     }
 }

@@ -86,7 +86,7 @@ impl Push<'_> {
             if fruitless == FRUITLESS_STREAMS_MAX || stuck_since.elapsed() > FRUITLESS_TIME_MAX {
                 return Err(error);
             }
-            tracing::debug!(peer = %self.node, standing_bytes = self.standing_bytes, %error, "a push broke and is resumed");
+            tracing::debug!(peer = %self.node, standing_bytes = self.standing_bytes, %error, "resuming an interrupted push");
             tokio::select! {
                 () = sleep(backoff.next_delay()) => {}
                 () = self.follower.abandoned() => return Err(PeerError::Abandoned),
@@ -149,7 +149,7 @@ fn silent(connection: &Connection) -> PeerError {
     connection.failed();
     PeerError::Unreachable {
         node: connection.node,
-        reason: "it does not answer".into(),
+        reason: "no response".into(),
     }
 }
 

@@ -154,7 +154,7 @@ impl Position {
         if piece.is_empty() || piece.len() as u64 > left {
             return Err(PeerError::Refused {
                 node,
-                reason: "it sent too few or too many bytes".into(),
+                reason: "blob size mismatch".into(),
             });
         }
         self.rest = piece;
@@ -182,5 +182,5 @@ impl Position {
 }
 
 fn note(node: NodeId, wanted: &Wanted, error: &PeerError) {
-    tracing::warn!(peer = %node, digest = %wanted.digest, %error, "a source failed");
+    tracing::warn!(peer = %node, digest = %wanted.digest, %error, "failed to fetch a blob from a holder");
 }

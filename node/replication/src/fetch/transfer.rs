@@ -107,7 +107,7 @@ impl Transfer {
             Ok(true) => {}
             Ok(false) => return Err(Failure::NoSpace),
             Err(error) => {
-                tracing::error!(digest = %self.digest, %error, "cannot read the rules of a blob");
+                tracing::error!(digest = %self.digest, %error, "failed to read the placement rules of a blob");
                 return Err(Failure::Local);
             }
         }
@@ -178,7 +178,7 @@ impl Transfer {
                 Ok(()) => {}
                 Err(Interruption::Peer(error)) => {
                     let offset_bytes = self.received_bytes;
-                    tracing::warn!(peer = %node, digest = %self.digest, offset_bytes, %error, "a source failed");
+                    tracing::warn!(peer = %node, digest = %self.digest, offset_bytes, %error, "failed to fetch a blob from a holder");
                 }
                 Err(Interruption::Local(error)) => return Err(self.local_failure(&error)),
             }
@@ -218,7 +218,7 @@ impl Transfer {
                 .await
                 .map_err(|_| PeerError::Timeout(node))?;
             let Some(piece) = next.transpose()? else {
-                return Err(refused(node, "its bytes ended early".into()));
+                return Err(refused(node, "the blob stream ended early".into()));
             };
             if piece.len() as u64 > self.size_bytes - self.received_bytes {
                 return Err(refused(node, "it sent too many bytes".into()));
@@ -293,7 +293,7 @@ impl Transfer {
             }
             Err((error, staged)) => {
                 drop(room);
-                tracing::warn!(digest = %self.digest, %error, "a fetched blob could not be kept");
+                tracing::warn!(digest = %self.digest, %error, "failed to store a fetched blob");
                 replication.close_ticket(ticket).await;
                 match staged {
                     Some(staged) => self.serve_unkept(staged).await,
@@ -322,10 +322,10 @@ impl Transfer {
         match counted {
             Ok(Ok(())) => return true,
             Ok(Err(rejection)) => {
-                tracing::info!(digest = %self.digest, %rejection, "a fetched copy is not counted");
+                tracing::info!(digest = %self.digest, %rejection, "failed to record a fetched copy");
             }
             Err(error) => {
-                tracing::info!(digest = %self.digest, %error, "a fetched copy is not counted");
+                tracing::info!(digest = %self.digest, %error, "failed to record a fetched copy");
             }
         }
         // Counted or not is decided by the order in the log; the unlink rule looks at nothing else.
@@ -336,7 +336,7 @@ impl Transfer {
             .unlink_if_unneeded(&self.digest, log)
             .await
         {
-            tracing::warn!(digest = %self.digest, %error, "an uncounted copy is left to the sweeper");
+            tracing::warn!(digest = %self.digest, %error, "failed to remove an uncounted copy; the sweeper will retry");
         }
         false
     }
@@ -364,7 +364,7 @@ impl Transfer {
 
     async fn discard(&self, staged: StagedBlob) {
         if let Err(error) = self.replication.blobs.discard(staged).await {
-            tracing::warn!(digest = %self.digest, %error, "fetched bytes could not be discarded");
+            tracing::warn!(digest = %self.digest, %error, "failed to discard fetched data");
         }
     }
 
@@ -376,7 +376,7 @@ impl Transfer {
     }
 
     fn local_failure(&self, error: &BlobError) -> Failure {
-        tracing::warn!(digest = %self.digest, %error, "fetched bytes could not be written");
+        tracing::warn!(digest = %self.digest, %error, "failed to write fetched data");
         match error {
             BlobError::NoSpace => Failure::NoSpace,
             error if error.is_failing_disk() => Failure::NoSpace,
@@ -411,7 +411,7 @@ fn keep_of(replication: &Replication, digest: &Digest) -> Option<Keep> {
         )
     };
     keep().unwrap_or_else(|error| {
-        tracing::error!(%digest, %error, "cannot read the holders of a blob");
+        tracing::error!(%digest, %error, "failed to read the holders of a blob");
         None
     })
 }

@@ -27,7 +27,9 @@ pub(super) fn stream(
 ) -> Result<BoxStream<'static, Result<wire::FetchBlobReply, Status>>, Status> {
     let size_bytes = reader.size_bytes();
     if offset > size_bytes {
-        return Err(Status::out_of_range("the offset lies behind the end"));
+        return Err(Status::out_of_range(
+            "the offset is past the end of the blob",
+        ));
     }
     let pieces = stream::iter(offset / CHUNK..size_bytes.div_ceil(CHUNK));
     let data = pieces

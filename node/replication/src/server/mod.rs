@@ -193,7 +193,7 @@ fn blob_status(error: &BlobError) -> Status {
             Status::data_loss(error.to_string())
         }
         _ => {
-            tracing::warn!(%error, "the blob store failed a peer");
+            tracing::warn!(%error, "failed to serve a peer from the blob store");
             Status::aborted("the blob store failed")
         }
     }
@@ -211,7 +211,7 @@ impl BlobService for BlobServer {
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.part);
         let Some(Part::Start(start)) = first else {
-            return Err(malformed("a push begins with its start"));
+            return Err(malformed("a push must begin with a start message"));
         };
         let replies = Push::start(self.0.clone(), &start, requests)?;
         Ok(Response::new(ReceiverStream::new(replies)))

@@ -335,7 +335,7 @@ async fn commit(shared: &Shared, staged: StagedBlob, end: &PushEnd) -> Result<()
 
 async fn discard(shared: &Shared, staged: StagedBlob) {
     if let Err(error) = shared.blobs.discard(staged).await {
-        tracing::warn!(%error, "the bytes of a push could not be discarded");
+        tracing::warn!(%error, "failed to discard pushed data");
     }
 }
 

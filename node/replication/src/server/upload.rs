@@ -14,7 +14,7 @@ pub(super) async fn receive(
 ) -> Result<UploadRequest, Status> {
     match requests.message().await?.and_then(|request| request.part) {
         Some(Part::Header(header)) => convert::upload(header, body(requests)),
-        _ => Err(malformed("an upload begins with its header")),
+        _ => Err(malformed("an upload must begin with a header")),
     }
 }
 

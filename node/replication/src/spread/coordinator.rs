@@ -153,7 +153,7 @@ impl Coordinator {
                 self.counts_own |= target.counts_own();
                 self.target = target;
             }
-            Err(error) => tracing::error!(%error, "cannot read the nodes of the cluster"),
+            Err(error) => tracing::error!(%error, "failed to read cluster nodes"),
         }
     }
 
@@ -222,7 +222,7 @@ impl Coordinator {
         }
         let missing = self.left_to_count(&counted);
         if missing > 0 {
-            tracing::warn!(digest = %end.digest, missing, "gave up on further copies");
+            tracing::warn!(digest = %end.digest, missing, "failed to make the remaining copies; leaving them to repair");
         }
         self.replication.close_ticket(ticket).await;
     }
@@ -240,7 +240,7 @@ impl Coordinator {
         let copies = self.running.len();
         tracing::info!(
             copies,
-            "many copies are late already: these are left to repair"
+            "replication backlog is full; leaving these copies to repair"
         );
         self.lanes.clear();
         self.running.clear();
@@ -338,7 +338,7 @@ impl Coordinator {
         };
         self.durable.remove(&node);
         if !matches!(error, PeerError::Abandoned) {
-            tracing::warn!(peer = %node, %error, "a copy to a peer failed");
+            tracing::warn!(peer = %node, %error, "failed to copy a blob to a peer");
         }
         let retry_delay = self.replication.options.retry_delay;
         self.failures.entry(node).or_default().add(retry_delay);
@@ -385,16 +385,16 @@ async fn place(
         Ok(Err(rejection @ (Rejection::NodeNotUp(_) | Rejection::NodeOutsideRegions(_)))) => {
             Err(PeerError::Refused {
                 node,
-                reason: format!("its copy is not counted: {rejection}"),
+                reason: format!("failed to record its copy: {rejection}"),
             })
         }
         Ok(Err(rejection)) => {
-            tracing::info!(peer = %node, digest = %end.digest, %rejection, "a later copy is not counted");
+            tracing::info!(peer = %node, digest = %end.digest, %rejection, "failed to record a background copy");
             Ok(Placing::Refused)
         }
         Err(error) => Err(PeerError::Refused {
             node,
-            reason: format!("its copy is not counted: {error}"),
+            reason: format!("failed to record its copy: {error}"),
         }),
     }
 }

@@ -123,7 +123,7 @@ impl fmt::Display for Damage {
             } => write!(f, "{found_bytes} bytes instead of {expected_bytes}"),
             Damage::Content { actual } => write!(f, "the bytes have digest {actual}"),
             Damage::Checksum { chunk } => write!(f, "the checksum of chunk {chunk} is wrong"),
-            Damage::Unreadable { error } => write!(f, "the disk does not give it: {error}"),
+            Damage::Unreadable { error } => write!(f, "read error: {error}"),
         }
     }
 }

@@ -75,7 +75,7 @@ impl DirectoryBlobs {
             Ok(BlobHealth::Healthy | BlobHealth::Full) => return None,
             Ok(BlobHealth::ReadOnly) => "is read-only".to_owned(),
             Ok(BlobHealth::Failed) => {
-                "failed a write or was unmounted: mend that and start this node again".to_owned()
+                "failed a write or was unmounted: fix the disk and restart this node".to_owned()
             }
             Err(error) => format!("cannot be used: {error}"),
         };
@@ -118,7 +118,8 @@ impl DirectoryBlobs {
             .await
         };
         let late = |_| {
-            let error = io::Error::new(io::ErrorKind::TimedOut, "the file system does not answer");
+            let error =
+                io::Error::new(io::ErrorKind::TimedOut, "the file system is not responding");
             Err(BlobError::io("stat", self.shelf.files.blobs())(error))
         };
         tokio::time::timeout(ANSWER_TIME, answer)
@@ -404,7 +405,7 @@ impl BlobStore for DirectoryBlobs {
         let note = index.note(ScrubProgress::NOTE)?;
         let decoded = note.map(|note| ScrubProgress::decode(&note));
         Ok(decoded
-            .map(|progress| progress.ok_or_else(|| index.damaged("how far a scrub got")))
+            .map(|progress| progress.ok_or_else(|| index.damaged("malformed scrub progress")))
             .transpose()?)
     }
 

@@ -112,7 +112,7 @@ impl LocalIndex {
             .get_pinned_cf(&family(&self.database, Family::Blobs), digest.to_key());
         let value = value.map_err(self.unreadable("read the local index"))?;
         value
-            .map(|value| Record::decode(&value).ok_or_else(|| self.damaged("a record")))
+            .map(|value| Record::decode(&value).ok_or_else(|| self.damaged("malformed record")))
             .transpose()
     }
 
@@ -125,7 +125,7 @@ impl LocalIndex {
         match value {
             Ok(value) => value.map(Bytes::from),
             Err(error) => {
-                tracing::error!(%digest, %error, "the bytes of a small blob cannot be read");
+                tracing::error!(%digest, %error, "failed to read an inline blob");
                 None
             }
         }
@@ -139,7 +139,9 @@ impl LocalIndex {
             let Some(ticket) = key.strip_prefix(prefix.as_slice()) else {
                 return Ok(ControlFlow::Break(()));
             };
-            let ticket = ticket.try_into().map_err(|_| self.damaged("a pin"))?;
+            let ticket = ticket
+                .try_into()
+                .map_err(|_| self.damaged("malformed pin"))?;
             pins.push(TicketId::from_u64(u64::from_be_bytes(ticket)));
             Ok(ControlFlow::Continue(()))
         })?;
@@ -159,8 +161,9 @@ impl LocalIndex {
                 return Ok(ControlFlow::Break(()));
             }
             if key != after {
-                let digest = Digest::from_key(key).ok_or_else(|| self.damaged("a key"))?;
-                let record = Record::decode(value).ok_or_else(|| self.damaged("a record"))?;
+                let digest = Digest::from_key(key).ok_or_else(|| self.damaged("malformed key"))?;
+                let record =
+                    Record::decode(value).ok_or_else(|| self.damaged("malformed record"))?;
                 found.push(BlobStat {
                     digest,
                     size_bytes: record.size_bytes,
@@ -175,7 +178,9 @@ impl LocalIndex {
     pub(super) fn strays(&self) -> Result<Vec<Digest>, StorageError> {
         let mut strays = Vec::new();
         self.scan(Family::Strays, &[], &mut |key, _| {
-            strays.push(Digest::from_key(key).ok_or_else(|| self.damaged("a stray"))?);
+            strays.push(
+                Digest::from_key(key).ok_or_else(|| self.damaged("malformed stray file key"))?,
+            );
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(strays)

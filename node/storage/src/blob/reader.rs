@@ -212,7 +212,7 @@ impl BlobReader {
             Ok(len) if len == piece.len() => Ok(()),
             Ok(_) => Err(self.corrupt(chunk)),
             Err(error) => {
-                tracing::warn!(digest = %self.digest, error = &error as &dyn std::error::Error, "a blob cannot be read");
+                tracing::warn!(digest = %self.digest, error = &error as &dyn std::error::Error, "failed to read a blob");
                 Err(self.corrupt(chunk))
             }
         }

@@ -63,7 +63,7 @@ impl Shelf {
             match shelf.remove_stray_file(&digest) {
                 // Nobody wants it: it must not keep the others from being served. The next start tries again.
                 Err(error) if files::is_unreadable(&error) => {
-                    tracing::error!(%digest, %error, "a leftover file cannot be removed");
+                    tracing::error!(%digest, %error, "failed to remove a leftover file");
                 }
                 removed => {
                     removed?;
@@ -326,7 +326,7 @@ impl Shelf {
         if !std::fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.is_dir()) {
             return Ok(());
         }
-        tracing::error!(path = %path.display(), "a directory in the place of a blob goes to quarantine");
+        tracing::error!(path = %path.display(), "directory found at a blob path; moving it to quarantine");
         self.quarantine.take_file(&path, digest, &self.disk)
     }
 
@@ -344,7 +344,7 @@ impl Shelf {
         match damage {
             None => Ok(Found::Whole),
             Some(BlobError::Corrupt { chunk, .. }) => {
-                tracing::warn!(%digest, chunk, "a damaged blob does not count; the same blob pushed again replaces it");
+                tracing::warn!(%digest, chunk, "ignoring a damaged blob; pushing it again replaces it");
                 Ok(Found::Damaged(record))
             }
             Some(error) => Err(error),

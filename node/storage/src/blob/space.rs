@@ -114,7 +114,7 @@ impl Disk {
     pub(super) fn fail(&self, error: &(dyn std::error::Error + 'static)) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             let path = self.directory.display();
-            tracing::error!(%path, error, "the blob directory failed, it takes no more writes");
+            tracing::error!(%path, error, "failed to use the blob directory; writes are disabled");
         }
     }
 

@@ -217,7 +217,7 @@ impl Spool {
         };
         if let Err(error) = undone {
             tracing::warn!(path = %self.path().display(), error = &error as &dyn std::error::Error,
-                "an upload file has bytes too many");
+                "failed to truncate an upload file");
         }
     }
 

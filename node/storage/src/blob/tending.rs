@@ -87,7 +87,7 @@ impl Shelf {
             Verified::Sound(_) => return Ok(Quarantined::Sound),
             Verified::Absent => return Ok(Quarantined::Absent),
             Verified::Damaged(damage) => {
-                tracing::error!(%digest, ?damage, "a damaged copy goes to quarantine");
+                tracing::error!(%digest, ?damage, "damaged copy found; moving it to quarantine");
                 self.move_to_quarantine(digest, &record)?
             }
             Verified::Missing => {

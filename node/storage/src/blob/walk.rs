@@ -121,7 +121,7 @@ fn remove_if(is_garbage: bool, path: &Path, walk: &mut Walk) -> Result<(), BlobE
         walk.foreign.push(path.to_owned());
         return Ok(());
     }
-    tracing::info!(path = %path.display(), "a leftover file is removed");
+    tracing::info!(path = %path.display(), "removing a leftover file");
     files::remove(path)?;
     walk.removed_files += 1;
     Ok(())

@@ -128,7 +128,7 @@ fn another_node_is_refused() {
 fn a_second_user_is_refused() {
     let dir = temp();
     let data = open(&dir);
-    assert!(refusal(&dir, NODE).contains("another process uses it"));
+    assert!(refusal(&dir, NODE).contains("locked by another process"));
     drop(data);
     open(&dir);
 }
@@ -150,7 +150,7 @@ fn a_second_process_is_refused() {
     std::io::BufRead::read_line(&mut std::io::BufReader::new(stdout), &mut line)
         .expect("it says that it has the lock");
     assert_eq!(line, "locked\n");
-    assert!(refusal(&dir, NODE).contains("another process uses it"));
+    assert!(refusal(&dir, NODE).contains("locked by another process"));
     // It ends with its input.
     drop(other.stdin.take());
     other.wait().expect("it ends");
@@ -162,9 +162,11 @@ fn another_format_is_refused() {
     let dir = temp();
     drop(open(&dir));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 5\n").expect("written");
-    assert!(refusal(&dir, NODE).contains("it has format 5, and this version knows 4; run a newer"));
+    assert!(
+        refusal(&dir, NODE).contains("it has format 5, but this version supports 4; run a newer")
+    );
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 2\n").expect("written");
-    assert!(refusal(&dir, NODE).contains("it has format 2, of before the first release"));
+    assert!(refusal(&dir, NODE).contains("it has pre-release format 2"));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format one\n").expect("written");
     let opened = DataDir::open(dir.path().join("data"), NODE);
     assert!(matches!(opened, Err(StorageError::Corrupt { .. })));

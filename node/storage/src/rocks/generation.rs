@@ -51,7 +51,7 @@ impl Generation {
             durable::create_dir(&path)?;
         } else if !path.join(CURRENT).is_file() {
             let path = path.join(CURRENT);
-            let why = format!("it is missing, and with it the state that was here; {REPLACE}");
+            let why = format!("it is missing, so the local state is lost; {REPLACE}");
             return Err(StorageError::Refused { path, why });
         }
         let database = super::open(&path, &options.state_database(), families(options, cache))?;
@@ -82,7 +82,7 @@ impl Drop for Generation {
             && let Err(error) = durable::remove_dir_all(&self.path)
         {
             // It is removed at the next start.
-            tracing::warn!(error = %error, "an obsolete state was not removed");
+            tracing::warn!(error = %error, "failed to remove an obsolete state");
         }
     }
 }
@@ -113,7 +113,7 @@ impl Pointer {
         };
         let corrupt = StorageError::Corrupt {
             path,
-            what: "it does not name a generation; replace this node",
+            what: "invalid state generation; replace this node",
         };
         Pointer::decode(&bytes).map(Some).ok_or(corrupt)
     }
@@ -186,7 +186,7 @@ pub(super) fn remove_leftovers(
         if is_ours && !kept.iter().flatten().any(|kept| *kept == name) {
             tracing::info!(
                 name = name.as_str(),
-                "removing what an interrupted install or export left"
+                "removing leftovers of an interrupted snapshot install or export"
             );
             durable::remove_dir_all(&dir.join(name))?;
         } else if name.ends_with(durable::PARTIAL_SUFFIX) {
@@ -227,12 +227,12 @@ fn names(dir: &Path) -> Result<Vec<String>, StorageError> {
 pub(super) fn load_applied(database: &Database) -> Result<Applied, StorageError> {
     let stored = database
         .get_cf(&family(database, META), APPLIED)
-        .map_err(StorageError::database("read what was applied"))?;
+        .map_err(StorageError::database("read the last applied log ID"))?;
     match stored {
         None => Ok(Applied::default()),
         Some(bytes) => decode_applied(&bytes).ok_or_else(|| StorageError::Corrupt {
             path: database.path().to_path_buf(),
-            what: "what was applied",
+            what: "malformed last applied log ID",
         }),
     }
 }

@@ -174,7 +174,7 @@ impl LogStore for RocksLog {
                 return Err(self.corrupt("entries are missing"));
             };
             if key != index.to_be_bytes() {
-                return Err(self.corrupt("the log has a hole"));
+                return Err(self.corrupt("the log has a gap"));
             }
             found_bytes = found_bytes.saturating_add(value.len());
             if found_bytes > max_bytes && !found.is_empty() {
@@ -310,7 +310,7 @@ impl Tail {
         };
         let purged = database
             .get_cf(&family(database, STATE), PURGED)
-            .map_err(StorageError::database("read where the log was purged"))?;
+            .map_err(StorageError::database("read the purge marker"))?;
         let purged = match purged {
             None => None,
             Some(mut bytes) if bytes.len() >= 8 => {
@@ -335,7 +335,7 @@ impl Tail {
                 entries = index..index;
             }
             if index != entries.end {
-                return Err(corrupt("the log has a hole"));
+                return Err(corrupt("the log has a gap"));
             }
             entries.end += 1;
             iterator.next();

@@ -190,7 +190,7 @@ pub(crate) fn open(
 ) -> Result<Database, StorageError> {
     let current = path.join(CURRENT);
     if !current.is_file() && has_content(path)? {
-        let why = format!("it is missing, but the database around it is not new; {REPLACE}");
+        let why = format!("it is missing from an existing database; {REPLACE}");
         return Err(StorageError::Refused { path: current, why });
     }
     Database::open_cf_descriptors(options, path, families).map_err(open_failed(path))

@@ -61,7 +61,7 @@ impl OfflineState {
     pub fn open(dir: &Path, options: &StorageOptions) -> Result<OfflineState, StorageError> {
         let pointer = Pointer::load(dir)?.ok_or_else(|| StorageError::Refused {
             path: dir.join(POINTER),
-            why: "it is missing: there is no state, or nothing says which it is".to_owned(),
+            why: "it is missing, so the current state cannot be located".to_owned(),
         })?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let path = generation_path(dir, pointer.number);
@@ -80,13 +80,13 @@ impl OfflineState {
     pub fn taken_over(&self) -> Result<Option<LogIndex>, StorageError> {
         let meta = family(&self.database, META);
         let stored = self.database.get_cf(&meta, TAKEN_OVER);
-        let stored = stored.map_err(StorageError::database("read where the state came from"))?;
+        let stored = stored.map_err(StorageError::database("read the installed snapshot index"))?;
         let Some(bytes) = stored else {
             return Ok(None);
         };
         let index = bytes.try_into().map_err(|_| StorageError::Corrupt {
             path: self.database.path().to_path_buf(),
-            what: "where the state came from",
+            what: "malformed installed snapshot index",
         })?;
         Ok(Some(LogIndex(u64::from_be_bytes(index))))
     }
@@ -109,7 +109,7 @@ pub(crate) fn open(
     let lock = path.join("LOCK");
     if lock.exists() && !lock.is_file() {
         // Opened like this, a database is not locked; a node would stop here.
-        let why = "it is no file; remove it".to_owned();
+        let why = "not a regular file; remove it".to_owned();
         return Err(StorageError::Refused { path: lock, why });
     }
     let mut options = options.clone();

@@ -32,12 +32,12 @@ impl Owner {
         };
         let found = database
             .get_cf(&family(database, self.family), KEY)
-            .map_err(StorageError::database("read whose a database is"))?;
+            .map_err(StorageError::database("read the disk ID of a database"))?;
         match found {
             Some(found) if found != disk_id.as_bytes() => Err(StorageError::Refused {
                 path: database.path().to_path_buf(),
                 why: format!(
-                    "it has writes of disk {}, and this is disk {disk_id}: a file of another node got into it; {REPLACE}",
+                    "it was written on disk {}, but this is disk {disk_id}: it contains a file of another node; {REPLACE}",
                     String::from_utf8_lossy(&found)
                 ),
             }),

@@ -136,7 +136,7 @@ impl Drop for CheckpointFiles {
             && let Err(error) = durable::remove_dir_all(&self.path)
         {
             // It is removed at the next start.
-            tracing::warn!(error = %error, "a checkpoint was not removed");
+            tracing::warn!(error = %error, "failed to remove a checkpoint");
         }
     }
 }
@@ -160,7 +160,7 @@ pub(super) fn fill(database: &Database, source: &mut dyn Read) -> Result<Applied
     for column_family in [&keys, &meta] {
         database
             .flush_cf(column_family)
-            .map_err(StorageError::database("sync a new state"))?;
+            .map_err(StorageError::database("sync a received snapshot"))?;
     }
     durable::sync_dir(database.path())?;
     Ok(applied)
@@ -169,10 +169,10 @@ pub(super) fn fill(database: &Database, source: &mut dyn Read) -> Result<Applied
 /// Writes without a write-ahead log: the database counts only once it is flushed and pointed to.
 fn write_unlogged(database: &Database, batch: WriteBatch) -> Result<(), StorageError> {
     failpoints::hit("snapshot_install_chunk")
-        .map_err(StorageError::database("fill a new state"))?;
+        .map_err(StorageError::database("write a received snapshot"))?;
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     database
         .write_opt(batch, &options)
-        .map_err(StorageError::database("fill a new state"))
+        .map_err(StorageError::database("write a received snapshot"))
 }

@@ -72,7 +72,7 @@ impl RocksState {
         let left = left.map(|number| CheckpointFiles::at(checkpoint_path(dir, number)));
         let left = left.and_then(|files| {
             let opened = RocksCheckpoint::open(files, options, &cache);
-            let said = opened.inspect_err(|error| tracing::info!(%error, "a copy is given up"));
+            let said = opened.inspect_err(|error| tracing::info!(%error, "failed to reopen a snapshot checkpoint; discarding it"));
             said.ok()
         });
         Ok(RocksState {
@@ -123,7 +123,7 @@ impl RocksState {
         }
         if let Err(error) = failpoints::hit("snapshot_install_after_swap") {
             self.is_failed.store(true, Ordering::Release);
-            return Err(StorageError::database("install a state")(error));
+            return Err(StorageError::database("install a snapshot")(error));
         }
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         let previous = std::mem::replace(&mut *current, Arc::new(next));
@@ -210,7 +210,7 @@ impl StateStore for RocksState {
     fn install(&self, source: &mut dyn Read) -> Result<Applied, StorageError> {
         let _writer = self.writer()?;
         failpoints::hit("snapshot_install_begin")
-            .map_err(StorageError::database("install a state"))?;
+            .map_err(StorageError::database("install a snapshot"))?;
         let number = self.generation().number + 1;
         // What an earlier attempt left, because its files could not be removed, must not become part of this state.
         durable::remove_dir_all(&generation_path(&self.dir, number))?;
@@ -243,7 +243,7 @@ impl<'a> RocksView<'a> {
                 let path = database.path().to_path_buf();
                 let corrupt = StorageError::Corrupt {
                     path,
-                    what: "what was applied",
+                    what: "malformed last applied log ID",
                 };
                 decode_applied(&Bytes::from(bytes))
                     .ok_or(corrupt)

@@ -193,7 +193,7 @@ impl SyncThread {
                         self.durable.votes = votes;
                         // Aborts or delays between the vote and its mark; its failure is that of the mark.
                         if let Err(error) = failpoints::hit("vote_before_mark") {
-                            self.failure = Some(format!("writing a vote failed: {error}"));
+                            self.failure = Some(format!("failed to write a vote: {error}"));
                         }
                         self.write_mark();
                     }
@@ -218,7 +218,7 @@ impl SyncThread {
             .and_then(|()| self.database.flush_wal(true).map_err(std::io::Error::other))
             .and_then(|()| failpoints::hit("raft_after_sync"));
         if let Err(error) = synced {
-            self.failure = Some(format!("syncing the log failed: {error}"));
+            self.failure = Some(format!("failed to sync the log: {error}"));
         }
     }
 
@@ -229,7 +229,7 @@ impl SyncThread {
             return;
         }
         if let Err(error) = self.high_water.write(self.durable) {
-            self.failure = Some(format!("writing the high-water mark failed: {error}"));
+            self.failure = Some(format!("failed to write the high-water mark: {error}"));
         }
     }
 
@@ -241,7 +241,10 @@ impl SyncThread {
         self.write_mark();
         self.note_started(None);
         if let (false, Some(failure)) = (failed_before, &self.failure) {
-            tracing::error!(error = failure.as_str(), "the log takes no more writes");
+            tracing::error!(
+                error = failure.as_str(),
+                "failed to persist the Raft log; writes are disabled"
+            );
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) fn check(path: &Path, database: &Database) -> Result<u64, StorageErro
         return Ok(reached);
     }
     let why = format!(
-        "the index in {} lost its end: it has {found} writes, and had {reached}; {REPLACE}",
+        "the index in {} was truncated: it has {found} writes, and had {reached}; {REPLACE}",
         database.path().display()
     );
     Err(StorageError::Refused {
@@ -101,7 +101,7 @@ impl Shared {
             if reached > written {
                 let outcome = write(path, reached);
                 if let (Err(error), false) = (&outcome, is_failing) {
-                    tracing::warn!(%error, "how far the local index got cannot be noted");
+                    tracing::warn!(%error, "failed to write the high-water mark of the local index");
                 }
                 is_failing = outcome.is_err();
                 // A disk that refuses is not asked again before there is news.

@@ -79,7 +79,7 @@ impl Reclaimer {
                 self.pass.is_running.store(false, Ordering::Release);
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
-                    "no thread to reclaim space with"
+                    "failed to start the space reclamation thread"
                 );
             }
         }
@@ -139,7 +139,7 @@ impl Pass {
         if let Some(error) = outcome.err().filter(|_| !is_stopped) {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "cannot reclaim space of removed blobs"
+                "failed to reclaim the space of removed blobs"
             );
         }
     }

@@ -245,7 +245,7 @@ fn a_hole_is_an_error() {
     assert!(matches!(
         try_open(&dir),
         Err(StorageError::Corrupt {
-            what: "the log has a hole",
+            what: "the log has a gap",
             ..
         })
     ));
