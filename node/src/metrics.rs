@@ -248,11 +248,8 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
     let help = "Repairs on this node in backoff after a failure.";
     page.gauge("argosy_heal_repairs_waiting", help, status.backed_off);
     let counts = status.counts;
-    page.counter(
-        "argosy_heal_repairs_done",
-        "Repairs completed.",
-        counts.repaired,
-    );
+    let help = "Repairs completed.";
+    page.counter("argosy_heal_repairs_done", help, counts.repaired);
     page.counter(
         "argosy_heal_repaired_bytes",
         "Bytes copied by repairs.",
@@ -283,11 +280,8 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
         "Damaged copies moved to quarantine.",
         counts.quarantined,
     );
-    page.counter(
-        "argosy_heal_copies_lost",
-        "Damaged or missing copies reported lost.",
-        counts.reported_lost,
-    );
+    let help = "Damaged or missing copies reported lost.";
+    page.counter("argosy_heal_copies_lost", help, counts.reported_lost);
     page.counter(
         "argosy_heal_checks",
         "Comparisons of the blob directory with the state.",
