@@ -4,6 +4,7 @@
 //! wrong. Of `fsck`: 0 nothing is wrong, 1 something is, 2 not everything could be checked.
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -49,6 +50,17 @@ enum Command {
     ///
     /// Exit codes: 0 no errors, 1 errors found, 2 check incomplete.
     Fsck(Fsck),
+    /// Print a shell completion script: source <(argosy completions bash).
+    Completions {
+        /// The shell to generate completions for.
+        shell: clap_complete::Shell,
+    },
+    /// Print the man page, or write one page per command.
+    Man {
+        /// Write one man page per command to this directory, such as /usr/local/share/man/man1. Created if missing.
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
 }
 
 /// Which copy.
@@ -189,6 +201,41 @@ fn main() -> ExitCode {
             }
             Err(error) => refuse(&error),
         },
+        Command::Completions { shell } => completions(shell),
+        Command::Man { dir } => man(dir.as_deref()),
+    }
+}
+
+fn completions(shell: clap_complete::Shell) -> ExitCode {
+    // Buffered, because `generate` panics when a write fails.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), "argosy", &mut script);
+    report_write(
+        "the completion script",
+        std::io::stdout().write_all(&script),
+    )
+}
+
+fn man(dir: Option<&Path>) -> ExitCode {
+    let command = Arguments::command();
+    if let Some(dir) = dir {
+        let written =
+            std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(command, dir));
+        report_write(&dir.display().to_string(), written)
+    } else {
+        let written = clap_mangen::Man::new(command).render(&mut std::io::stdout());
+        report_write("the man page", written)
+    }
+}
+
+/// A closed pipe, as in `argosy man | head`, is not a failure.
+fn report_write(target: &str, written: std::io::Result<()>) -> ExitCode {
+    match written {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            eprintln!("argosy: cannot write {target}: {error}");
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
     }
 }
 
@@ -372,6 +419,18 @@ async fn run(loaded: &Loaded) -> Result<(), StartupError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn man_writes_one_page_per_command() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let dir = root.path().join("man1");
+        assert_eq!(man(Some(dir.as_path())), ExitCode::SUCCESS);
+        for page in ["argosy.1", "argosy-serve.1", "argosy-config-show.1"] {
+            assert!(dir.join(page).is_file(), "{page}");
+        }
+        let file = dir.join("argosy.1");
+        assert_eq!(man(Some(file.as_path())), ExitCode::FAILURE);
+    }
 
     #[test]
     fn fsck_takes_several_directories_in_either_way() {
