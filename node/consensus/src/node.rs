@@ -416,6 +416,10 @@ impl MetadataLog for RaftNode {
         }
     }
 
+    async fn require_level(&self, needed: u32, deadline: Instant) -> Result<(), LogError> {
+        self.wait_in_force(needed, deadline).await
+    }
+
     fn read(
         &self,
         reader: &mut dyn FnMut(&dyn MetadataView) -> Result<(), ViewError>,

@@ -10,10 +10,18 @@ use crate::profile::NodeProfile;
 /// The level of the first programs, and of clusters that say nothing of one.
 pub const FIRST_LEVEL: u32 = 1;
 
+/// From this level on every node can parse irregular manifests, and stores artifact types verbatim.
+pub const IRREGULAR_MANIFESTS_LEVEL: u32 = 3;
+
 impl Command {
     /// The level that has to be in force before it is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Command::PutManifest(put)
+                if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) =>
+            {
+                IRREGULAR_MANIFESTS_LEVEL
+            }
             Command::InitializeCluster(_)
             | Command::SetReplication(_)
             | Command::RegisterNode(_)

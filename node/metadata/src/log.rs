@@ -64,6 +64,11 @@ pub trait MetadataLog: Send + Sync + 'static {
     /// Waits until this node has applied `index`.
     async fn wait_applied(&self, index: LogIndex, deadline: Instant) -> Result<(), LogError>;
 
+    /// Returns once the feature level `needed` is active; [`LogError::NotInForce`] while a node is too old for it.
+    async fn require_level(&self, _needed: u32, _deadline: Instant) -> Result<(), LogError> {
+        Ok(())
+    }
+
     /// Runs `reader` over one consistent view of what this node has applied.
     fn read(
         &self,

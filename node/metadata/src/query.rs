@@ -314,8 +314,9 @@ pub fn referrers(
         limit,
         |key, value| {
             let referrer = <Referrer as codec::Record>::decode(key, value)?;
-            let wanted =
-                artifact_type.is_none_or(|wanted| referrer.artifact_type.as_ref() == Some(wanted));
+            let own = referrer.artifact_type.as_ref();
+            let wanted = artifact_type
+                .is_none_or(|filter| own.is_some_and(|own| own.is_selected_by(filter)));
             Ok(wanted.then_some(referrer))
         },
     )

@@ -71,6 +71,19 @@ pub struct Platform {
 
 impl<'de> Deserialize<'de> for Descriptor {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Descriptor, D::Error> {
+        Parsed::deserialize(deserializer).map(|parsed| parsed.descriptor)
+    }
+}
+
+/// A descriptor as read from a manifest.
+pub(crate) struct Parsed {
+    pub(crate) descriptor: Descriptor,
+    /// See [`crate::Manifest::is_irregular`].
+    pub(crate) is_irregular: bool,
+}
+
+impl<'de> Deserialize<'de> for Parsed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Parsed, D::Error> {
         deserializer.deserialize_map(DescriptorVisitor)
     }
 }
@@ -89,24 +102,24 @@ const DESCRIPTOR_FIELDS: &[&str] = &[
 ];
 
 impl<'de> Visitor<'de> for DescriptorVisitor {
-    type Value = Descriptor;
+    type Value = Parsed;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a descriptor object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Descriptor, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Parsed, A::Error> {
         let (mut media_type, mut digest, mut size_bytes) = (None, None, None);
         let (mut urls, mut annotations, mut artifact_type, mut platform) = (None, None, None, None);
         let mut fields = Fields::new(DESCRIPTOR_FIELDS);
         while let Some(name) = fields.next(&mut map)? {
             match name {
-                "mediaType" => media_type = Some(map.next_value::<MediaType>()?),
+                "mediaType" => media_type = map.next_value::<Option<String>>()?,
                 "digest" => digest = Some(map.next_value::<Digest>()?),
                 "size" => size_bytes = Some(map.next_value::<u64>()?),
                 "urls" => urls = map.next_value::<Option<Vec<String>>>()?,
                 "annotations" => annotations = map.next_value::<Option<StringMap>>()?,
-                "artifactType" => artifact_type = map.next_value::<Option<MediaType>>()?,
+                "artifactType" => artifact_type = map.next_value::<Option<String>>()?,
                 "platform" => platform = map.next_value::<Option<Platform>>()?,
                 // Embedded content is a hint to clients; the registry never serves it in place of the blob.
                 _ => drop(map.next_value::<Option<String>>()?),
@@ -118,16 +131,28 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
                 "descriptor size does not fit a signed 64-bit number",
             ));
         }
-        Ok(Descriptor {
-            media_type: media_type.ok_or_else(|| A::Error::missing_field("mediaType"))?,
+        let (media_type, annotations) = (
+            media_type.unwrap_or_default(),
+            annotations.unwrap_or_default(),
+        );
+        let is_malformed = |text: &String| MediaType::parse(text).is_err();
+        let is_irregular = annotations.has_null
+            || is_malformed(&media_type)
+            || artifact_type.as_ref().is_some_and(is_malformed);
+        let verbatim = |text: &str| MediaType::verbatim(text).map_err(A::Error::custom);
+        let artifact_type = artifact_type.filter(|text| !text.is_empty());
+        let descriptor = Descriptor {
+            media_type: verbatim(&media_type)?,
             digest: digest.ok_or_else(|| A::Error::missing_field("digest"))?,
             size_bytes,
             urls: urls.unwrap_or_default(),
-            annotations: annotations
-                .map(|StringMap(strings)| strings)
-                .unwrap_or_default(),
-            artifact_type,
+            annotations: annotations.strings,
+            artifact_type: artifact_type.as_deref().map(verbatim).transpose()?,
             platform,
+        };
+        Ok(Parsed {
+            descriptor,
+            is_irregular,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 
-use crate::descriptor::Descriptor;
+use crate::descriptor::{Descriptor, Parsed};
 use crate::error::{EXCERPT_CHARS, ParseError, shorten};
 use crate::media_type::{
     DOCKER_MANIFEST, DOCKER_MANIFEST_LIST, MediaType, OCI_INDEX, OCI_MANIFEST,
@@ -32,6 +32,7 @@ pub struct Manifest {
     subject: Option<Descriptor>,
     artifact_type: Option<MediaType>,
     annotations: BTreeMap<String, String>,
+    is_irregular: bool,
 }
 
 impl Manifest {
@@ -63,10 +64,8 @@ impl Manifest {
             return Err(invalid("schemaVersion is not 2"));
         }
         let media_type = agree(content_type, declared)?;
-        match kind_of(&media_type)? {
-            ManifestKind::Image => fields.into_image(media_type),
-            ManifestKind::Index => fields.into_index(media_type),
-        }
+        let kind = kind_of(&media_type)?;
+        fields.into_manifest(media_type, kind)
     }
 
     /// The media type to store and serve the manifest with.
@@ -85,7 +84,7 @@ impl Manifest {
     pub fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
         let needed = |entry: &&Descriptor| match self.kind {
             ManifestKind::Image => !entry.media_type.is_nondistributable(),
-            ManifestKind::Index => !entry.media_type.is_manifest(),
+            ManifestKind::Index => !is_child_manifest(entry),
         };
         self.config.iter().chain(self.entries.iter().filter(needed))
     }
@@ -95,7 +94,7 @@ impl Manifest {
         let kind = self.kind;
         self.entries
             .iter()
-            .filter(move |entry| kind == ManifestKind::Index && entry.media_type.is_manifest())
+            .filter(move |entry| kind == ManifestKind::Index && is_child_manifest(entry))
     }
 
     /// The config of an image; none for an index.
@@ -119,15 +118,26 @@ impl Manifest {
     /// The type under which referrers are listed (distribution spec, "Listing Referrers"): `artifactType`, else
     /// the media type of the config; nothing for an index without `artifactType`.
     pub fn artifact_type(&self) -> Option<&MediaType> {
-        self.artifact_type
-            .as_ref()
-            .or(self.config.as_ref().map(|config| &config.media_type))
+        let of_config = self.config.as_ref().map(|config| &config.media_type);
+        let of_config = of_config.filter(|media_type| !media_type.as_str().is_empty());
+        self.artifact_type.as_ref().or(of_config)
+    }
+
+    /// Whether it departs from the image spec in a way that Docker's registry accepts and version 0.1.0 refuses:
+    /// a malformed media type, or an absent or null field.
+    pub fn is_irregular(&self) -> bool {
+        self.is_irregular
     }
 
     /// The annotations of the manifest itself.
     pub fn annotations(&self) -> &BTreeMap<String, String> {
         &self.annotations
     }
+}
+
+/// Docker's registry takes an index entry without a type for a manifest.
+fn is_child_manifest(entry: &Descriptor) -> bool {
+    entry.media_type.is_manifest() || entry.media_type.as_str().is_empty()
 }
 
 fn invalid(reason: impl Into<String>) -> ParseError {
@@ -175,52 +185,83 @@ fn kind_of(media_type: &MediaType) -> Result<ManifestKind, ParseError> {
     }
 }
 
-/// The fields as they stand in the body. The outer option of the lists is "the key was there": Go writes an
-/// empty list as `null`.
+/// The fields as they stand in the body.
 #[derive(Default)]
 struct Body {
     schema_version: Option<u64>,
     media_type: Option<String>,
     artifact_type: Option<String>,
     config: Option<Descriptor>,
-    layers: Option<Vec<Descriptor>>,
-    manifests: Option<Vec<Descriptor>>,
+    layers: List,
+    manifests: List,
     subject: Option<Descriptor>,
     annotations: BTreeMap<String, String>,
+    is_irregular: bool,
+}
+
+/// `layers` or `manifests`. Go writes an empty or unused list as `null`.
+#[derive(Default, PartialEq)]
+enum List {
+    #[default]
+    Absent,
+    Null,
+    Of(Vec<Descriptor>),
 }
 
 impl Body {
-    fn into_image(self, media_type: MediaType) -> Result<Manifest, ParseError> {
-        if self.manifests.is_some() {
-            return Err(invalid("an image manifest must not have a manifests field"));
+    fn into_manifest(
+        self,
+        media_type: MediaType,
+        kind: ManifestKind,
+    ) -> Result<Manifest, ParseError> {
+        let (own, other) = match kind {
+            ManifestKind::Image => (self.layers, self.manifests),
+            ManifestKind::Index => (self.manifests, self.layers),
+        };
+        let is_ambiguous = matches!(other, List::Of(_));
+        match (kind, &self.config) {
+            (ManifestKind::Image, _) if is_ambiguous => {
+                return Err(invalid("an image manifest must not have a manifests field"));
+            }
+            (ManifestKind::Image, None) => return Err(invalid("config is missing")),
+            (ManifestKind::Index, config) if is_ambiguous || config.is_some() => {
+                return Err(invalid("an index must not have config or layers"));
+            }
+            _ => {}
         }
-        let config = self.config.ok_or_else(|| invalid("config is missing"))?;
-        let entries = self.layers.ok_or_else(|| invalid("layers is missing"))?;
+        // Judged as sent: parsing may drop the parameters.
+        let is_odd = |text: &String| !text.is_empty() && MediaType::parse_bare(text).is_err();
+        let is_irregular = self.is_irregular
+            || own == List::Absent
+            || other == List::Null
+            || self.artifact_type.as_ref().is_some_and(is_odd);
         Ok(Manifest {
             media_type,
-            kind: ManifestKind::Image,
-            config: Some(config),
-            entries,
+            kind,
+            config: self.config,
+            entries: match own {
+                List::Of(entries) => entries,
+                List::Absent | List::Null => Vec::new(),
+            },
             subject: self.subject,
             artifact_type: artifact_type(self.artifact_type)?,
             annotations: self.annotations,
+            is_irregular,
         })
     }
 
-    fn into_index(self, media_type: MediaType) -> Result<Manifest, ParseError> {
-        if self.layers.is_some() || self.config.is_some() {
-            return Err(invalid("an index must not have config or layers"));
-        }
-        Ok(Manifest {
-            media_type,
-            kind: ManifestKind::Index,
-            config: None,
-            entries: self
-                .manifests
-                .ok_or_else(|| invalid("manifests is missing"))?,
-            subject: self.subject,
-            artifact_type: artifact_type(self.artifact_type)?,
-            annotations: self.annotations,
+    fn descriptor(&mut self, parsed: Parsed) -> Descriptor {
+        self.is_irregular |= parsed.is_irregular;
+        parsed.descriptor
+    }
+
+    fn optional(&mut self, parsed: Option<Parsed>) -> Option<Descriptor> {
+        parsed.map(|parsed| self.descriptor(parsed))
+    }
+
+    fn list(&mut self, parsed: Option<Vec<Parsed>>) -> List {
+        parsed.map_or(List::Null, |all| {
+            List::Of(all.into_iter().map(|one| self.descriptor(one)).collect())
         })
     }
 }
@@ -229,7 +270,7 @@ impl Body {
 fn artifact_type(text: Option<String>) -> Result<Option<MediaType>, ParseError> {
     let text = text.filter(|text| !text.is_empty());
     text.as_deref()
-        .map(MediaType::parse_bare)
+        .map(MediaType::verbatim)
         .transpose()
         .map_err(in_manifest)
 }
@@ -266,19 +307,20 @@ impl<'de> Visitor<'de> for BodyVisitor {
         while let Some(name) = fields.next(&mut map)? {
             match name {
                 "schemaVersion" => body.schema_version = Some(map.next_value()?),
-                "mediaType" => body.media_type = Some(map.next_value()?),
-                "artifactType" => body.artifact_type = map.next_value()?,
-                "config" => body.config = map.next_value()?,
-                "layers" => body.layers = Some(map.next_value::<Option<_>>()?.unwrap_or_default()),
-                "manifests" => {
-                    body.manifests = Some(map.next_value::<Option<_>>()?.unwrap_or_default())
+                "mediaType" => {
+                    let text = map.next_value::<Option<String>>()?;
+                    body.media_type = text.filter(|text| !text.is_empty());
+                    body.is_irregular |= body.media_type.is_none();
                 }
-                "subject" => body.subject = map.next_value()?,
+                "artifactType" => body.artifact_type = map.next_value()?,
+                "config" => body.config = body.optional(map.next_value()?),
+                "layers" => body.layers = body.list(map.next_value()?),
+                "manifests" => body.manifests = body.list(map.next_value()?),
+                "subject" => body.subject = body.optional(map.next_value()?),
                 _ => {
-                    let annotations = map.next_value::<Option<StringMap>>()?;
-                    body.annotations = annotations
-                        .map(|StringMap(strings)| strings)
-                        .unwrap_or_default();
+                    let annotations = map.next_value::<Option<StringMap>>()?.unwrap_or_default();
+                    body.is_irregular |= annotations.has_null;
+                    body.annotations = annotations.strings;
                 }
             }
         }

@@ -39,7 +39,10 @@ const NONDISTRIBUTABLE_LAYERS: [&str; 5] = [
     "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip",
 ];
 
-/// A media type without parameters, spelled as it was sent. Cheap to clone.
+/// Longest media type that is kept with its parameters.
+const VERBATIM_MAX_BYTES: usize = 1024;
+
+/// A media type, spelled as it was sent. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MediaType(Arc<str>);
@@ -54,11 +57,24 @@ impl MediaType {
     /// [`ParseError::MediaType`] when what is left does not match RFC 6838, section 4.2. No control
     /// character can pass, so a media type is always safe in a header.
     pub fn parse(text: &str) -> Result<MediaType, ParseError> {
-        let essence = text.split_once(';').map_or(text, |(essence, _)| essence);
-        MediaType::parse_bare(essence.trim_matches([' ', '\t']))
+        MediaType::parse_bare(essence(text))
     }
 
-    /// Parses `type/subtype` where parameters have no place: inside a manifest.
+    /// Keeps the type of a descriptor or artifact as written: with parameters, without a slash, or empty.
+    /// A registry compares and lists these types, but never sends one as a header.
+    ///
+    /// # Errors
+    /// [`ParseError::MediaType`] for control characters and for more than 1,024 bytes. If only the parameters are at
+    /// fault they are dropped instead, because version 0.1.0 stored such manifests.
+    pub fn verbatim(text: &str) -> Result<MediaType, ParseError> {
+        if text.len() <= VERBATIM_MAX_BYTES && !text.contains(char::is_control) {
+            Ok(MediaType(Arc::from(text)))
+        } else {
+            MediaType::parse(text)
+        }
+    }
+
+    /// Parses `type/subtype` where parameters have no place: the type of a manifest itself.
     ///
     /// # Errors
     /// [`ParseError::MediaType`], also for parameters and surrounding space.
@@ -72,9 +88,22 @@ impl MediaType {
         }
     }
 
-    /// The media type as sent, without parameters.
+    /// The media type as sent. Only [`MediaType::verbatim`] keeps parameters.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Whether it is `type/subtype` and nothing else.
+    pub fn is_bare(&self) -> bool {
+        check(&self.0).is_ok()
+    }
+
+    /// Whether an `artifactType` filter selects it. Clients encode a space in a query as `+`, and some leave a `+` as
+    /// it is, so a `+` in the filter matches both.
+    pub fn is_selected_by(&self, filter: &MediaType) -> bool {
+        let mut pairs = self.0.bytes().zip(filter.0.bytes());
+        self.0.len() == filter.0.len()
+            && pairs.all(|(own, wanted)| own == wanted || (own, wanted) == (b' ', b'+'))
     }
 
     /// `application/octet-stream`.
@@ -100,18 +129,24 @@ impl MediaType {
             DOCKER_MANIFEST,
             DOCKER_MANIFEST_LIST,
         ]
-        .contains(&self.as_str())
+        .contains(&essence(&self.0))
     }
 
     /// True for Docker schema 1, signed or not.
     pub fn is_schema_one(&self) -> bool {
-        [DOCKER_SCHEMA_ONE, DOCKER_SCHEMA_ONE_SIGNED].contains(&self.as_str())
+        [DOCKER_SCHEMA_ONE, DOCKER_SCHEMA_ONE_SIGNED].contains(&essence(&self.0))
     }
 
     /// True for layers that a registry need not hold.
     pub fn is_nondistributable(&self) -> bool {
-        NONDISTRIBUTABLE_LAYERS.contains(&self.as_str())
+        NONDISTRIBUTABLE_LAYERS.contains(&essence(&self.0))
     }
+}
+
+/// Without parameters and surrounding space.
+fn essence(text: &str) -> &str {
+    let essence = text.split_once(';').map_or(text, |(essence, _)| essence);
+    essence.trim_matches([' ', '\t'])
 }
 
 fn check(essence: &str) -> Result<(), &'static str> {

@@ -143,7 +143,12 @@ impl<'de> Visitor<'de> for SkipVisitor {
 }
 
 /// A map of strings in which every key appears once.
-pub(crate) struct StringMap(pub(crate) BTreeMap<String, String>);
+#[derive(Default)]
+pub(crate) struct StringMap {
+    pub(crate) strings: BTreeMap<String, String>,
+    /// A value was `null`, which Go reads as the empty string.
+    pub(crate) has_null: bool,
+}
 
 impl<'de> Deserialize<'de> for StringMap {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<StringMap, D::Error> {
@@ -156,14 +161,15 @@ impl<'de> Deserialize<'de> for StringMap {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<StringMap, A::Error> {
-                let mut strings = BTreeMap::new();
-                while let Some((key, value)) = map.next_entry::<String, String>()? {
+                let (mut strings, mut has_null) = (BTreeMap::new(), false);
+                while let Some((key, value)) = map.next_entry::<String, Option<String>>()? {
                     if strings.contains_key(&key) {
                         return Err(A::Error::custom(format_args!("field {key:?} is repeated")));
                     }
-                    strings.insert(key, value);
+                    has_null |= value.is_none();
+                    strings.insert(key, value.unwrap_or_default());
                 }
-                Ok(StringMap(strings))
+                Ok(StringMap { strings, has_null })
             }
         }
         deserializer.deserialize_map(StringMapVisitor)

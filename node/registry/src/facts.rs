@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::command::{ManifestFacts, ManifestReference};
+use metadata::feature_level::IRREGULAR_MANIFESTS_LEVEL;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{
     Algorithm, Descriptor, Digest, Manifest, ManifestKind, MediaType, ParseError, RepositoryName,
 };
 
-use crate::error::{RegistryError, unreadable};
+use crate::error::{RegistryError, no_answer, unreadable};
 use crate::{Caller, Registry, Result};
 
 /// A manifest ready to be proposed.
@@ -21,9 +22,35 @@ pub(crate) struct Parsed {
     pub(crate) facts: ManifestFacts,
     /// Layers that clients may fetch from elsewhere, so that they need not be here.
     foreign: BTreeSet<Digest>,
+    is_irregular: bool,
 }
 
 impl Registry {
+    /// Keeps from older nodes what they cannot read: their GC verifier parses every manifest, and they store artifact
+    /// types without parameters.
+    pub(crate) async fn fit_feature_level(
+        &self,
+        caller: &Caller,
+        parsed: &mut Parsed,
+    ) -> Result<()> {
+        let artifact_type = &mut parsed.facts.artifact_type;
+        if !parsed.is_irregular && artifact_type.iter().all(MediaType::is_bare) {
+            return Ok(());
+        }
+        let active = self
+            .log
+            .require_level(IRREGULAR_MANIFESTS_LEVEL, caller.deadline);
+        match active.await {
+            // A config type with parameters: older nodes accept it, so it must not fail during an upgrade.
+            Err(_) if !parsed.is_irregular => {
+                let typed = artifact_type.take();
+                *artifact_type = typed.and_then(|kind| MediaType::parse(kind.as_str()).ok());
+                Ok(())
+            }
+            active => active.map_err(no_answer),
+        }
+    }
+
     /// Adds the foreign layers that were pushed all the same to what the manifest needs. Some clients reach nothing but this
     /// registry, and what no manifest needs is collected.
     pub(crate) async fn need_foreign_layers(
@@ -82,6 +109,7 @@ pub(crate) fn parse(
         digest,
         media_type: manifest.media_type().clone(),
         foreign: foreign_of(&manifest, &facts),
+        is_irregular: manifest.is_irregular(),
         facts,
     })
 }

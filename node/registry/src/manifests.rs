@@ -111,6 +111,7 @@ impl Registry {
             registry.require_room().await?;
             registry.catch_up(&caller).await?;
             let mut parsed = parse(reference.digest().copied(), content_type, body.clone()).await?;
+            registry.fit_feature_level(&caller, &mut parsed).await?;
             registry
                 .need_foreign_layers(&caller, &repository, &mut parsed)
                 .await?;

@@ -119,10 +119,11 @@ fn fallback(
         return Ok(Vec::new());
     };
     let is_wanted = |descriptor: &&Descriptor| {
+        let own = descriptor.artifact_type.as_ref();
         wanted.after.is_none_or(|after| descriptor.digest > *after)
             && wanted
                 .artifact_type
-                .is_none_or(|wanted| descriptor.artifact_type.as_ref() == Some(wanted))
+                .is_none_or(|filter| own.is_some_and(|own| own.is_selected_by(filter)))
     };
     let mut listed: Vec<Descriptor> = index.manifests().filter(is_wanted).cloned().collect();
     listed.sort_by_key(|descriptor| descriptor.digest);

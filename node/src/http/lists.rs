@@ -83,7 +83,7 @@ impl Front {
             Some(last) => Some(Digest::parse(last)?),
         };
         // Text that is no media type can match nothing, which is an empty list, not an error.
-        let filter = artifact_type.as_deref().map(MediaType::parse_bare);
+        let filter = artifact_type.as_deref().map(MediaType::verbatim);
         let found = match &filter {
             Some(Err(_)) => None,
             Some(Ok(filter)) => {

@@ -42,7 +42,11 @@ impl Front {
                 return created(repository, &blob);
             }
         }
-        if let (None, Some(digest)) = (&start.mount, &start.digest) {
+        // A client that only announces the digest sends the content in the session that it gets.
+        let is_empty = head.content_length() == Some(0) || http_body::Body::is_end_stream(body);
+        let has_content =
+            |digest: &Digest| !is_empty || *digest == Digest::of(digest.algorithm(), b"");
+        if let (None, Some(digest)) = (&start.mount, &start.digest.filter(has_content)) {
             let chunk = head.chunk(body, self.options.body_idle)?;
             let pushed = self
                 .registry

@@ -157,7 +157,10 @@ fn optional_media_type(text: &str) -> Result<Option<MediaType>, CodecError> {
     if text.is_empty() {
         Ok(None)
     } else {
-        media_type(text).map(Some)
+        let verbatim = MediaType::verbatim(text).map_err(|_| CodecError::Invalid {
+            field: "artifact_type",
+        });
+        verbatim.map(Some)
     }
 }
 

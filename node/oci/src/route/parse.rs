@@ -66,16 +66,15 @@ fn uploads(method: &str, name: &[&str], query: Query<'_>) -> Result<Route, Route
     }
     let digest_of = |name| query.one(name)?.map(|text| digest(&text)).transpose();
     let from = query.one("from")?.filter(|from| !from.is_empty());
-    let from = from
-        .map(|from| RepositoryName::parse(&from))
-        .transpose()
-        .map_err(RouteError::NameInvalid)?;
+    let from = from.map(|from| RepositoryName::parse(&from)).transpose();
     let algorithm = query
         .one("digest-algorithm")?
         .map(|text| text.parse::<Algorithm>());
+    // No repository has an invalid name, so such a mount falls back to an upload like any other that fails.
+    let mount = digest_of("mount")?.zip(from.ok());
     Ok(Route::StartUpload {
         repository,
-        mount: digest_of("mount")?.map(|digest| Mount { digest, from }),
+        mount: mount.map(|(digest, from)| Mount { digest, from }),
         digest: digest_of("digest")?,
         algorithm: algorithm.transpose().map_err(RouteError::DigestInvalid)?,
     })

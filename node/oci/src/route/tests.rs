@@ -240,7 +240,7 @@ fn starting_an_upload_reads_mount_digest_and_algorithm() {
     ));
     assert!(matches!(
         post(&format!("mount={}&from=../b", digest_text())),
-        Err(RouteError::NameInvalid(_))
+        Ok(Route::StartUpload { mount: None, .. })
     ));
 }
 

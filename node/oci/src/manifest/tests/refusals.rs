@@ -82,19 +82,46 @@ fn an_image_and_an_index_exclude_each_other() {
         DOCKER_MANIFEST_LIST,
     ] {
         reason(media_type, &both);
-        reason(media_type, &image(r#","manifests":null"#));
-        reason(media_type, r#"{"schemaVersion":2}"#);
     }
+    reason(OCI_INDEX, &image(r#","manifests":null"#));
+    reason(OCI_MANIFEST, r#"{"schemaVersion":2}"#);
     reason(OCI_INDEX, &index(r#","layers":[]"#));
     reason(OCI_INDEX, &image(""));
     reason(OCI_MANIFEST, &index(""));
     let config = descriptor(OCI_CONFIG, "{}");
     reason(OCI_INDEX, &index(&format!(r#","config":{config}"#)));
     reason(OCI_MANIFEST, r#"{"schemaVersion":2,"layers":[]}"#);
-    reason(
-        OCI_MANIFEST,
-        &format!(r#"{{"schemaVersion":2,"config":{config}}}"#),
-    );
+}
+
+#[test]
+fn what_dockers_registry_takes_is_accepted_and_marked_irregular() {
+    let config = descriptor(OCI_CONFIG, "{}");
+    let changed = |from, to| image("").replacen(from, to, 1);
+    for (content_type, body) in [
+        (OCI_MANIFEST, image(r#","manifests":null"#)),
+        (OCI_MANIFEST, image(r#","mediaType":null"#)),
+        (OCI_MANIFEST, image(r#","mediaType":"""#)),
+        (OCI_MANIFEST, image(r#","annotations":{"a":null}"#)),
+        (OCI_MANIFEST, image(r#","artifactType":"a/b; c=d""#)),
+        (OCI_MANIFEST, image(r#","artifactType":"report""#)),
+        (OCI_MANIFEST, changed("\"mediaType\"", "\"unknown\"")),
+        (OCI_MANIFEST, changed(OCI_CONFIG, "")),
+        (OCI_MANIFEST, changed(OCI_CONFIG, "report")),
+        (
+            OCI_MANIFEST,
+            format!(r#"{{"schemaVersion":2,"config":{config}}}"#),
+        ),
+        (OCI_MANIFEST, image(r#","artifactType":"a/b;\tv=1""#)),
+        (OCI_INDEX, index(r#","layers":null"#)),
+        (OCI_INDEX, r#"{"schemaVersion":2}"#.to_owned()),
+    ] {
+        assert!(parse(content_type, &body).unwrap().is_irregular(), "{body}");
+    }
+    assert!(!parse(OCI_MANIFEST, &image("")).unwrap().is_irregular());
+    // Version 0.1.0 takes parameters in a descriptor.
+    let manifest = parse(OCI_MANIFEST, &changed(OCI_CONFIG, "a/b;v=1")).unwrap();
+    assert_eq!(manifest.artifact_type().unwrap().as_str(), "a/b;v=1");
+    assert!(!manifest.is_irregular());
 }
 
 #[test]
@@ -152,13 +179,9 @@ fn bad_descriptors_are_refused() {
         (r#""size":2"#, r#""size":2,"annotations":[]"#),
         (r#""size":2"#, r#""size":2,"data":{}"#),
         ("\"digest\"", "\"nodigest\""),
-        ("\"mediaType\"", "\"nomediaType\""),
         ("sha256:", "SHA256:"),
         ("sha256:", "md5:"),
         ("sha256:", "sha256:0"),
-        (OCI_CONFIG, ""),
-        (OCI_CONFIG, "application"),
-        (OCI_CONFIG, "application/"),
         (OCI_CONFIG, r"application/x\r\nSet-Cookie: a"),
         (OCI_CONFIG, r"application/x\u0000"),
     ];
@@ -186,10 +209,10 @@ fn control_characters_cannot_reach_a_header() {
         " a/b",
         "a b/c",
     ] {
-        reason(
-            OCI_MANIFEST,
-            &image(&format!(r#","artifactType":"{text}""#)),
-        );
+        if text.contains('\\') {
+            let body = image(&format!(r#","artifactType":"{text}""#));
+            reason(OCI_MANIFEST, &body);
+        }
         reason("", &image(&format!(r#","mediaType":"{text}""#)));
         reason(
             "",
