@@ -25,7 +25,7 @@ use trust::{Dialer, LiveCredentials, TrustError};
 use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
 use crate::grpc;
-use crate::http::{self, Front, FrontOptions, Metrics, Readiness, ServeOptions};
+use crate::http::{self, Front, Metrics, Readiness};
 use crate::local_socket::LocalSocket;
 use crate::{credentials, descriptors, floors, fronts, metrics, readiness};
 
@@ -287,7 +287,7 @@ impl Node {
         let http_stop = CancellationToken::new();
         let front = Front::new(
             upper.registry.clone(),
-            front_options(config),
+            fronts::front_options(config),
             readiness,
             metrics,
             clients,
@@ -295,7 +295,7 @@ impl Node {
         let http = http::serve(
             http_listener,
             front.router(),
-            serve_options(config),
+            fronts::serve_options(config),
             http_stop.clone(),
         );
         say_started(config);
@@ -457,26 +457,4 @@ fn readiness_of(
             reason.or_else(|| registry.alarm()).map_or(Ok(()), Err)
         })
     })
-}
-
-fn front_options(config: &Config) -> FrontOptions {
-    let raw = &config.raw;
-    FrontOptions {
-        manifest_max_bytes: raw.limits.manifest_max_bytes,
-        page_max: raw.limits.page_max,
-        header_max_bytes: raw.limits.header_max_bytes,
-        request_deadline: Duration::from_millis(raw.limits.request_deadline_ms),
-        body_idle: Duration::from_millis(raw.limits.body_idle_ms),
-        chunk_min_bytes: raw.registry.chunk_min_bytes,
-    }
-}
-
-fn serve_options(config: &Config) -> ServeOptions {
-    let limits = &config.raw.limits;
-    ServeOptions {
-        connections_max: descriptors::connections_max(limits.connections_max, descriptors::limit()),
-        header_max_bytes: limits.header_max_bytes,
-        header_timeout: Duration::from_millis(limits.header_timeout_ms),
-        drain: Duration::from_millis(limits.drain_ms),
-    }
 }

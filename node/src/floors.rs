@@ -131,6 +131,7 @@ fn registry_options(config: &Config) -> RegistryOptions {
         manifest_max_bytes: raw.limits.manifest_max_bytes,
         page_max: raw.limits.page_max,
         list_cache_bytes: raw.limits.list_cache_bytes,
+        request_memory_bytes: raw.limits.request_memory_bytes,
         upload_ttl_ms: raw.registry.upload_ttl_ms,
         copies_timeout: Duration::from_millis(raw.replication.copies_timeout_ms),
         deletes_enabled: raw.registry.deletes_enabled,

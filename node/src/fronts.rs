@@ -1,10 +1,11 @@
-//! What the gRPC front serves, put together.
+//! Assembles the gRPC services and the options of the HTTP server.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use consensus::RaftNode;
 use metadata::ids::NodeId;
-use registry::Registry;
+use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
 use storage::blob::DirectoryBlobs;
 use tokio_util::sync::CancellationToken;
@@ -12,9 +13,11 @@ use trust::Dialer;
 
 use crate::certificates::Keeper;
 use crate::config::Config;
+use crate::descriptors;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
+use crate::http::{FrontOptions, Locations, ServeOptions};
 
 /// What the services stand on.
 pub(crate) struct Parts<'a> {
@@ -54,5 +57,34 @@ pub(crate) fn services(
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
         backup: BackupFront::new(registry.clone(), raft.clone()),
+    }
+}
+
+pub(crate) fn front_options(config: &Config) -> FrontOptions {
+    let raw = &config.raw;
+    let locations = match raw.http.external_url.trim_end_matches('/') {
+        "" if raw.http.absolute_urls => Locations::OfRequest,
+        "" => Locations::Relative,
+        origin => Locations::External(origin.to_owned()),
+    };
+    FrontOptions {
+        manifest_max_bytes: raw.limits.manifest_max_bytes,
+        page_max: raw.limits.page_max,
+        header_max_bytes: raw.limits.header_max_bytes,
+        request_deadline: Duration::from_millis(raw.limits.request_deadline_ms),
+        body_idle: Duration::from_millis(raw.limits.body_idle_ms),
+        chunk_min_bytes: raw.registry.chunk_min_bytes,
+        locations,
+    }
+}
+
+pub(crate) fn serve_options(config: &Config) -> ServeOptions {
+    let limits = &config.raw.limits;
+    ServeOptions {
+        connections_max: descriptors::connections_max(limits.connections_max, descriptors::limit()),
+        read_buffers_bytes: MemoryBudget::read_buffer_bytes(limits.request_memory_bytes),
+        header_max_bytes: limits.header_max_bytes,
+        header_timeout: Duration::from_millis(limits.header_timeout_ms),
+        drain: Duration::from_millis(limits.drain_ms),
     }
 }

@@ -51,6 +51,7 @@ pub mod gc;
 pub mod heal;
 pub mod lists;
 pub mod manifests;
+mod memory;
 pub mod open_blob;
 pub mod options;
 mod pages;
@@ -65,6 +66,7 @@ mod sessions;
 mod tend;
 mod tickets;
 pub mod uploads;
+mod whole_list;
 
 #[cfg(test)]
 mod tests;
@@ -74,7 +76,8 @@ pub use blobs::BlobInfo;
 pub use error::RegistryError;
 pub use lists::PageOf;
 pub use manifests::{ManifestInfo, ManifestPut};
-pub use open_blob::{BlobSource, OpenBlob, Piece};
+pub use memory::{MemoryBudget, Reservation, SMALL_BODY_BYTES};
+pub use open_blob::{BlobSource, OpenBlob, Piece, Segment};
 pub use options::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
 pub use pages::ListPage;
 pub use read_counts::ReadCount;
@@ -129,6 +132,7 @@ pub struct Registry {
     tickets: Arc<Tickets>,
     sessions: Sessions,
     pages: Pages,
+    memory: MemoryBudget,
     /// Read once: it never changes.
     upload_key: OnceLock<Bytes>,
     /// Set once this process has seen a state that is not older than any it acted on before it was started.
@@ -156,6 +160,7 @@ impl Registry {
         let (gc, rounds) = Gc::new();
         let pages = Pages::new(options.list_cache_bytes);
         let heal = Heal::new(&options.heal);
+        let memory = MemoryBudget::new(options.request_memory_bytes);
         let registry = Arc::new(Registry {
             log,
             blobs,
@@ -166,6 +171,7 @@ impl Registry {
             tickets,
             sessions,
             pages,
+            memory,
             upload_key: OnceLock::new(),
             caught_up: OnceCell::new(),
             confirmed: Arc::default(),
@@ -179,5 +185,10 @@ impl Registry {
         prefetch::start(&registry);
         gc::start(&registry, rounds);
         registry
+    }
+
+    /// The budget that everything buffered for requests draws on.
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.memory
     }
 }

@@ -14,7 +14,7 @@ use storage::error::BlobError;
 use crate::error::{About, RegistryError};
 use crate::facts::{self, Parsed};
 use crate::failpoints::hit;
-use crate::{Caller, Registry, Result, Seen};
+use crate::{Caller, Registry, Result, SMALL_BODY_BYTES, Seen};
 
 /// Bodies from this length on are parsed and hashed off the async threads: a few milliseconds per megabyte.
 const LARGE_BODY_BYTES: usize = 128 * 1024;
@@ -62,23 +62,59 @@ impl Registry {
     /// A manifest, byte for byte as pushed (end-3). Tag, record and bytes are of one state.
     ///
     /// # Errors
-    /// `RepositoryUnknown`, `ManifestUnknown`, `Unavailable`.
+    /// `RepositoryUnknown`, `ManifestUnknown`, `Unavailable`, `Overloaded`.
     pub async fn manifest(
         &self,
         caller: &Caller,
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Seen<(ManifestInfo, Bytes)>> {
-        self.read(caller, |view| {
+        let query = |view: &dyn MetadataView| {
             let info = match find(view, repository, reference)? {
                 Ok(info) => info,
                 Err(error) => return Ok(Err(error)),
             };
+            if info.size_bytes > SMALL_BODY_BYTES as u64 {
+                return Ok(Ok((info, None)));
+            }
             let body = query::manifest_body(view, repository, &info.digest)?;
             let lost = || RegistryError::Internal(format!("manifest {} has no body", info.digest));
-            Ok(body.ok_or_else(lost).map(|body| (info, body)))
-        })
-        .await
+            Ok(body.ok_or_else(lost).map(|body| (info, Some(body))))
+        };
+        loop {
+            let Seen { revision, value } = self.read(caller, query).await?;
+            let body = match value {
+                (_, Some(ref body)) => self.memory.hold(body.clone()),
+                (ref info, None) => self.large_body(caller, repository, info).await,
+            };
+            match body {
+                // Deleted while this request waited for memory: the reference may name another manifest by now.
+                Err(RegistryError::ManifestUnknown { .. }) if Instant::now() < caller.deadline => {}
+                body => {
+                    let value = (value.0, body?);
+                    return Ok(Seen { revision, value });
+                }
+            }
+        }
+    }
+
+    async fn large_body(
+        &self,
+        caller: &Caller,
+        repository: &RepositoryName,
+        info: &ManifestInfo,
+    ) -> Result<Bytes> {
+        let load = || {
+            let body = self.look(|view| query::manifest_body(view, repository, &info.digest))?;
+            body.value.ok_or_else(|| RegistryError::ManifestUnknown {
+                reference: info.digest.to_string(),
+            })
+        };
+        let size_bytes = usize::try_from(info.size_bytes).unwrap_or(usize::MAX);
+        let shared = self
+            .memory
+            .share(info.digest, size_bytes, caller.deadline, load);
+        shared.await
     }
 
     /// Stores a manifest and moves tags to it (end-7): the reference, when it is a tag, and `tags`. All of them
@@ -104,10 +140,12 @@ impl Registry {
         if body.len() as u64 > limit_bytes {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }
+        let memory = self.memory.processing(body.len(), caller.deadline).await?;
         let tags = all_tags(reference, tags);
         let (registry, caller, repository) = (self.clone(), caller.clone(), repository.clone());
         let (reference, content_type) = (reference.clone(), content_type.cloned());
         let task = async move {
+            let _memory = memory;
             registry.require_room().await?;
             registry.catch_up(&caller).await?;
             let mut parsed = parse(reference.digest().copied(), content_type, body.clone()).await?;

@@ -1,11 +1,12 @@
 //! Reading a blob, from wherever good bytes can be had.
 
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use metadata::ids::NodeId;
 use replication::FetchReader;
 use storage::blob::{BlobReader, CHUNK_BYTES};
@@ -13,6 +14,7 @@ use storage::error::BlobError;
 
 use crate::blobs::BlobInfo;
 use crate::error::{RegistryError, not_copied};
+use crate::memory::Transfer;
 use crate::{Registry, Result};
 
 /// Most bytes read at once: what one verified read of the local store returns at most.
@@ -21,6 +23,17 @@ const READ_BYTES: usize = 4 * CHUNK_BYTES;
 /// How long a reader of a damaged blob waits until the damage is recorded. A copy that is fetched before that
 /// would not replace the damaged one.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a response that has begun waits for memory.
+const MEMORY_WAIT: Duration = Duration::from_secs(15);
+
+/// A part of a response body.
+pub enum Segment {
+    /// Sent as it is, such as the header of a multipart range.
+    Literal(Bytes),
+    /// These bytes of the blob.
+    Blob(Range<u64>),
+}
 
 /// Where the bytes of an open blob come from.
 #[allow(clippy::large_enum_variant, reason = "one per request, moved once")]
@@ -47,6 +60,17 @@ pub enum Piece {
 }
 
 impl Piece {
+    /// The bytes of a piece that was read without `sends_files`.
+    ///
+    /// # Errors
+    /// `Internal` for a piece of a file.
+    pub fn into_bytes(self) -> Result<Bytes> {
+        match self {
+            Piece::Bytes(bytes) => Ok(bytes),
+            Piece::File { .. } => Err(RegistryError::Internal("unexpected file piece".into())),
+        }
+    }
+
     /// Its length.
     pub fn len_bytes(&self) -> usize {
         match self {
@@ -64,6 +88,7 @@ pub struct OpenBlob {
     pub source: BlobSource,
     registry: Arc<Registry>,
     holders: Vec<NodeId>,
+    memory: Option<Transfer>,
 }
 
 impl OpenBlob {
@@ -98,7 +123,29 @@ impl OpenBlob {
             source,
             registry: registry.clone(),
             holders,
+            memory: None,
         })
+    }
+
+    /// Reserves the memory for a response before it begins. Sending a local file takes none.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub async fn reserve(&mut self, sends_files: bool, deadline: Instant) -> Result<()> {
+        let is_file = matches!(&self.source, BlobSource::Local(reader) if reader.file().is_some());
+        if !(sends_files && is_file) {
+            self.transfer(deadline).await?;
+        }
+        Ok(())
+    }
+
+    async fn transfer(&mut self, deadline: Instant) -> Result<&Transfer> {
+        let size_bytes = usize::try_from(self.info.size_bytes).unwrap_or(usize::MAX);
+        let transfer = match self.memory.take() {
+            Some(transfer) => transfer,
+            None => self.registry.memory.transfer(size_bytes, deadline).await?,
+        };
+        Ok(self.memory.insert(transfer))
     }
 
     /// The bytes from `start` up to, not including, `end_exclusive` (cut to the blob). Every byte was verified before
@@ -111,16 +158,8 @@ impl OpenBlob {
         start: u64,
         end_exclusive: u64,
     ) -> impl Stream<Item = Result<Bytes>> + Send + 'static {
-        let end = end_exclusive.min(self.info.size_bytes);
-        futures::stream::try_unfold((self, start), move |(mut blob, offset)| async move {
-            if offset >= end {
-                return Ok(None);
-            }
-            let left = usize::try_from(end - offset).unwrap_or(usize::MAX);
-            let bytes = blob.read_at(offset, left.min(READ_BYTES)).await?;
-            let next = offset + bytes.len() as u64;
-            Ok(Some((bytes, (blob, next))))
-        })
+        let pieces = self.segments(vec![Segment::Blob(start..end_exclusive)], false);
+        pieces.and_then(|piece| futures::future::ready(piece.into_bytes()))
     }
 
     /// [`OpenBlob::stream`] for a front that can send parts of a file by itself: what is in a local file is verified
@@ -133,16 +172,50 @@ impl OpenBlob {
         start: u64,
         end_exclusive: u64,
     ) -> impl Stream<Item = Result<Piece>> + Send + 'static {
-        let end = end_exclusive.min(self.info.size_bytes);
-        futures::stream::try_unfold((self, start), move |(mut blob, offset)| async move {
-            if offset >= end {
-                return Ok(None);
-            }
-            let left = usize::try_from(end - offset).unwrap_or(usize::MAX);
-            let piece = blob.piece_at(offset, left.min(READ_BYTES)).await?;
-            let next = offset + piece.len_bytes() as u64;
-            Ok(Some((piece, (blob, next))))
+        self.segments(vec![Segment::Blob(start..end_exclusive)], true)
+    }
+
+    /// The segments in order: as [`OpenBlob::pieces`] with `sends_files`, else only as bytes.
+    ///
+    /// # Errors
+    /// As [`OpenBlob::stream`].
+    pub fn segments(
+        self,
+        mut segments: Vec<Segment>,
+        sends_files: bool,
+    ) -> impl Stream<Item = Result<Piece>> + Send + 'static {
+        segments.reverse();
+        futures::stream::try_unfold((self, segments), move |(mut blob, mut rest)| async move {
+            let piece = blob.next_piece(&mut rest, sends_files).await?;
+            Ok(piece.map(|piece| (piece, (blob, rest))))
         })
+    }
+
+    /// Takes from the end of `rest`.
+    async fn next_piece(
+        &mut self,
+        rest: &mut Vec<Segment>,
+        sends_files: bool,
+    ) -> Result<Option<Piece>> {
+        while let Some(segment) = rest.pop() {
+            let Range { start, end } = match segment {
+                Segment::Literal(bytes) => return Ok(Some(Piece::Bytes(bytes))),
+                Segment::Blob(range) => range,
+            };
+            let left = end.min(self.info.size_bytes).saturating_sub(start);
+            let limit_bytes = usize::try_from(left).map_or(READ_BYTES, |left| left.min(READ_BYTES));
+            if limit_bytes == 0 {
+                continue;
+            }
+            let piece = if sends_files {
+                self.piece_at(start, limit_bytes).await?
+            } else {
+                Piece::Bytes(self.read_at(start, limit_bytes).await?)
+            };
+            rest.push(Segment::Blob(start + piece.len_bytes() as u64..end));
+            return Ok(Some(piece));
+        }
+        Ok(None)
     }
 
     async fn piece_at(&mut self, offset: u64, limit_bytes: usize) -> Result<Piece> {
@@ -165,12 +238,18 @@ impl OpenBlob {
 
     /// At least one byte, or an error: a source that ends early must not become a loop.
     async fn read_at(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {
-        let bytes = self.read_some(offset, limit_bytes).await?;
+        let transfer = self.transfer(Instant::now() + MEMORY_WAIT).await?;
+        let allowance = transfer.next(limit_bytes).await;
+        let mut bytes = self.read_some(offset, allowance.max_bytes).await?;
+        if bytes.len() < CHUNK_BYTES && (bytes.len() as u64) < self.info.size_bytes {
+            // A slice would keep its whole chunk in memory.
+            bytes = Bytes::copy_from_slice(&bytes);
+        }
         if bytes.is_empty() {
             let text = format!("{} ends at {offset}", self.info.digest);
             return Err(RegistryError::Internal(text));
         }
-        Ok(bytes)
+        Ok(allowance.attach(bytes))
     }
 
     async fn read_some(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {

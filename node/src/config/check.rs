@@ -78,6 +78,7 @@ impl TryFrom<RawConfig> for Config {
         check_raft(&raw)?;
         check_certificates(&raw)?;
         check_limits(&raw)?;
+        check_external_url(&raw.http.external_url)?;
         check_times(&raw)?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
@@ -296,6 +297,19 @@ fn check_certificates(raw: &RawConfig) -> Result<(), ConfigError> {
     }
 }
 
+/// Clients expect `/v2/` at the root, so there can be no path.
+fn check_external_url(text: &str) -> Result<(), ConfigError> {
+    let origin = text.trim_end_matches('/');
+    let host = origin.strip_prefix("https://");
+    let host = host.or_else(|| origin.strip_prefix("http://"));
+    let is_host = |host: &str| !host.contains('@') && host.parse::<http::uri::Authority>().is_ok();
+    if text.is_empty() || host.is_some_and(is_host) {
+        return Ok(());
+    }
+    let message = "must be a scheme and host without a path, such as https://registry.example.com";
+    invalid("http", "external_url", message)
+}
+
 fn check_limits(raw: &RawConfig) -> Result<(), ConfigError> {
     let limits = &raw.limits;
     if limits.manifest_max_bytes == 0 || limits.manifest_max_bytes > MANIFEST_CEILING_BYTES {
@@ -307,6 +321,9 @@ fn check_limits(raw: &RawConfig) -> Result<(), ConfigError> {
     }
     if limits.page_max == 0 || limits.page_max > 10_000 {
         return invalid("limits", "page_max", "must be from 1 to 10000");
+    }
+    if limits.request_memory_bytes < 16 << 20 {
+        return invalid("limits", "request_memory_bytes", "must be at least 16 MiB");
     }
     if limits.header_max_bytes < 8 * 1024 {
         return invalid("limits", "header_max_bytes", "must be at least 8192");

@@ -94,6 +94,10 @@ pub struct HttpSection {
     pub listen: String,
     /// `host:port` told to others; empty: the listen address, and when that is 0.0.0.0 the host of the gRPC address.
     pub advertise: String,
+    /// Send complete URLs in `Location`, built from the request's `Host` and forwarding headers.
+    pub absolute_urls: bool,
+    /// Send complete URLs under this scheme and host instead; empty: none.
+    pub external_url: String,
 }
 
 impl Default for HttpSection {
@@ -101,6 +105,8 @@ impl Default for HttpSection {
         HttpSection {
             listen: "0.0.0.0:5000".into(),
             advertise: String::new(),
+            absolute_urls: false,
+            external_url: String::new(),
         }
     }
 }
@@ -347,6 +353,8 @@ pub struct LimitsSection {
     pub page_max: usize,
     /// Memory for pages of lists that nobody changed since they were made; 0: none is kept.
     pub list_cache_bytes: usize,
+    /// Memory for everything buffered on behalf of requests; beyond it they wait, then get 429.
+    pub request_memory_bytes: usize,
     /// Open upload sessions with bytes on this node; more get 429.
     pub uploads_max: usize,
     /// HTTP connections; more get 503. Fewer when the limit of file descriptors is low.
@@ -372,6 +380,7 @@ impl Default for LimitsSection {
             blob_max_bytes: 0,
             page_max: 1_000,
             list_cache_bytes: 8 << 20,
+            request_memory_bytes: 256 << 20,
             uploads_max: 4_096,
             connections_max: 8_192,
             header_max_bytes: 64 * 1024,

@@ -2,18 +2,20 @@
 
 use axum::body::Body;
 use axum::response::Response;
+use futures::StreamExt as _;
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, IF_NONE_MATCH,
-    IF_RANGE, RANGE, X_CONTENT_TYPE_OPTIONS,
+    IF_RANGE, LOCATION, RANGE, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderValue, StatusCode, response};
 use metadata::ids::LogIndex;
-use oci::{Digest, ErrorCode, RangeOutcome, RangeRequest, RepositoryName};
+use oci::{Digest, ErrorCode, RangeSet, RepositoryName};
+use registry::{Piece, Segment};
 
-use super::Front;
 use super::error::HttpError;
 use super::headers::{self, EntityTags, value, with_digest, with_revision};
 use super::request::Head;
+use super::{Front, Locations, ranges};
 
 /// Content of a digest never changes.
 const FOREVER: HeaderValue = HeaderValue::from_static("max-age=31536000");
@@ -48,17 +50,17 @@ pub(super) fn not_modified(head: &Head, digest: &Digest) -> bool {
 }
 
 /// What part of the blob the client asks for. `If-Range` with another validator means: everything.
-fn wanted(head: &Head, digest: &Digest, size_bytes: u64) -> RangeOutcome {
+fn wanted(head: &Head, digest: &Digest, size_bytes: u64) -> RangeSet {
     let headers = &head.parts.headers;
     let Some(range) = headers::text(headers, RANGE) else {
-        return RangeOutcome::Full;
+        return RangeSet::Full;
     };
     if let Some(validator) = headers::text(headers, IF_RANGE)
         && validator.trim().trim_matches('"') != digest.to_string()
     {
-        return RangeOutcome::Full;
+        return RangeSet::Full;
     }
-    RangeRequest::parse(range).resolve(size_bytes)
+    RangeSet::resolve(range, size_bytes)
 }
 
 impl Front {
@@ -77,28 +79,43 @@ impl Front {
             let builder = blob_headers(StatusCode::NOT_MODIFIED, digest, found.revision);
             return finish(builder, Body::empty());
         }
-        let (status, start, end) = match wanted(head, digest, size_bytes) {
-            RangeOutcome::Full => (StatusCode::OK, 0, size_bytes),
-            RangeOutcome::Partial {
-                start,
-                end_inclusive,
-            } => (StatusCode::PARTIAL_CONTENT, start, end_inclusive + 1),
-            RangeOutcome::Unsatisfiable => {
+        let mut builder = blob_headers(StatusCode::PARTIAL_CONTENT, digest, found.revision);
+        let segments = match wanted(head, digest, size_bytes) {
+            RangeSet::Full => {
+                builder = builder.status(StatusCode::OK);
+                // ollama fetches its ranges from there.
+                if self.options.locations != Locations::Relative {
+                    let path = headers::blob_path(repository, digest);
+                    builder = builder.header(LOCATION, value(&path));
+                }
+                vec![Segment::Blob(0..size_bytes)]
+            }
+            RangeSet::Parts(parts) if parts.len() == 1 => {
+                let range = ranges::content_range(&parts[0], size_bytes);
+                builder = builder.header(CONTENT_RANGE, value(&range));
+                vec![ranges::segment(&parts[0])]
+            }
+            RangeSet::Parts(parts) => {
+                let (content_type, segments) = ranges::multipart(&parts, size_bytes);
+                if let Some(headers) = builder.headers_mut() {
+                    headers.insert(CONTENT_TYPE, value(&content_type));
+                }
+                segments
+            }
+            RangeSet::Unsatisfiable => {
                 let status = StatusCode::RANGE_NOT_SATISFIABLE;
                 let message = "the range lies outside the blob";
                 return Err(HttpError::new(status, ErrorCode::SizeInvalid, message)
                     .header(CONTENT_RANGE, &format!("bytes */{size_bytes}")));
             }
         };
-        let mut builder = blob_headers(status, digest, found.revision)
-            .header(CONTENT_LENGTH, HeaderValue::from(end - start));
-        if status == StatusCode::PARTIAL_CONTENT {
-            let range = format!("bytes {start}-{}/{size_bytes}", end - 1);
-            builder = builder.header(CONTENT_RANGE, value(&range));
-        }
-        let body = match head.file_queue() {
-            Some(queue) => queue.body(found.value.pieces(start, end)),
-            None => Body::from_stream(found.value.stream(start, end)),
+        let builder = builder.header(CONTENT_LENGTH, ranges::length_bytes(&segments));
+        let (mut blob, queue) = (found.value, head.file_queue());
+        blob.reserve(queue.is_some(), head.caller.deadline).await?;
+        let pieces = blob.segments(segments, queue.is_some());
+        let body = match queue {
+            Some(queue) => queue.body(pieces),
+            None => Body::from_stream(pieces.map(|piece| piece.and_then(Piece::into_bytes))),
         };
         finish(builder, body)
     }

@@ -44,12 +44,6 @@ fn with_link(
     builder.header(LINK, value(&link_next(path, &parameters)))
 }
 
-fn list_page(found: Seen<ListPage>, path: &str, page: &Page) -> Response {
-    let builder = with_revision(http::Response::builder(), found.revision);
-    let builder = with_link(builder, path, page, found.value.last.as_deref(), None);
-    json_response(builder, "application/json", found.value.body)
-}
-
 impl Front {
     pub(super) async fn list_tags(
         &self,
@@ -58,16 +52,37 @@ impl Front {
         page: &Page,
     ) -> Result<Response, HttpError> {
         let found = self.registry.tags(&head.caller, repository, page).await?;
-        Ok(list_page(
-            found,
-            &format!("/v2/{repository}/tags/list"),
-            page,
-        ))
+        self.list(head, Some(repository), page, found).await
     }
 
     pub(super) async fn catalog(&self, head: &Head, page: &Page) -> Result<Response, HttpError> {
         let found = self.registry.catalog(&head.caller, page).await?;
-        Ok(list_page(found, "/v2/_catalog", page))
+        self.list(head, None, page, found).await
+    }
+
+    /// A page of the tags of `repository` or of the catalog; without `n` the whole list.
+    async fn list(
+        &self,
+        head: &Head,
+        repository: Option<&RepositoryName>,
+        page: &Page,
+        found: Seen<ListPage>,
+    ) -> Result<Response, HttpError> {
+        let builder = with_revision(http::Response::builder(), found.revision);
+        if page.limit.is_none() && found.value.last.is_some() {
+            let whole = self
+                .registry
+                .whole_list(&head.caller, repository.cloned(), found.value);
+            let body = Body::from_stream(whole.await?);
+            return Ok(json_response(builder, "application/json", body));
+        }
+        let path = repository.map_or_else(
+            || "/v2/_catalog".to_owned(),
+            |repository| format!("/v2/{repository}/tags/list"),
+        );
+        let builder = with_link(builder, &path, page, found.value.last.as_deref(), None);
+        let body = self.registry.memory().hold(found.value.body)?;
+        Ok(json_response(builder, "application/json", body))
     }
 
     pub(super) async fn list_referrers(
@@ -137,6 +152,7 @@ impl Front {
                 message,
             )
         })?;
+        let body = self.registry.memory().hold(body.into())?;
         Ok(json_response(builder, media_type::OCI_INDEX, body))
     }
 }

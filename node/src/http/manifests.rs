@@ -4,14 +4,16 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
 use http::header::{
     CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, LOCATION, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, StatusCode, response};
+use http_body_util::BodyExt as _;
 use metadata::command::Precondition;
 use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use registry::error::RegistryError;
-use registry::{Caller, ManifestInfo, Seen};
+use registry::{Caller, ManifestInfo, Reservation, SMALL_BODY_BYTES, Seen};
 
 use super::Front;
 use super::blobs::{NOSNIFF, accepted, finish, not_modified};
@@ -20,7 +22,7 @@ use super::headers::{
     DOCKER_CONTENT_DIGEST, EntityTags, OCI_SUBJECT, OCI_TAG, manifest_path, value, with_digest,
     with_revision,
 };
-use super::request::{self, Head};
+use super::request::Head;
 
 /// What a write demands of the tag. `If-Match` and `If-None-Match` together have no use here and are refused, as
 /// is `If-None-Match` with a digest: silently ignoring a condition would break the promise it asks for.
@@ -135,10 +137,7 @@ impl Front {
         {
             return Err(RegistryError::ManifestTooLarge { limit_bytes }.into());
         }
-        let bytes = request::collect(body, limit_bytes, self.options.body_idle)
-            .await
-            .map_err(|_| RegistryError::BodyInterrupted)?
-            .ok_or(RegistryError::ManifestTooLarge { limit_bytes })?;
+        let bytes = self.collect_manifest(head, body).await?;
         let caller = Caller {
             // The client's time to send it is not the cluster's to store it.
             deadline: Instant::now() + self.options.request_deadline,
@@ -169,6 +168,40 @@ impl Front {
             builder = builder.header(OCI_TAG, value(tag.as_str()));
         }
         finish(with_revision(builder, put.revision), Body::empty())
+    }
+
+    /// The whole body, within the memory budget.
+    async fn collect_manifest(&self, head: &Head, body: &mut Body) -> Result<Bytes, RegistryError> {
+        let limit_bytes = self.options.manifest_max_bytes;
+        let most_bytes = usize::try_from(head.content_length().unwrap_or(limit_bytes));
+        let most_bytes = most_bytes.unwrap_or(usize::MAX);
+        let (mut bytes, mut reservation) = (Vec::new(), Reservation::default());
+        // A large body waits unread, so that its connection buffers nothing meanwhile.
+        let mut size_bytes = head.content_length().map_or(0, |_| most_bytes);
+        if size_bytes <= SMALL_BODY_BYTES {
+            size_bytes = 0;
+        }
+        let mut data = Bytes::new();
+        loop {
+            let deadline = Instant::now() + self.options.request_deadline;
+            let memory = self.registry.memory();
+            memory
+                .grow(&mut reservation, size_bytes, most_bytes, deadline)
+                .await?;
+            if size_bytes > SMALL_BODY_BYTES {
+                bytes.reserve_exact(most_bytes.saturating_sub(bytes.len()));
+            }
+            bytes.extend_from_slice(&data);
+            data = match tokio::time::timeout(self.options.body_idle, body.frame()).await {
+                Ok(None) => return Ok(reservation.attach(bytes.into())),
+                Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+                Ok(Some(Err(_))) | Err(_) => return Err(RegistryError::BodyInterrupted),
+            };
+            size_bytes = bytes.len() + data.len();
+            if size_bytes as u64 > limit_bytes {
+                return Err(RegistryError::ManifestTooLarge { limit_bytes });
+            }
+        }
     }
 
     pub(super) async fn delete_manifest(

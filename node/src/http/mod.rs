@@ -8,7 +8,10 @@ mod blobs;
 mod error;
 mod headers;
 mod lists;
+mod location;
 mod manifests;
+mod ranges;
+mod read_buffer;
 mod read_level;
 mod refuse;
 mod request;
@@ -25,13 +28,14 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, Method, Request, StatusCode};
 use oci::{ErrorCode, Route, RouteError};
 use registry::{Registry, SeenState};
 use runtime::Clients;
 
 pub use access::warn_about_open_access;
+pub use location::Locations;
 pub use serve::{ServeOptions, serve};
 
 use crate::carried::carry;
@@ -53,6 +57,8 @@ pub struct FrontOptions {
     pub body_idle: Duration,
     /// Announced as `OCI-Chunk-Min-Length` when not 0.
     pub chunk_min_bytes: u64,
+    /// How `Location` names a resource.
+    pub locations: Locations,
 }
 
 /// Says whether this node can serve, and if not, why.
@@ -124,6 +130,7 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     // A client that waits for `100 Continue` has not sent the body; asking for it only to drop it helps nobody.
     let waits_to_send = parts.headers.contains_key(http::header::EXPECT);
     let seen = SeenState::default();
+    let origin = front.options.locations.origin(&parts);
     let outcome = front.answer(parts, &mut body, seen.clone()).await;
     if outcome.is_err() && !waits_to_send && !http_body::Body::is_end_stream(&body) {
         request::drain(body);
@@ -141,6 +148,9 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     }
     if let Some(lag) = seen.lag() {
         answered.insert(headers::ARGOSY_LAG, read_level::lag_value(&lag));
+    }
+    if let Some((origin, path)) = origin.zip(headers::text(answered, LOCATION)) {
+        answered.insert(LOCATION, headers::value(&format!("{origin}{path}")));
     }
     let version = HeaderValue::from_static("registry/2.0");
     answered.insert(headers::DOCKER_API_VERSION, version);

@@ -20,6 +20,11 @@ const AT_ONCE: usize = 32;
 /// answer lost.
 const PATIENCE: Duration = Duration::from_millis(500);
 const DISCARD_BYTES: usize = 4096;
+/// How long the request line is waited for.
+const REQUEST_WAIT: Duration = Duration::from_millis(250);
+/// A busy node is alive: failing its liveness probe would get it restarted.
+const ALIVE: &str =
+    "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\nConnection: close\r\n\r\n";
 
 /// Refuses connections, some at a time.
 pub(super) struct Refusals {
@@ -48,7 +53,7 @@ impl Refusals {
     }
 }
 
-/// What is said, whatever was asked: the request is not read.
+/// The response to everything but `/healthz`.
 fn refusal(request_id: &str) -> String {
     let error = HttpError::new(
         StatusCode::SERVICE_UNAVAILABLE,
@@ -64,11 +69,17 @@ fn refusal(request_id: &str) -> String {
 }
 
 async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
-    stream
-        .write_all(refusal(&trace::request_id()).as_bytes())
-        .await?;
-    stream.shutdown().await?;
     let mut discarded = [0; DISCARD_BYTES];
+    let first = tokio::time::timeout(REQUEST_WAIT, stream.read(&mut discarded)).await;
+    let read_bytes = first.unwrap_or(Ok(0))?;
+    let mut words = discarded[..read_bytes].split(|byte| b" ?".contains(byte));
+    let response = match (words.next(), words.next()) {
+        (Some(b"GET"), Some(b"/healthz")) => format!("{ALIVE}ok\n"),
+        (Some(b"HEAD"), Some(b"/healthz")) => ALIVE.to_owned(),
+        _ => refusal(&trace::request_id()),
+    };
+    stream.write_all(response.as_bytes()).await?;
+    stream.shutdown().await?;
     while stream.read(&mut discarded).await? > 0 {}
     Ok(())
 }

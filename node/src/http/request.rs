@@ -168,39 +168,6 @@ impl Stream for IdleLimited {
     }
 }
 
-/// The whole body, when it is at most `limit_bytes` long; `None` when it is longer.
-pub(super) async fn collect(
-    body: &mut Body,
-    limit_bytes: u64,
-    idle: Duration,
-) -> Result<Option<Bytes>, BodyError> {
-    let mut first: Option<Bytes> = None;
-    let mut joined: Vec<u8> = Vec::new();
-    loop {
-        let frame = tokio::time::timeout(idle, body.frame())
-            .await
-            .map_err(|_| "timed out reading the request body")?;
-        let Some(frame) = frame else { break };
-        let Ok(data) = frame?.into_data() else {
-            continue;
-        };
-        let length = joined.len().max(first.as_ref().map_or(0, Bytes::len)) + data.len();
-        if length as u64 > limit_bytes {
-            return Ok(None);
-        }
-        match first.take() {
-            // Most manifests arrive in one frame, which then needs no copy.
-            None if joined.is_empty() => first = Some(data),
-            None => joined.extend_from_slice(&data),
-            Some(start) => {
-                joined.extend_from_slice(&start);
-                joined.extend_from_slice(&data);
-            }
-        }
-    }
-    Ok(Some(first.unwrap_or_else(|| Bytes::from(joined))))
-}
-
 /// How much of an unwanted body is read, so that a client which only listens after it has sent everything hears why it
 /// was refused.
 const DRAIN_MAX_BYTES: usize = 16 << 20;

@@ -22,6 +22,8 @@ use registry::{Piece, RegistryError};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::read_buffer::ReadLimit;
+
 /// Longest placeholder; a piece is never longer.
 const PLACEHOLDER_BYTES: usize = 1 << 20;
 
@@ -81,11 +83,16 @@ impl FileQueue {
 pub(super) struct FileStream {
     stream: TcpStream,
     queue: FileQueue,
+    reads: ReadLimit,
 }
 
 impl FileStream {
-    pub(super) fn new(stream: TcpStream, queue: FileQueue) -> FileStream {
-        FileStream { stream, queue }
+    pub(super) fn new(stream: TcpStream, queue: FileQueue, reads: ReadLimit) -> FileStream {
+        FileStream {
+            stream,
+            queue,
+            reads,
+        }
     }
 
     /// Sends up to `limit_bytes` of the file at the head of the queue.
@@ -135,7 +142,8 @@ impl AsyncRead for FileStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let FileStream { stream, reads, .. } = &mut *self;
+        reads.poll_read(Pin::new(stream), context, buffer)
     }
 }
 
@@ -200,6 +208,7 @@ mod tests {
     use crate::http::serve::{ServeOptions, serve};
 
     const OPTIONS: ServeOptions = ServeOptions {
+        read_buffers_bytes: 1 << 20,
         connections_max: 8,
         header_max_bytes: 8192,
         header_timeout: Duration::from_secs(60),

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use super::read_buffer::{ReadBuffers, ReadLimit};
 use super::refuse::Refusals;
 use super::send_file::{FileQueue, FileStream};
 
@@ -26,6 +27,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct ServeOptions {
     /// More connections are refused with 503.
     pub connections_max: usize,
+    /// Memory for the large read buffers of all connections.
+    pub read_buffers_bytes: usize,
     /// Largest head of a request.
     pub header_max_bytes: usize,
     /// A head must be complete within this time, the first one counted from when the connection is accepted.
@@ -56,6 +59,7 @@ pub async fn serve(
     let graceful = GracefulShutdown::new();
     let places = Arc::new(Semaphore::new(options.connections_max));
     let refusals = Refusals::new();
+    let buffers = ReadBuffers::new(options.read_buffers_bytes);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -74,7 +78,13 @@ pub async fn serve(
             continue;
         };
         let asked = CancellationToken::new();
-        let connection = connection(&builder, stream, router.clone(), asked.clone());
+        let connection = connection(
+            &builder,
+            stream,
+            buffers.limit(),
+            router.clone(),
+            asked.clone(),
+        );
         let connection = graceful.watch(connection);
         tokio::spawn(async move {
             tokio::select! {
@@ -129,6 +139,7 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
 fn connection(
     builder: &Builder<TokioExecutor>,
     stream: TcpStream,
+    reads: ReadLimit,
     router: Router,
     asked: CancellationToken,
 ) -> impl GracefulConnection<Error = BoxError> + Send + 'static {
@@ -140,7 +151,7 @@ fn connection(
         tracing::debug!(%error, "failed to set TCP_USER_TIMEOUT");
     }
     let queue = FileQueue::default();
-    let stream = FileStream::new(stream, queue.clone());
+    let stream = FileStream::new(stream, queue.clone(), reads);
     let service =
         TowerToHyperService::new(router.map_request(move |request: Request<Incoming>| {
             asked.cancel();
@@ -164,6 +175,7 @@ mod tests {
     async fn a_connection_that_asks_nothing_is_closed() {
         let options = ServeOptions {
             connections_max: 8,
+            read_buffers_bytes: 0,
             header_max_bytes: 8192,
             header_timeout: Duration::from_millis(50),
             drain: Duration::from_secs(60),

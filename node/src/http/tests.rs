@@ -137,6 +137,7 @@ impl Fixture {
             request_deadline: REQUEST_DEADLINE,
             body_idle: Duration::from_secs(10),
             chunk_min_bytes: 0,
+            locations: Locations::Relative,
         };
         let metrics: Metrics = Arc::new(|| Box::pin(async { Ok(String::new()) }));
         let clients = Clients::default();

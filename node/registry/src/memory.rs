@@ -1,0 +1,348 @@
+//! The node-wide budget for what is buffered on behalf of requests.
+//!
+//! Each use has a share of its own. No request waits for a share that it already holds, so there is no deadlock, and slow
+//! readers of large content cannot starve small requests.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Instant;
+
+use bytes::Bytes;
+use oci::Digest;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::Result;
+use crate::error::RegistryError;
+
+/// Bodies up to this size are small.
+pub const SMALL_BODY_BYTES: usize = 64 << 10;
+
+/// Parsing, proposing and applying a manifest take about this many times its size.
+const PROCESSING_FACTOR: usize = 4;
+
+/// One share of the budget, counted in KiB.
+#[derive(Clone)]
+struct Pool {
+    free: Arc<Semaphore>,
+    total: u32,
+}
+
+impl Pool {
+    fn new(bytes: usize) -> Pool {
+        let total = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
+        Pool {
+            free: Arc::new(Semaphore::new(total as usize)),
+            total,
+        }
+    }
+
+    /// What exceeds the whole share takes all of it, so that it can still run alone.
+    fn permits(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.div_ceil(1024)).map_or(self.total, |kib| kib.min(self.total))
+    }
+
+    fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let free = self.free.clone();
+        free.try_acquire_many_owned(self.permits(bytes)).ok()
+    }
+
+    async fn reserve(&self, bytes: usize, deadline: Instant) -> Result<OwnedSemaphorePermit> {
+        if let Some(permit) = self.try_reserve(bytes) {
+            return Ok(permit);
+        }
+        let waiting = self.free.clone().acquire_many_owned(self.permits(bytes));
+        match tokio::time::timeout_at(deadline.into(), waiting).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) | Err(_) => Err(RegistryError::Overloaded),
+        }
+    }
+
+    fn used_kib(&self) -> usize {
+        self.total as usize - self.free.available_permits()
+    }
+}
+
+/// Bytes that release their reservation when their last clone is dropped, for a response once it is sent.
+struct Held<G> {
+    bytes: Bytes,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for Held<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+fn held<G: Send + 'static>(bytes: Bytes, guard: G) -> Bytes {
+    Bytes::from_owner(Held {
+        bytes,
+        _guard: guard,
+    })
+}
+
+/// Memory taken from the budget until it is dropped.
+#[derive(Default)]
+pub struct Reservation {
+    small: Option<OwnedSemaphorePermit>,
+    large: Option<OwnedSemaphorePermit>,
+}
+
+impl Reservation {
+    /// Keeps the reservation for as long as `bytes` live.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        held(bytes, self)
+    }
+}
+
+/// See the module.
+pub struct MemoryBudget {
+    small: Pool,
+    /// Apart from `small`, so that stalled pushes cannot stop pulls.
+    small_responses: Pool,
+    /// Large manifests and lists, while they are received or sent.
+    documents: Pool,
+    processing: Pool,
+    transfers: Pool,
+    /// Large manifests that are being sent; all readers of one share a copy.
+    shared: Mutex<HashMap<Digest, Weak<Bytes>>>,
+}
+
+impl MemoryBudget {
+    /// Divides `total_bytes`. [`MemoryBudget::read_buffer_bytes`] of it are left to the HTTP server.
+    pub fn new(total_bytes: usize) -> MemoryBudget {
+        let sixteenths = |count| Pool::new(total_bytes / 16 * count);
+        MemoryBudget {
+            small: Pool::new(total_bytes / 32),
+            small_responses: Pool::new(total_bytes / 32),
+            documents: sixteenths(4),
+            processing: sixteenths(3),
+            transfers: sixteenths(6),
+            shared: Mutex::default(),
+        }
+    }
+
+    /// The share of `total_bytes` for the large read buffers of connections.
+    pub fn read_buffer_bytes(total_bytes: usize) -> usize {
+        total_bytes / 16 * 2
+    }
+
+    /// Bytes reserved now.
+    pub fn used_bytes(&self) -> usize {
+        let pools = [
+            &self.small,
+            &self.small_responses,
+            &self.documents,
+            &self.processing,
+            &self.transfers,
+        ];
+        pools.map(Pool::used_kib).iter().sum::<usize>() * 1024
+    }
+
+    /// Grows the reservation of a body that has reached `size_bytes` and may reach `limit_bytes`. A small body pays only
+    /// for what has arrived. A large one reserves its limit in one step: bodies that each held a part would block each other.
+    ///
+    /// # Errors
+    /// `Overloaded` when there is no room by `deadline`.
+    pub async fn grow(
+        &self,
+        reservation: &mut Reservation,
+        size_bytes: usize,
+        limit_bytes: usize,
+        deadline: Instant,
+    ) -> Result<()> {
+        if reservation.large.is_some() {
+            return Ok(());
+        }
+        if size_bytes > SMALL_BODY_BYTES {
+            reservation.small = None;
+            reservation.large = Some(self.documents.reserve(limit_bytes, deadline).await?);
+            return Ok(());
+        }
+        let reserved = reservation.small.as_ref();
+        let reserved_bytes = reserved.map_or(0, |permit| permit.num_permits() * 1024);
+        let more = size_bytes.saturating_sub(reserved_bytes);
+        let more = self.small.reserve(more, deadline).await?;
+        match &mut reservation.small {
+            Some(permit) => permit.merge(more),
+            none => *none = Some(more),
+        }
+        Ok(())
+    }
+
+    /// Charges a response that is already built. It cannot wait for room, since waiting would hold the memory.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub fn hold(&self, bytes: Bytes) -> Result<Bytes> {
+        let is_small = bytes.len() <= SMALL_BODY_BYTES;
+        let pool = if is_small {
+            &self.small_responses
+        } else {
+            &self.documents
+        };
+        let permit = pool.try_reserve(bytes.len());
+        Ok(held(bytes, permit.ok_or(RegistryError::Overloaded)?))
+    }
+
+    /// Room to process a manifest; a small one needs none beyond its body's.
+    pub(crate) async fn processing(
+        &self,
+        size_bytes: usize,
+        deadline: Instant,
+    ) -> Result<Option<OwnedSemaphorePermit>> {
+        if size_bytes <= SMALL_BODY_BYTES {
+            return Ok(None);
+        }
+        let bytes = size_bytes.saturating_mul(PROCESSING_FACTOR);
+        self.processing.reserve(bytes, deadline).await.map(Some)
+    }
+
+    /// A large manifest, loaded once there is room unless another request holds it already.
+    pub(crate) async fn share(
+        &self,
+        digest: Digest,
+        size_bytes: usize,
+        deadline: Instant,
+        load: impl FnOnce() -> Result<Bytes>,
+    ) -> Result<Bytes> {
+        let find = || self.shared().get(&digest).and_then(Weak::upgrade);
+        let lend = |body: Arc<Bytes>| held(Bytes::clone(&body), body);
+        if let Some(body) = find() {
+            return Ok(lend(body));
+        }
+        let permit = self.documents.reserve(size_bytes, deadline).await?;
+        if let Some(body) = find() {
+            return Ok(lend(body));
+        }
+        let body = Arc::new(held(load()?, permit));
+        let mut shared = self.shared();
+        shared.retain(|_, body| body.strong_count() > 0);
+        shared.insert(digest, Arc::downgrade(&body));
+        Ok(lend(body))
+    }
+
+    fn shared(&self) -> MutexGuard<'_, HashMap<Digest, Weak<Bytes>>> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Admits a streamed response of about `size_bytes`.
+    pub(crate) async fn transfer(&self, size_bytes: usize, deadline: Instant) -> Result<Transfer> {
+        let base_bytes = size_bytes.min(SMALL_BODY_BYTES);
+        Ok(Transfer {
+            base: Arc::new(self.transfers.reserve(base_bytes, deadline).await?),
+            turn: Arc::new(Semaphore::new(1)),
+            pool: self.transfers.clone(),
+        })
+    }
+}
+
+/// The memory of a streamed response. It can always have one small piece in flight, so it never fails halfway, and
+/// larger pieces while half of the share is free.
+pub(crate) struct Transfer {
+    pool: Pool,
+    base: Arc<OwnedSemaphorePermit>,
+    /// Held by the small piece in flight.
+    turn: Arc<Semaphore>,
+}
+
+/// Room for the next piece of a [`Transfer`].
+pub(crate) struct Allowance {
+    pub(crate) max_bytes: usize,
+    permit: Option<OwnedSemaphorePermit>,
+    base: Arc<OwnedSemaphorePermit>,
+}
+
+impl Transfer {
+    /// Waits until the client has taken the last small piece, if there is no other room.
+    pub(crate) async fn next(&self, wanted_bytes: usize) -> Allowance {
+        let has_spare = self.pool.used_kib() < self.pool.total as usize / 2;
+        let spare = has_spare.then(|| self.pool.try_reserve(wanted_bytes));
+        let (max_bytes, permit) = match spare.flatten() {
+            Some(permit) => (wanted_bytes, Some(permit)),
+            None => (
+                wanted_bytes.min(SMALL_BODY_BYTES),
+                self.turn.clone().acquire_owned().await.ok(),
+            ),
+        };
+        Allowance {
+            max_bytes,
+            permit,
+            base: self.base.clone(),
+        }
+    }
+}
+
+impl Allowance {
+    pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
+        held(bytes, (self.permit, self.base))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use oci::Algorithm;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn zeros(size_bytes: usize) -> Bytes {
+        vec![0; size_bytes].into()
+    }
+
+    #[tokio::test]
+    async fn large_bodies_cannot_starve_small_ones() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let large = budget.hold(zeros(4 * MIB)).unwrap();
+        let mut waiting = Reservation::default();
+        let refused = budget.grow(&mut waiting, MIB, MIB, Instant::now()).await;
+        assert!(matches!(refused, Err(RegistryError::Overloaded)));
+        let small = budget.hold(zeros(1024)).unwrap();
+        assert_eq!(budget.used_bytes(), 4 * MIB + 1024);
+        drop((large, small));
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn stalled_small_pushes_cannot_starve_pulls() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let mut stalled: [Reservation; 9] = Default::default();
+        let mut admitted = 0;
+        for body in &mut stalled {
+            let grown = budget.grow(body, SMALL_BODY_BYTES, MIB, Instant::now());
+            admitted += usize::from(grown.await.is_ok());
+        }
+        assert_eq!(admitted, 8);
+        assert!(budget.hold(zeros(SMALL_BODY_BYTES)).is_ok());
+    }
+
+    #[tokio::test]
+    async fn readers_of_one_manifest_share_a_copy() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        let mut readers = Vec::new();
+        for _ in 0..10 {
+            let body = budget.share(digest, 3 * MIB, Instant::now(), || Ok(zeros(3 * MIB)));
+            readers.push(body.await.unwrap());
+        }
+        assert_eq!(budget.used_bytes(), 3 * MIB);
+        drop(readers);
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_stalled_transfer_is_held_to_one_small_piece() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let transfer = budget.transfer(usize::MAX, Instant::now()).await.unwrap();
+        let mut pieces = Vec::new();
+        while let Some(allowance) = transfer.next(MIB).now_or_never() {
+            pieces.push(allowance);
+        }
+        let sizes: Vec<usize> = pieces.iter().map(|piece| piece.max_bytes).collect();
+        assert_eq!(sizes, [MIB, MIB, MIB, SMALL_BODY_BYTES]);
+        pieces.pop();
+        assert_eq!(transfer.next(MIB).await.max_bytes, SMALL_BODY_BYTES);
+    }
+}

@@ -1,0 +1,94 @@
+//! Complete URLs in `Location`, for clients that cannot resolve a relative one.
+
+use http::header::{FORWARDED, HOST};
+use http::request::Parts;
+use http::uri::Authority;
+
+use super::headers;
+
+/// How `Location` names a resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Locations {
+    /// By its path.
+    #[default]
+    Relative,
+    /// Under the scheme and host that the client used, as the request and its proxies report them.
+    OfRequest,
+    /// Under this scheme and host.
+    External(String),
+}
+
+impl Locations {
+    /// What precedes the path. `None` keeps it relative, also for a request that names no valid host.
+    pub(super) fn origin(&self, request: &Parts) -> Option<String> {
+        match self {
+            Locations::Relative => None,
+            Locations::OfRequest => origin_of(request),
+            Locations::External(origin) => Some(origin.clone()),
+        }
+    }
+}
+
+fn origin_of(request: &Parts) -> Option<String> {
+    // Each proxy appends its entry, so the first is the client's.
+    let first = |name: &str| {
+        let list = headers::text(&request.headers, name)?;
+        list.split(',').next().map(str::trim)
+    };
+    let forwarded = |key: &str| {
+        let pairs = first(FORWARDED.as_str())?.split(';');
+        let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
+        let (_, value) = pairs.find(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        Some(value.trim_matches('"'))
+    };
+    let proto = forwarded("proto").or_else(|| first("x-forwarded-proto"));
+    let is_tls = proto.is_some_and(|proto| proto.eq_ignore_ascii_case("https"));
+    let hosts = [
+        forwarded("host"),
+        first("x-forwarded-host"),
+        request.uri.authority().map(Authority::as_str),
+        first(HOST.as_str()),
+    ];
+    let is_host = |host: &&str| !host.contains('@') && host.parse::<Authority>().is_ok();
+    let host = hosts.into_iter().flatten().find(is_host)?;
+    Some(format!(
+        "{}://{host}",
+        if is_tls { "https" } else { "http" }
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(headers: &[(&str, &str)]) -> Option<String> {
+        let mut request = http::Request::builder().uri("/v2/");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        Locations::OfRequest.origin(&request.body(()).unwrap().into_parts().0)
+    }
+
+    #[test]
+    fn the_origin_is_the_one_that_the_client_used() {
+        let host = ("host", "node:5000");
+        for (more, expected) in [
+            (("accept", "*/*"), "http://node:5000"),
+            (("x-forwarded-proto", "HTTPS, http"), "https://node:5000"),
+            (("x-forwarded-proto", "javascript"), "http://node:5000"),
+            (("x-forwarded-host", "a.example, b"), "http://a.example"),
+            (("x-forwarded-host", "a/b?c"), "http://node:5000"),
+            (("x-forwarded-host", "user@a"), "http://node:5000"),
+            (
+                (
+                    "forwarded",
+                    "for=x;Proto=https; host=\"[::1]:8443\", host=b",
+                ),
+                "https://[::1]:8443",
+            ),
+        ] {
+            assert_eq!(origin(&[host, more]).as_deref(), Some(expected), "{more:?}");
+        }
+        assert_eq!(origin(&[]), None);
+    }
+}

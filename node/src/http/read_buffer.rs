@@ -1,0 +1,99 @@
+//! Limits how many connections have a large read buffer.
+//!
+//! hyper doubles a connection's buffer whenever a read fills it, and keeps it while the connection stalls. A connection
+//! without a slot therefore gets short reads, which never fill a buffer of 64 KiB.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A large buffer, and the frame of it that a request still holds.
+const SLOT_BYTES: usize = 1 << 20;
+const SHORT_READ_BYTES: usize = 48 << 10;
+
+/// The slots of a server.
+#[derive(Clone)]
+pub(super) struct ReadBuffers(Arc<Semaphore>);
+
+impl ReadBuffers {
+    pub(super) fn new(total_bytes: usize) -> ReadBuffers {
+        ReadBuffers(Arc::new(Semaphore::new(total_bytes / SLOT_BYTES)))
+    }
+
+    pub(super) fn limit(&self) -> ReadLimit {
+        ReadLimit {
+            slots: self.0.clone(),
+            slot: None,
+        }
+    }
+}
+
+/// The limit of one connection.
+pub(super) struct ReadLimit {
+    slots: Arc<Semaphore>,
+    slot: Option<OwnedSemaphorePermit>,
+}
+
+impl ReadLimit {
+    pub(super) fn poll_read(
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.slot.is_some() || buffer.remaining() <= SHORT_READ_BYTES {
+            return stream.poll_read(context, buffer);
+        }
+        let mut short = ReadBuf::new(buffer.initialize_unfilled_to(SHORT_READ_BYTES));
+        ready!(stream.poll_read(context, &mut short))?;
+        let read_bytes = short.filled().len();
+        buffer.advance(read_bytes);
+        if read_bytes == SHORT_READ_BYTES {
+            self.slot = self.slots.clone().try_acquire_owned().ok();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    fn read(limit: &mut ReadLimit) -> usize {
+        let mut bytes = vec![0; SLOT_BYTES];
+        let mut buffer = ReadBuf::new(&mut bytes);
+        let mut context = Context::from_waker(Waker::noop());
+        let stream = std::pin::pin!(tokio::io::repeat(1));
+        assert!(
+            limit
+                .poll_read(stream, &mut context, &mut buffer)
+                .is_ready()
+        );
+        buffer.filled().len()
+    }
+
+    #[test]
+    fn only_a_connection_with_a_slot_gets_long_reads() {
+        let buffers = ReadBuffers::new(SLOT_BYTES);
+        let (mut first, mut second) = (buffers.limit(), buffers.limit());
+        assert_eq!(
+            [read(&mut first), read(&mut first)],
+            [SHORT_READ_BYTES, SLOT_BYTES]
+        );
+        assert_eq!(
+            [read(&mut second), read(&mut second)],
+            [SHORT_READ_BYTES; 2]
+        );
+        drop(first);
+        assert_eq!(
+            [read(&mut second), read(&mut second)],
+            [SHORT_READ_BYTES, SLOT_BYTES]
+        );
+    }
+}
