@@ -38,13 +38,16 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
         };
     }
     Some(match status.leader {
-        None => "no leader is known".to_owned(),
-        Some(leader) => format!(
-            "leader {leader} is unreachable, or this node lags: applied {} of {}",
-            status.applied,
-            status
-                .committed
-                .map_or_else(|| "?".to_owned(), |index| index.to_string())
-        ),
+        None if status.has_quorum => "no leader is known".to_owned(),
+        None => "no quorum: no leader is known".to_owned(),
+        Some(leader) if !status.has_quorum => {
+            format!(
+                "no quorum: leader {leader} is unreachable, or cannot reach a majority of the voters"
+            )
+        }
+        Some(_) => match status.committed.filter(|index| *index > status.applied) {
+            Some(committed) => format!("this node lags: applied {} of {committed}", status.applied),
+            None => "waiting for the leader to commit an entry".to_owned(),
+        },
     })
 }

@@ -55,6 +55,7 @@ const ROOMS: &[Room] = &[
         libraries: Some(&[
             "base64",
             "hmac",
+            "hyper-util",
             "rand",
             "rcgen",
             "rustls-pki-types",

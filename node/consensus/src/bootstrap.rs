@@ -270,6 +270,7 @@ impl RaftNode {
             removed: facts::is_removed(&*self.state, asking)?,
             feature_level: self.options.profile.feature_level,
             leader,
+            replication: Some(self.replication_settings()),
         })
     }
 }

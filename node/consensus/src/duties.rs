@@ -5,9 +5,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metadata::command::{Command, InitializeCluster, RegisterNode, SetReplication, Tick};
+use metadata::command::{Command, InitializeCluster, RegisterNode, Tick};
 use metadata::log::{LogError, MetadataLog};
-use metadata::profile::BlobDuty;
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::view::ViewError;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -46,6 +45,12 @@ impl RaftNode {
             "raft settling",
             async move { node.settle_until_closed().await },
         );
+        let node = self.clone();
+        self.tasks.spawn("raft heartbeats", async move {
+            let (raft, interval) = (&node.cluster.raft, node.options.heartbeat);
+            let heartbeats = node.quorum.send_heartbeats(raft, interval);
+            node.tasks.token().run_until_cancelled(heartbeats).await;
+        });
         let node = self.clone();
         self.tasks.spawn("raft addresses", async move {
             node.follow_members_until_closed().await
@@ -139,42 +144,14 @@ impl RaftNode {
             self.resume_change(Instant::now() + DEADLINE).await?;
             self.resume_removals(Instant::now() + DEADLINE).await?;
         }
-        let (copies, write_copies) = self.wanted_copies()?;
-        if self.is_leader() && (cluster.copies, cluster.write_copies) != (copies, write_copies) {
-            self.decide(Command::SetReplication(SetReplication {
-                copies,
-                write_copies,
-            }))
+        if !self.is_leader() {
+            return Ok(true);
+        }
+        let is_agreed = self
+            .align_copies(&cluster, Instant::now() + DEADLINE)
             .await?;
-        }
-        match self.is_leader() {
-            true => Ok(self.raise_feature_level(Instant::now() + DEADLINE).await?),
-            false => Ok(true),
-        }
-    }
-
-    /// R and W: as configured, but no less than the number of voters asks for, so that a cluster which grows keeps its promise
-    /// (protocols.md section 0: one more copy than the losses that consensus survives).
-    ///
-    /// Witnesses vote and hold nothing, so they count for the losses and not for the copies.
-    pub(crate) fn wanted_copies(&self) -> Result<(u32, u32), ViewError> {
-        let voters: Vec<u64> = self.cluster.raft.voter_ids().collect();
-        let witnesses = facts::nodes(&*self.state)?
-            .into_iter()
-            .filter(|known| known.profile.blobs != BlobDuty::Hold && voters.contains(&known.node.0))
-            .count();
-        let count = |nodes: usize| u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
-        let (voters, holders) = (count(voters.len()), count(voters.len() - witnesses));
-        let safe_copies = ((voters - 1) / 2 + 1).min(holders);
-        let write_copies = match self.options.write_copies {
-            configured @ 1.. if self.options.allows_weak_durability => configured,
-            configured => configured.max(safe_copies),
-        };
-        let copies = match self.options.copies {
-            0 => holders.min(write_copies.max(3)),
-            configured => configured.max(write_copies),
-        };
-        Ok((copies, write_copies))
+        let is_raised = self.raise_feature_level(Instant::now() + DEADLINE).await?;
+        Ok(is_agreed && is_raised)
     }
 
     async fn name_cluster(&self) -> Result<(), Undone> {

@@ -1,8 +1,8 @@
 //! One node of the cluster: the replicated log as services see it.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
@@ -11,7 +11,7 @@ use metadata::codec;
 use metadata::command::Command;
 use metadata::entry::Entry;
 use metadata::ids::{LogIndex, NodeId, RequestId, Timestamp};
-use metadata::log::{LogError, MetadataLog};
+use metadata::log::{LogError, MetadataLog, QuorumLoss};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::set_tags::SetTag;
 use metadata::view::{MetadataView, ViewError};
@@ -30,6 +30,7 @@ use crate::log_store::LogAdapter;
 use crate::network::client::Network;
 use crate::network::peers::Peers;
 use crate::options::{MAX_ENTRY_BYTES, RaftOptions};
+use crate::quorum::QuorumContact;
 use crate::recent_tags::RecentTags;
 use crate::snapshot::incoming::{self, Incoming};
 use crate::snapshot::outgoing::Outgoing;
@@ -77,7 +78,9 @@ pub struct RaftNode {
     pub(crate) removed: AtomicBool,
     /// Set while this node cannot do with blobs what it is configured to do.
     pub(crate) duty_obstructed: AtomicBool,
-    last_heard: Mutex<Option<Instant>>,
+    /// Set while the voters' settings keep this leader from lowering the copy counts.
+    pub(crate) copies_disputed: AtomicBool,
+    pub(crate) quorum: Arc<QuorumContact>,
     in_flight: Semaphore,
     boot: u64,
     sequence: AtomicU64,
@@ -118,11 +121,14 @@ impl RaftNode {
         let machine = StateMachine::new(state.clone(), received, outgoing.clone(), known_level)
             .map_err(|error| StartError::Raft(error.to_string()))?;
         let (applied, recent_tags) = (machine.watch_applied(), machine.recent_tags());
+        let quorum = Arc::new(QuorumContact::new(options.election_timeout_max));
         let network = Network {
+            quorum: quorum.clone(),
             peers: peers.clone(),
             outgoing: outgoing.clone(),
         };
         let raft = start_raft(options.node, config, network, log.clone(), machine).await?;
+        quorum.watch(&raft);
         outgoing.take_up(log.purged()?);
         let cluster = Arc::new(Cluster {
             node: options.node,
@@ -149,7 +155,8 @@ impl RaftNode {
             claimed: AtomicBool::new(false),
             removed: AtomicBool::new(false),
             duty_obstructed: AtomicBool::new(false),
-            last_heard: Mutex::new(None),
+            copies_disputed: AtomicBool::new(false),
+            quorum,
             boot: rand::random(),
             sequence: AtomicU64::new(0),
         }))
@@ -212,21 +219,6 @@ impl RaftNode {
 
     pub(crate) fn set_joined(&self) {
         self.joined.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn heard_from_leader(&self) {
-        *self
-            .last_heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-    }
-
-    /// How long ago a leader was heard; `None` when never.
-    pub(crate) fn last_heard(&self) -> Option<Duration> {
-        self.last_heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .map(|heard| heard.elapsed())
     }
 
     pub(crate) fn watch_applied(&self) -> watch::Receiver<LogIndex> {
@@ -433,6 +425,14 @@ impl MetadataLog for RaftNode {
 
     fn is_leader(&self) -> bool {
         self.cluster.is_leader()
+    }
+
+    async fn quorum_lost(&self, loss: QuorumLoss) {
+        self.quorum.lost(loss).await;
+    }
+
+    fn has_quorum(&self) -> bool {
+        self.quorum.has_quorum()
     }
 
     fn committed(&self) -> Option<LogIndex> {

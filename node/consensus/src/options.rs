@@ -129,7 +129,10 @@ impl RaftOptions {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: "argosy".into(),
-            heartbeat_interval: millis(self.heartbeat),
+            // Only the timeout of a heartbeat: `QuorumContact::send_heartbeats` sets the pace.
+            heartbeat_interval: millis(self.election_timeout_min).saturating_sub(1),
+            // A leader without a quorum falls silent for this long, so that the followers it still reaches can elect another.
+            quorum_loss_probe_interval: Some(millis(self.election_timeout_max).saturating_mul(3)),
             election_timeout_min: millis(self.election_timeout_min),
             election_timeout_max: millis(self.election_timeout_max),
             // A node that was cut off must not depose a healthy leader when it returns.

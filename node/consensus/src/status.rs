@@ -51,6 +51,10 @@ pub struct Status {
     pub received_bytes: u64,
     /// The members.
     pub members: Vec<MemberStatus>,
+    /// Whether a quorum responded within two election timeouts, to this node or to its leader.
+    pub has_quorum: bool,
+    /// The voters: two sets during a membership change, and a quorum needs a majority of each.
+    pub voter_sets: Vec<Vec<NodeId>>,
 }
 
 /// One member as one node sees it.
@@ -75,6 +79,7 @@ impl RaftNode {
     pub fn status(&self) -> Status {
         let metrics = self.metrics();
         let last = self.cluster.raft.data_metrics().borrow_watched().last_log;
+        let voter_sets = metrics.membership_config.membership().get_joint_config();
         Status {
             node: self.options.node,
             leader: metrics.current_leader.map(NodeId),
@@ -87,10 +92,15 @@ impl RaftNode {
             applied: self.applied(),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             members: self.members(&metrics),
+            has_quorum: self.quorum.has_quorum(),
+            voter_sets: voter_sets
+                .iter()
+                .map(|set| set.iter().copied().map(NodeId).collect())
+                .collect(),
         }
     }
 
-    /// Whether this node can serve: it knows a leader, heard from it (or, leading, from a quorum) within two
+    /// Whether this node can serve: it knows a leader, had contact with a quorum within two
     /// election timeouts, has applied nearly everything that is committed, and its disk answers.
     pub fn is_ready(&self) -> bool {
         let metrics = self.metrics();
@@ -101,25 +111,11 @@ impl RaftNode {
         {
             return false;
         }
-        let heard = self.silence(&metrics);
-        let is_in_touch = heard.is_some_and(|heard| heard < self.options.election_timeout_max * 2);
         let committed = metrics.cluster_committed.map_or(0, |id| id.index);
         let lag_entries = committed.saturating_sub(self.applied().0);
-        is_in_touch
+        self.quorum.has_quorum()
             && lag_entries <= self.options.ready_lag_entries
             && metrics.cluster_committed.is_some()
-    }
-
-    /// How long ago a leader (or, on the leader, a quorum) was heard.
-    fn silence(&self, metrics: &Metrics) -> Option<Duration> {
-        match metrics.state {
-            // A single voter is its own quorum and has nobody to hear from.
-            ServerState::Leader if self.cluster.raft.voter_ids().count() == 1 => {
-                Some(Duration::ZERO)
-            }
-            ServerState::Leader => metrics.last_quorum_acked.map(|acked| acked.elapsed()),
-            _ => self.last_heard(),
-        }
     }
 
     /// On the leader: how long ago a member answered it, as of its last answer.

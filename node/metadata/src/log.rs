@@ -45,6 +45,15 @@ pub enum LogError {
     Fatal(String),
 }
 
+/// How long a node has been without a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuorumLoss {
+    /// Longer than a failover takes.
+    Noticed,
+    /// Longer than several elections: waiting for it helps no client.
+    Lasting,
+}
+
 /// The replicated log as services see it. Two implementations: consensus, and one in memory for tests.
 #[async_trait]
 pub trait MetadataLog: Send + Sync + 'static {
@@ -80,6 +89,16 @@ pub trait MetadataLog: Send + Sync + 'static {
 
     /// A hint for workers; safety never depends on it.
     fn is_leader(&self) -> bool;
+
+    /// Whether a quorum responded lately. A hint, like [`MetadataLog::is_leader`].
+    fn has_quorum(&self) -> bool {
+        true
+    }
+
+    /// Completes once this node has been without a quorum for that long; at once if it already has.
+    async fn quorum_lost(&self, _loss: QuorumLoss) {
+        std::future::pending().await
+    }
 
     /// The last entry this node knows to be committed, applied or not. `None` while it knows of none.
     fn committed(&self) -> Option<LogIndex> {

@@ -9,9 +9,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use metadata::command::Command;
 use metadata::ids::LogIndex;
-use metadata::log::LogError;
+use metadata::log::{LogError, QuorumLoss};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use tokio::sync::Semaphore;
@@ -204,7 +205,9 @@ impl Registry {
     ) -> Result<Seen<Response>> {
         let asked = Instant::now();
         let proposed = self.log.propose(command, &caller.subject, caller.deadline);
-        let outcome = proposed.await.map_err(no_answer)?;
+        let outcome = self
+            .unless_quorum_lost(proposed, LogError::OutcomeUnknown)
+            .await?;
         // Applied here, behind everything that was acknowledged before. What is refused for its size alone need not have
         // been in the log.
         if outcome.response != Response::Rejected(Rejection::OutOfBounds) {
@@ -229,17 +232,42 @@ impl Registry {
     }
 
     pub(crate) async fn wait_applied(&self, index: LogIndex, deadline: Instant) -> Result<()> {
-        self.log
-            .wait_applied(index, deadline)
-            .await
-            .map_err(no_answer)
+        let applied = self.log.wait_applied(index, deadline);
+        self.unless_quorum_lost(applied, LogError::Lagging).await
     }
 
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<()> {
         let asked = Instant::now();
-        self.log.barrier(deadline).await.map_err(no_answer)?;
+        let passed = self.log.barrier(deadline);
+        self.unless_quorum_lost(passed, LogError::QuorumLost)
+            .await?;
         self.confirmed.at(asked);
         Ok(())
+    }
+
+    /// Gives up with `error` once the quorum has been lost for long. One short attempt is always made.
+    async fn unless_quorum_lost<T>(
+        &self,
+        attempt: impl Future<Output = std::result::Result<T, LogError>>,
+        error: LogError,
+    ) -> Result<T> {
+        let hopeless = async {
+            tokio::time::sleep(SHORT_ATTEMPT).await;
+            self.log.quorum_lost(QuorumLoss::Lasting).await;
+        };
+        tokio::select! {
+            biased;
+            outcome = attempt => outcome.map_err(no_answer),
+            () = hopeless => Err(no_answer(error)),
+        }
+    }
+
+    /// Refuses a write before it waits for tickets or copies, if the quorum has been lost for long.
+    pub(crate) async fn require_quorum(&self, caller: &Caller) -> Result<()> {
+        match self.log.quorum_lost(QuorumLoss::Lasting).now_or_never() {
+            Some(()) => self.barrier(caller.deadline).await,
+            None => Ok(()),
+        }
     }
 
     /// What this node has applied, in one view.
@@ -306,6 +334,9 @@ fn found<T>(seen: Seen<Result<T>>) -> Result<Seen<T>> {
 /// How long a read of a blob waits for the cluster before it answers from what this node knew a moment ago. Longer
 /// than a barrier takes on a busy cluster, short for a client when there is no quorum.
 const BLOB_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long a request tries when the quorum has been lost for long. A request may make two such attempts.
+const SHORT_ATTEMPT: Duration = Duration::from_millis(300);
 
 /// How long upkeep waits for the log. Long enough for an election; what fails is done again later.
 const UPKEEP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -59,6 +59,7 @@ impl Registry {
         repository: &RepositoryName,
     ) -> Result<Seen<UploadState>> {
         self.require_writable()?;
+        self.require_quorum(caller).await?;
         let (seen, _) = self.open_session(caller, repository).await?;
         Ok(seen)
     }
@@ -126,6 +127,7 @@ impl Registry {
         id: &str,
     ) -> Result<()> {
         self.require_writable()?;
+        self.require_quorum(caller).await?;
         match self.locate(caller, repository, id).await? {
             Place::Here(upload) => {
                 let (registry, caller) = (self.clone(), caller.clone());
@@ -153,6 +155,7 @@ impl Registry {
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
         self.require_writable()?;
+        self.require_quorum(caller).await?;
         match self
             .try_to_finish(caller, repository, id, digest, chunk)
             .await
@@ -244,6 +247,7 @@ impl Registry {
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
         self.require_writable()?;
+        self.require_quorum(caller).await?;
         let (opened, upload) = self.open_session(caller, repository).await?;
         let owner = NodeId(upload.owner);
         let goal = Goal {

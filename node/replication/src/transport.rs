@@ -8,7 +8,7 @@ use runtime::{REQUEST_ID_HEADER, RequestScope};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Status};
-use trust::{Bearer, Dialer};
+use trust::{Bearer, Dialer, link};
 
 use crate::peers::Flow;
 
@@ -32,11 +32,7 @@ const FRAME_MAX_BYTES: u32 = 256 * 1024;
 /// many again, and more, are left for those that finish and for fetches.
 const STREAMS_MAX: u32 = 16_384;
 
-/// A peer that does not answer a keepalive for this long is gone, and its streams with it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sets windows, frame size and keepalive of a server as the clients here expect them. Dead connections are found
 /// by the keepalive alone: a push may be silent for as long as the client of the upload is.
@@ -47,7 +43,7 @@ pub fn tune(server: Server) -> Server {
         .max_frame_size(FRAME_MAX_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(link::BULK_PING_TIMEOUT))
         .tcp_nodelay(true)
 }
 
@@ -66,8 +62,6 @@ pub(crate) fn client(
 ) -> Result<Client, tonic::transport::Error> {
     let endpoint = dialer
         .endpoint(address, Bearer::Node(node.0).name())?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(match flow {
             Flow::Eager => CONNECTION_WINDOW_BYTES,
@@ -75,9 +69,10 @@ pub(crate) fn client(
         })
         .max_frame_size(FRAME_MAX_BYTES)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_timeout(link::BULK_PING_TIMEOUT)
         .keep_alive_while_idle(true);
-    let channel = InterceptedService::new(endpoint.connect_lazy(), name_request as BeforeCall);
+    let channel =
+        InterceptedService::new(link::connect_lazy(&endpoint), name_request as BeforeCall);
     Ok(Client::new(channel)
         .max_decoding_message_size(MESSAGE_MAX_BYTES)
         .max_encoding_message_size(MESSAGE_MAX_BYTES))

@@ -86,6 +86,11 @@ pub fn serve(
     services: Services,
     stop: CancellationToken,
 ) -> impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static {
+    // Accepted connections inherit it.
+    let timeout_ms = u32::try_from(trust::link::UNACKNOWLEDGED_TIMEOUT.as_millis()).unwrap_or(0);
+    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&listener, timeout_ms) {
+        tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT");
+    }
     // The builder's own setting is for listeners that it makes itself. Without this an answer's last frame waits for
     // the delayed acknowledgement of the one before it, 40 ms.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

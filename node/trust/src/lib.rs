@@ -12,6 +12,7 @@ mod bearer;
 mod credentials;
 mod dialer;
 mod error;
+pub mod link;
 mod live;
 mod secret;
 mod token;

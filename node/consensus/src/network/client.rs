@@ -18,6 +18,7 @@ use tonic::{Response, Status};
 
 use crate::network::convert::{self, Malformed};
 use crate::network::peers::{Lane, Peers};
+use crate::quorum::QuorumContact;
 use crate::snapshot::outgoing::Outgoing;
 use crate::snapshot::{Snapshot, SnapshotData};
 use crate::types::{LogEntry, NodeAddress, TypeConfig, Vote};
@@ -25,8 +26,8 @@ use crate::types::{LogEntry, NodeAddress, TypeConfig, Vote};
 /// Entries in one message at most, unless a single one is larger.
 const APPEND_BYTES: usize = 8 << 20;
 /// A slow link carries up to 8 MiB, and a follower writes and syncs them, before it answers; given up too early, the same
-/// would be sent for ever. The keep-alive notices a dead peer. Heartbeats have their own lane, so this costs no election.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// would be sent for ever. The connection notices a dead peer. Heartbeats have their own lane, so this costs no election.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -34,6 +35,7 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) outgoing: Arc<Outgoing>,
+    pub(crate) quorum: Arc<QuorumContact>,
 }
 
 /// One lane to one node. A leader keeps it while it leads, and the node may move meanwhile.
@@ -41,6 +43,7 @@ pub(crate) struct Connection {
     pub(super) peers: Arc<Peers>,
     pub(super) outgoing: Arc<Outgoing>,
     pub(super) target: NodeId,
+    quorum: Arc<QuorumContact>,
     in_membership: String,
     pub(super) lane: Lane,
 }
@@ -50,6 +53,7 @@ impl Network {
         Connection {
             peers: self.peers.clone(),
             outgoing: self.outgoing.clone(),
+            quorum: self.quorum.clone(),
             target: NodeId(target),
             in_membership: node.grpc_address.clone(),
             lane,
@@ -87,13 +91,21 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 macro_rules! call {
     ($connection:ident, $lane:expr, $method:ident, $message:expr, $timeout:expr) => {{
         let request = $connection.peers.request($connection.target, $message);
-        match $connection.client($lane) {
+        let answer = match $connection.client($lane) {
             Ok(mut client) => {
                 answered(tokio::time::timeout($timeout, client.$method(request)).await)
             }
             Err(error) => Err(error),
-        }
+        };
+        let reachability = &$connection.peers.reachability;
+        reachability.note($connection.target, answer.as_ref().err());
+        answer
     }};
+}
+
+/// Just before openraft drops the call, so that the failure is seen here.
+fn control_timeout(option: &RPCOption) -> Duration {
+    option.hard_ttl().mul_f64(0.95)
 }
 
 fn answered<T>(answer: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>) -> Rpc<T> {
@@ -106,11 +118,15 @@ fn answered<T>(answer: Result<Result<Response<T>, Status>, tokio::time::error::E
 
 /// `Unreachable` makes openraft back off; other failures are tried again at once.
 pub(super) fn failed(status: Status) -> RPCError<TypeConfig> {
+    let reason = match std::error::Error::source(&status) {
+        Some(source) => trust::no_connection(source),
+        None => status.message().to_owned(),
+    };
     match status.code() {
         tonic::Code::Unavailable
         | tonic::Code::FailedPrecondition
-        | tonic::Code::InvalidArgument => RPCError::Unreachable(Unreachable::new(&status)),
-        _ => RPCError::Network(NetworkError::new(&status)),
+        | tonic::Code::InvalidArgument => RPCError::Unreachable(Unreachable::from_string(reason)),
+        _ => RPCError::Network(NetworkError::from_string(reason)),
     }
 }
 
@@ -143,7 +159,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let timeout = if self.lane == Lane::Control {
-            option.soft_ttl()
+            control_timeout(&option)
         } else {
             APPEND_TIMEOUT
         };
@@ -152,13 +168,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let matched = last.or(request.prev_log_id);
         let term = request.vote.leader_id.term;
         let acknowledged = self.peers.acknowledged(self.target, term);
-        let response = call!(
-            self,
-            self.lane,
-            append,
-            convert::append_to_wire(request, acknowledged),
-            timeout
-        )?;
+        let mut message = convert::append_to_wire(request, acknowledged);
+        if let Some(age) = self.quorum.acknowledged() {
+            message.quorum_age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        }
+        let response = call!(self, self.lane, append, message, timeout)?;
         let response = convert::append_response_from_wire(response).map_err(malformed)?;
         if let (AppendEntriesResponse::Success, Some(matched)) = (&response, matched) {
             self.peers
@@ -178,7 +192,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let message = convert::vote_request_to_wire(&request);
-        let response = call!(self, Lane::Control, vote, message, option.soft_ttl())?;
+        let response = call!(self, Lane::Control, vote, message, control_timeout(&option))?;
         convert::vote_response_from_wire(response).map_err(malformed)
     }
 
@@ -188,7 +202,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let message = convert::vote_request_to_wire(&request);
-        let response = call!(self, Lane::Control, pre_vote, message, option.soft_ttl())?;
+        let response = call!(
+            self,
+            Lane::Control,
+            pre_vote,
+            message,
+            control_timeout(&option)
+        )?;
         convert::vote_response_from_wire(response).map_err(malformed)
     }
 
@@ -203,7 +223,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             Lane::Control,
             transfer_leader,
             message,
-            option.soft_ttl()
+            control_timeout(&option)
         )?;
         convert::transfer_response_from_wire(response).map_err(malformed)
     }

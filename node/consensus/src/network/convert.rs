@@ -153,6 +153,7 @@ pub(crate) fn append_to_wire(
         entries: request.entries.iter().map(entry_to_wire).collect(),
         committed: optional_log_id(&request.leader_commit),
         acknowledged,
+        quorum_age_ms: u64::MAX,
     }
 }
 

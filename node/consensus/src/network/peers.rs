@@ -12,8 +12,9 @@ use runtime::{REQUEST_ID_HEADER, RequestScope};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Status};
-use trust::{Bearer, Dialer};
+use trust::{Bearer, Dialer, link};
 
+use crate::network::reachability::Reachability;
 use crate::options::{MAX_MESSAGE_BYTES, Member};
 
 /// Header with the node that is meant.
@@ -23,10 +24,9 @@ pub(crate) const DISK_HEADER: &str = "argosy-disk";
 /// Header with the name of the caller's cluster.
 pub(crate) const CLUSTER_HEADER: &str = "argosy-cluster";
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A peer that answers no ping for this long is gone (a cut cable, a stopped process), whatever TCP thinks.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Detects a stopped process. Nothing large is queued before a ping of the control lane.
+const CONTROL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets an 8 MiB message pass without a round trip for each 64 KiB.
 const WINDOW_BYTES: u32 = 4 << 20;
 
@@ -61,6 +61,7 @@ pub(crate) struct Peers {
     acknowledged: Mutex<HashMap<u64, (u64, u64)>>,
     /// With the edition of the credentials that they connect with.
     channels: Mutex<HashMap<Way, (u64, Channel)>>,
+    pub(super) reachability: Reachability,
 }
 
 impl Peers {
@@ -77,6 +78,7 @@ impl Peers {
             disks: RwLock::default(),
             acknowledged: Mutex::default(),
             channels: Mutex::default(),
+            reachability: Reachability::default(),
         }
     }
 
@@ -169,14 +171,15 @@ impl Peers {
             .dialer
             .endpoint(address, Bearer::Node(node.0).name())
             .map_err(|error| Status::invalid_argument(format!("address {address}: {error}")))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .keep_alive_timeout(match lane {
+                Lane::Control => CONTROL_KEEP_ALIVE_TIMEOUT,
+                Lane::Entries | Lane::Proposals | Lane::Snapshots => link::BULK_PING_TIMEOUT,
+            })
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
-        let channel = endpoint.connect_lazy();
+        let channel = link::connect_lazy(&endpoint);
         channels.insert(key, (edition, channel.clone()));
         Ok(channel)
     }

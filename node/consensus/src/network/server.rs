@@ -136,6 +136,7 @@ impl Raft for Service {
         let bearer = Self::bearer(&request);
         let request = request.into_inner();
         let acknowledged = request.acknowledged;
+        let quorum_age = Duration::from_millis(request.quorum_age_ms);
         let request = convert::append_from_wire(request).map_err(malformed)?;
         speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
         let leader = request.vote.leader_id;
@@ -152,7 +153,7 @@ impl Raft for Service {
             .await
             .map_err(stopped)?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.node.heard_from_leader();
+            self.node.quorum.note(Some(quorum_age));
         }
         Ok(Response::new(convert::append_response_to_wire(response)))
     }

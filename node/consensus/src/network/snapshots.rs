@@ -228,7 +228,6 @@ impl RaftNode {
         let response = self.cluster.raft.install_full_snapshot(vote, snapshot);
         let response = response.await.map_err(stopped)?;
         self.received_bytes.store(0, Ordering::Relaxed);
-        self.heard_from_leader();
         Ok(wire::SnapshotResponse {
             vote: Some(convert::vote_to_wire(&response.vote)),
         })
@@ -309,7 +308,6 @@ impl RaftNode {
         parts: &mut Streaming<wire::SnapshotChunk>,
     ) -> Result<(), Broken> {
         loop {
-            self.heard_from_leader();
             let size_bytes = incoming.size_bytes;
             self.received_bytes.store(size_bytes, Ordering::Relaxed);
             match parts.message().await?.and_then(|chunk| chunk.part) {

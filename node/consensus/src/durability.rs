@@ -1,0 +1,176 @@
+//! The copy counts R and W. The leader raises them to its own settings, but lowers them only as far as every voter's
+//! settings allow: one wrong file must not trim the cluster's copies when its node is elected.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use futures::future::join_all;
+use metadata::command::{Command, SetReplication};
+use metadata::profile::BlobDuty;
+use metadata::record::ClusterRecord;
+use metadata::view::ViewError;
+use proto::raft::ReplicationSettings;
+
+use crate::error::MembershipError;
+use crate::facts;
+use crate::node::RaftNode;
+use crate::options::Member;
+
+/// How many nodes vote, and how many of them hold blobs; at least one each.
+#[derive(Clone, Copy)]
+struct Voters {
+    all: u32,
+    holders: u32,
+}
+
+impl Voters {
+    fn losses(self) -> u32 {
+        (self.all - 1) / 2
+    }
+
+    /// R and W as configured, but no less than one more copy than the losses that consensus survives (protocols.md
+    /// section 0). Witnesses count for the losses and not for the copies.
+    fn wanted(self, settings: ReplicationSettings) -> (u32, u32) {
+        let write_copies = match settings.write_copies {
+            configured @ 1.. if settings.allow_weak_durability => configured,
+            configured => configured.max((self.losses() + 1).min(self.holders)),
+        };
+        let copies = match settings.copies {
+            0 => self.holders.min(write_copies.max(3)),
+            configured => configured.max(write_copies),
+        };
+        (copies, write_copies)
+    }
+
+    /// What the leader sets. A voter whose settings are unknown keeps R, since a lower R deletes copies. It does not keep W
+    /// against a majority: operators lower W exactly when a voter is down.
+    fn agreed(
+        self,
+        current: (u32, u32),
+        own: (u32, u32),
+        others: &[Option<ReplicationSettings>],
+    ) -> (u32, u32) {
+        let known = 1 + others.iter().flatten().count();
+        let has_majority = 2 * known > 1 + others.len();
+        let unknown = (current.0, if has_majority { 0 } else { current.1 });
+        others.iter().fold(own, |agreed, other| {
+            let theirs = other.map_or(unknown, |settings| self.wanted(settings));
+            (
+                agreed.0.max(theirs.0.min(current.0)),
+                agreed.1.max(theirs.1.min(current.1)),
+            )
+        })
+    }
+}
+
+impl RaftNode {
+    pub(crate) fn replication_settings(&self) -> ReplicationSettings {
+        ReplicationSettings {
+            copies: self.options.copies,
+            write_copies: self.options.write_copies,
+            allow_weak_durability: self.options.allows_weak_durability,
+        }
+    }
+
+    /// R and W as this node's configuration asks for them with the present voters.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn wanted_copies(&self) -> Result<(u32, u32), ViewError> {
+        Ok(self.count_voters()?.wanted(self.replication_settings()))
+    }
+
+    fn count_voters(&self) -> Result<Voters, ViewError> {
+        let voters: Vec<u64> = self.cluster.raft.voter_ids().collect();
+        let witnesses = facts::nodes(&*self.state)?
+            .into_iter()
+            .filter(|known| known.profile.blobs != BlobDuty::Hold && voters.contains(&known.node.0))
+            .count();
+        let count = |nodes: usize| u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
+        Ok(Voters {
+            all: count(voters.len()),
+            holders: count(voters.len() - witnesses),
+        })
+    }
+
+    /// On the leader: sets R and W. False while other voters keep them above this node's settings.
+    pub(crate) async fn align_copies(
+        &self,
+        cluster: &ClusterRecord,
+        deadline: Instant,
+    ) -> Result<bool, MembershipError> {
+        let voters = self.count_voters()?;
+        let current = (cluster.copies, cluster.write_copies);
+        let own = voters.wanted(self.replication_settings());
+        let mut agreed = own;
+        if own.0 < current.0 || own.1 < current.1 {
+            agreed = voters.agreed(current, own, &self.settings_of_other_voters().await);
+        }
+        let (copies, write_copies) = agreed;
+        if agreed != current {
+            let set = SetReplication {
+                copies,
+                write_copies,
+            };
+            self.decided(Command::SetReplication(set), deadline).await?;
+            tracing::info!(copies, write_copies, "changed the replication settings");
+        }
+        let is_disputed = agreed != own;
+        if !self.copies_disputed.swap(is_disputed, Ordering::Relaxed) && is_disputed {
+            tracing::warn!(
+                copies,
+                write_copies,
+                "keeping more copies than this node's [replication] asks for until every voter is reachable and agrees"
+            );
+        }
+        Ok(!is_disputed)
+    }
+
+    async fn settings_of_other_voters(&self) -> Vec<Option<ReplicationSettings>> {
+        let members = self.status().members.into_iter();
+        let others = members.filter(|member| member.is_voter && member.node != self.options.node);
+        let probes = others.map(|member| async move {
+            let member = Member {
+                node: member.node,
+                grpc_address: member.grpc_address,
+            };
+            self.probe(&member).await?.replication
+        });
+        join_all(probes).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const THREE: Voters = Voters { all: 3, holders: 3 };
+    const DEFAULT: Option<ReplicationSettings> = settings(0);
+
+    const fn settings(copies: u32) -> Option<ReplicationSettings> {
+        Some(ReplicationSettings {
+            copies,
+            write_copies: copies,
+            allow_weak_durability: true,
+        })
+    }
+
+    #[test]
+    fn copies_fall_only_as_far_as_every_voter_allows() {
+        for (others, expected) in [
+            ([DEFAULT, DEFAULT], (3, 2)),
+            ([DEFAULT, None], (3, 2)),
+            ([None, None], (3, 2)),
+            ([settings(1), None], (3, 1)),
+            ([settings(1), settings(2)], (2, 2)),
+            ([settings(1), settings(1)], (1, 1)),
+        ] {
+            assert_eq!(THREE.agreed((3, 2), (1, 1), &others), expected);
+        }
+    }
+
+    #[test]
+    fn a_silent_voter_does_not_block_pushes_after_a_shrink() {
+        assert_eq!(THREE.agreed((3, 3), (3, 2), &[DEFAULT, None]), (3, 2));
+    }
+}

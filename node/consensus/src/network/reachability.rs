@@ -1,0 +1,41 @@
+//! Logs once that a peer is unreachable, and once that it is back.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use metadata::ids::NodeId;
+
+/// Shorter failures are not worth a warning.
+const GRACE: Duration = Duration::from_secs(1);
+
+struct Outage {
+    since: Instant,
+    is_logged: bool,
+}
+
+/// The peers whose last call failed.
+#[derive(Default)]
+pub(crate) struct Reachability(Mutex<HashMap<NodeId, Outage>>);
+
+impl Reachability {
+    pub(crate) fn note(&self, peer: NodeId, failure: Option<impl Display>) {
+        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(error) = failure else {
+            if let Some(outage) = outages.remove(&peer).filter(|outage| outage.is_logged) {
+                let seconds = outage.since.elapsed().as_secs();
+                tracing::info!(%peer, seconds, "peer is reachable again");
+            }
+            return;
+        };
+        let outage = outages.entry(peer).or_insert_with(|| Outage {
+            since: Instant::now(),
+            is_logged: false,
+        });
+        if !outage.is_logged && outage.since.elapsed() >= GRACE {
+            outage.is_logged = true;
+            tracing::warn!(%peer, %error, "peer is unreachable");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Whether this node is in contact with a quorum, and the heartbeats that keep it so.
+//!
+//! Hearing the leader is not enough, since the leader may have lost its quorum. So every append tells how long ago a
+//! quorum acknowledged its sender.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use metadata::log::QuorumLoss;
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::type_config::alias::WatchReceiverOf;
+
+use crate::types::{Metrics, Raft, TypeConfig};
+
+/// The last evidence of a quorum.
+pub(crate) struct QuorumContact {
+    election_timeout: Duration,
+    started: Instant,
+    last: Mutex<Option<Instant>>,
+    /// Raft's network needs this contact before Raft exists.
+    metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
+}
+
+impl QuorumContact {
+    pub(crate) fn new(election_timeout: Duration) -> QuorumContact {
+        QuorumContact {
+            election_timeout,
+            started: Instant::now(),
+            last: Mutex::default(),
+            metrics: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn watch(&self, raft: &Raft) {
+        self.metrics.get_or_init(|| raft.metrics());
+    }
+
+    /// Records that a quorum responded `age` ago, if that is known. Returns the latest such moment.
+    pub(crate) fn note(&self, age: Option<Duration>) -> Option<Instant> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = (*last).max(age.and_then(|age| Instant::now().checked_sub(age)));
+        *last
+    }
+
+    /// On the leader: how long ago a quorum acknowledged it.
+    pub(crate) fn acknowledged(&self) -> Option<Duration> {
+        let metrics = self.metrics.get()?.borrow_watched();
+        if !metrics.state.is_leader() {
+            return None;
+        }
+        // A single voter is its own quorum.
+        if metrics.membership_config.voter_ids().count() == 1 {
+            return Some(Duration::ZERO);
+        }
+        metrics.last_quorum_acked.map(|acked| acked.elapsed())
+    }
+
+    fn last(&self) -> Option<Instant> {
+        self.note(self.acknowledged())
+    }
+
+    fn limit(&self, loss: QuorumLoss) -> Duration {
+        match loss {
+            // A failover takes up to two timeouts.
+            QuorumLoss::Noticed => self.election_timeout * 2,
+            QuorumLoss::Lasting => self.election_timeout * 6,
+        }
+    }
+
+    pub(crate) fn has_quorum(&self) -> bool {
+        let limit = self.limit(QuorumLoss::Noticed);
+        self.last().is_some_and(|last| last.elapsed() < limit)
+    }
+
+    /// Completes once the quorum has been out of reach for that long, counted from the start at the earliest.
+    pub(crate) async fn lost(&self, loss: QuorumLoss) {
+        loop {
+            let due = self.last().unwrap_or(self.started) + self.limit(loss);
+            if due <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(due.into()).await;
+        }
+    }
+
+    /// Sends the leader's heartbeats. openraft's own interval is also its timeout for one, so it is set far longer than
+    /// `interval` to let slow links through.
+    pub(crate) async fn send_heartbeats(&self, raft: &Raft, interval: Duration) {
+        loop {
+            tokio::time::sleep(interval).await;
+            // Remembered now: the metrics forget it when this node is deposed.
+            self.last();
+            if raft.is_leader() && raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
+    }
+}
