@@ -25,7 +25,7 @@ use trust::{Dialer, LiveCredentials, TrustError};
 use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
 use crate::grpc;
-use crate::http::{self, Front, Metrics, Readiness};
+use crate::http::{self, Front, Metrics, Probes, Readiness};
 use crate::local_socket::LocalSocket;
 use crate::{credentials, descriptors, floors, fronts, metrics, readiness};
 
@@ -268,14 +268,14 @@ impl Node {
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work);
         let grpc_stop = CancellationToken::new();
-        let metrics = metrics_of(&raft, &upper.registry, &stores.blobs, &credentials);
         let stopping = Arc::new(AtomicBool::new(false));
-        let readiness = readiness_of(
-            raft.clone(),
-            stores.blobs.clone(),
-            upper.registry.clone(),
-            stopping.clone(),
-        );
+        let readiness =
+            |purpose| readiness_of(&raft, &stores.blobs, &upper.registry, &stopping, purpose);
+        let probes = Probes {
+            ready: readiness(Purpose::All),
+            ready_for_pulls: readiness(Purpose::Pulls),
+            metrics: metrics_of(&raft, &upper.registry, &stores.blobs, &credentials),
+        };
         let parts = fronts::Parts {
             config,
             raft: &raft,
@@ -285,13 +285,8 @@ impl Node {
         let services = fronts::services(&parts, upper.blob_server, &keeper, work.token());
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = CancellationToken::new();
-        let front = Front::new(
-            upper.registry.clone(),
-            fronts::front_options(config),
-            readiness,
-            metrics,
-            clients,
-        );
+        let options = fronts::front_options(config);
+        let front = Front::with_probes(upper.registry.clone(), options, probes, clients);
         let http = http::serve(
             http_listener,
             front.router(),
@@ -440,12 +435,22 @@ fn metrics_of(
     })
 }
 
+/// What a node is to be ready for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    All,
+    Pulls,
+}
+
 fn readiness_of(
-    raft: Arc<RaftNode>,
-    blobs: Arc<DirectoryBlobs>,
-    registry: Arc<Registry>,
-    stopping: Arc<AtomicBool>,
+    raft: &Arc<RaftNode>,
+    blobs: &Arc<DirectoryBlobs>,
+    registry: &Arc<Registry>,
+    stopping: &Arc<AtomicBool>,
+    purpose: Purpose,
 ) -> Readiness {
+    let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
+    let stopping = stopping.clone();
     Arc::new(move || {
         let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
         let is_stopping = stopping.load(Ordering::Relaxed);
@@ -453,7 +458,10 @@ fn readiness_of(
             if is_stopping {
                 return Err("stopping".to_owned());
             }
-            let reason = readiness::reason(&raft, &blobs).await;
+            let reason = match purpose {
+                Purpose::All => readiness::reason(&raft, &blobs).await,
+                Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),
+            };
             reason.or_else(|| registry.alarm()).map_or(Ok(()), Err)
         })
     })

@@ -17,6 +17,9 @@ use trust::Dialer;
 
 use crate::config::{self, Config};
 
+/// The offline window of an idle node is shorter than configured by at most twice this.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The services above consensus.
 pub(crate) struct Upper {
     pub(crate) registry: Arc<Registry>,
@@ -116,11 +119,15 @@ fn read_options(config: &Config) -> ReadOptions {
             config::ReadLevel::Linearizable => ReadLevel::Linearizable,
             config::ReadLevel::Bounded => ReadLevel::Bounded,
             config::ReadLevel::Local => ReadLevel::Local,
+            config::ReadLevel::Available => ReadLevel::Available,
         },
         bounds: Bounds {
             age: Duration::from_millis(section.bounded_ms),
             entries: section.bounded_entries,
         },
+        available_age: Some(Duration::from_millis(section.available_max_age_ms))
+            .filter(|age| !age.is_zero()),
+        confirm_interval: Some(CONFIRM_INTERVAL),
         allows_weaker: section.weaker_reads,
     }
 }

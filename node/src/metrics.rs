@@ -2,11 +2,11 @@
 //!
 //! Names are `argosy_<floor>_<noun>_<unit>`. Labels never carry names of repositories or digests.
 
-use std::fmt::{Display, Write as _};
-
 use consensus::{RaftNode, Role};
 use metadata::log;
 use metadata::query;
+use prometheus::core::Collector;
+use prometheus::{CounterVec, GaugeVec, Opts, TextEncoder};
 use registry::heal::RepairStatus;
 use registry::{ReadLevel, Registry};
 use storage::blob::{BlobHealth, BlobStore};
@@ -15,31 +15,67 @@ use trust::Credentials;
 use crate::certificates;
 use crate::grpc::heal::{health_name, state_name};
 
-/// A page of metrics being written.
+/// The value of a sample. Prometheus has only floats.
+trait Sample {
+    fn value(self) -> f64;
+}
+
+macro_rules! samples {
+    ($($number:ty),*) => { $(impl Sample for $number {
+        fn value(self) -> f64 {
+            self as f64
+        }
+    })* };
+}
+samples!(u8, u64, u128, usize);
+
+/// The metrics of one scrape.
 #[derive(Default)]
-struct Page(String);
+struct Page(prometheus::Registry);
 
 impl Page {
-    fn one(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
-        self.head(name, kind, help);
-        self.line(name, "", value);
+    fn gauge(&mut self, name: &str, help: &str, value: impl Sample) {
+        self.gauges(name, help, [], [([], value)]);
     }
 
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        // Writing to a string does not fail.
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    fn counter(&mut self, name: &str, help: &str, value: impl Sample) {
+        self.counters(name, help, [], [([], value)]);
     }
 
-    fn line(&mut self, name: &str, labels: &str, value: impl Display) {
-        let _ = writeln!(self.0, "{name}{labels} {value}");
+    fn gauges<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        series: impl IntoIterator<Item = ([String; N], impl Sample)>,
+    ) {
+        let family = GaugeVec::new(Opts::new(name, help), &labels).inspect(|family| {
+            for (labels, sample) in series {
+                family.with_label_values(&labels).set(sample.value());
+            }
+        });
+        self.add(name, family);
     }
 
-    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.one(name, "gauge", help, value);
+    fn counters<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&str; N],
+        series: impl IntoIterator<Item = ([String; N], impl Sample)>,
+    ) {
+        let family = CounterVec::new(Opts::new(name, help), &labels).inspect(|family| {
+            for (labels, sample) in series {
+                family.with_label_values(&labels).inc_by(sample.value());
+            }
+        });
+        self.add(name, family);
     }
 
-    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.one(name, "counter", help, value);
+    fn add(&mut self, name: &str, family: prometheus::Result<impl Collector + 'static>) {
+        if let Err(error) = family.and_then(|family| self.0.register(Box::new(family))) {
+            tracing::error!(name, %error, "failed to register a metric");
+        }
     }
 }
 
@@ -67,7 +103,8 @@ pub(crate) async fn page(
     if let Err(error) = blob_directory(&mut page, registry, blobs).await {
         tracing::warn!(%error, "failed to collect some metrics");
     }
-    Ok(page.0)
+    let text = TextEncoder::new().encode_to_string(&page.0.gather());
+    text.map_err(|error| error.to_string())
 }
 
 /// What the blob directory is asked for, up to what it does not answer. Its health comes first.
@@ -84,10 +121,16 @@ async fn blob_directory(
 fn consensus(page: &mut Page, raft: &RaftNode) {
     let status = raft.status();
     page.gauge("argosy_consensus_term", "Raft term.", status.term);
-    let leads = u8::from(status.role == Role::Leader);
+    let help = "1 if this node is in contact with a quorum.";
+    page.gauge(
+        "argosy_consensus_has_quorum",
+        help,
+        u8::from(status.has_quorum),
+    );
+    let leads = u8::from(status.role == Role::Leader && status.has_quorum);
     page.gauge(
         "argosy_consensus_leader",
-        "1 if this node is the Raft leader.",
+        "1 if this node is the Raft leader and has a quorum.",
         leads,
     );
     let index = |index: Option<metadata::ids::LogIndex>| index.map_or(0, |index| index.0);
@@ -173,25 +216,29 @@ fn collection(page: &mut Page, raft: &RaftNode, registry: &Registry) -> Result<(
 }
 
 fn reads(page: &mut Page, registry: &Registry) {
-    let counts = registry.read_counts().map(|count| {
-        let level = match count.level {
-            ReadLevel::Linearizable => "linearizable",
-            ReadLevel::Bounded => "bounded",
-            ReadLevel::Local => "local",
-        };
-        (format!("{{level=\"{level}\"}}"), count)
-    });
-    let name = "argosy_registry_reads";
-    page.head(name, "counter", "Reads by read level.");
-    for (labels, count) in &counts {
-        page.line(name, labels, count.reads);
-    }
-    let name = "argosy_registry_reads_asked";
-    let help = "Bounded or local reads that had to contact the cluster.";
-    page.head(name, "counter", help);
-    for (labels, count) in &counts {
-        page.line(name, labels, count.asked);
-    }
+    let counts = [
+        ("linearizable", ReadLevel::Linearizable),
+        ("available", ReadLevel::Available),
+        ("bounded", ReadLevel::Bounded),
+        ("local", ReadLevel::Local),
+    ]
+    .map(|(name, level)| ([name.to_owned()], registry.read_count(level)));
+    let reads = counts.clone().map(|(level, count)| (level, count.reads));
+    page.counters(
+        "argosy_registry_reads",
+        "Reads by read level.",
+        ["level"],
+        reads,
+    );
+    let help = "Reads below linearizable that the node's own state could not serve.";
+    let asked = counts.map(|(level, count)| (level, count.asked));
+    page.counters("argosy_registry_reads_asked", help, ["level"], asked);
+    let help = "Bytes reserved from limits.request_memory_bytes for bodies.";
+    page.gauge(
+        "argosy_registry_request_memory_bytes",
+        help,
+        registry.memory().used_bytes(),
+    );
 }
 
 fn cache(page: &mut Page, registry: &Registry) {
@@ -309,29 +356,28 @@ fn suspects(page: &mut Page, status: &RepairStatus) {
 }
 
 fn conditions(page: &mut Page, status: &RepairStatus) {
-    let name = "argosy_heal_node_state";
-    page.head(name, "gauge", "1 for the current state of each node.");
-    for node in &status.nodes {
-        for state in ["up", "down", "draining"] {
-            let labels = format!("{{node=\"{}\",state=\"{state}\"}}", node.node);
-            page.line(name, &labels, u8::from(state_name(node.state) == state));
-        }
-    }
-    let name = "argosy_storage_health";
-    page.head(
-        name,
-        "gauge",
-        "1 for the current health of the blob directory.",
-    );
-    for health in [
+    let states = status.nodes.iter().flat_map(|node| {
+        ["up", "down", "draining"].map(|state| {
+            let labels = [node.node.to_string(), state.to_owned()];
+            (labels, u8::from(state_name(node.state) == state))
+        })
+    });
+    let help = "1 for the current state of each node.";
+    page.gauges("argosy_heal_node_state", help, ["node", "state"], states);
+    let healths = [
         BlobHealth::Healthy,
         BlobHealth::Full,
         BlobHealth::ReadOnly,
         BlobHealth::Failed,
-    ] {
-        let labels = format!("{{health=\"{}\"}}", health_name(health));
-        page.line(name, &labels, u8::from(status.health == health));
-    }
+    ]
+    .map(|health| {
+        (
+            [health_name(health).to_owned()],
+            u8::from(status.health == health),
+        )
+    });
+    let help = "1 for the current health of the blob directory.";
+    page.gauges("argosy_storage_health", help, ["health"], healths);
 }
 
 async fn scrub(page: &mut Page, registry: &Registry) -> Result<(), String> {

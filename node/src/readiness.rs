@@ -3,6 +3,7 @@
 use consensus::RaftNode;
 use metadata::log;
 use metadata::query;
+use registry::Registry;
 use storage::blob::DirectoryBlobs;
 
 /// Why the node cannot serve; `None` when it can.
@@ -13,6 +14,12 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
         None => blobs.trouble().await,
         reason => reason,
     }
+}
+
+/// Why the node cannot serve pulls at its configured read level; `None` when it can. A blob directory that takes no writes
+/// is no reason.
+pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
+    of_raft(raft).filter(|_| !registry.serves_stale_reads())
 }
 
 fn of_raft(raft: &RaftNode) -> Option<String> {

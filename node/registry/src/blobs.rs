@@ -76,7 +76,8 @@ impl Registry {
             return Err(RegistryError::BlobUnknown(*digest));
         }
         // Who asks at `Local` wants to wait for nobody, and is promised nothing.
-        if !found.is_ending || self.promise(caller).level == ReadLevel::Local {
+        let is_local = self.promise(caller).level == ReadLevel::Local;
+        if !found.is_ending || is_local || !self.log.has_quorum() {
             return Ok(Seen {
                 revision: seen.revision,
                 value: info,

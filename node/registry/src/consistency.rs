@@ -6,7 +6,6 @@
 //! end (protocols.md section 10, rule 7). At the weaker levels it looks first and asks when that is not good enough. A
 //! "no" never is: only a node that is known to be up to date gives one.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
@@ -15,41 +14,24 @@ use metadata::ids::LogIndex;
 use metadata::log::{LogError, QuorumLoss};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
-use tokio::sync::Semaphore;
 
 use crate::error::{About, RegistryError, no_answer, refused, unreadable};
 use crate::read_level::Promise;
 use crate::{Caller, Lag, ReadLevel, Registry, Result, Seen, SeenState};
 
-/// The last moment of which this node's state is known to have everything that was acknowledged until then.
-pub(crate) struct Confirmed {
-    last: Mutex<Option<Instant>>,
-    /// Held by who asks in the background: one question is enough for all.
-    asking: Arc<Semaphore>,
-}
-
-impl Default for Confirmed {
-    fn default() -> Self {
-        Confirmed {
-            last: Mutex::default(),
-            asking: Arc::new(Semaphore::new(1)),
-        }
-    }
-}
-
-impl Confirmed {
-    /// A quorum answered a question that was asked at `moment`.
-    fn at(&self, moment: Instant) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = (*last).max(Some(moment));
-    }
-
-    fn last(&self) -> Option<Instant> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Registry {
+    /// Whether reads at the configured level are served now although this node is not up to date.
+    pub fn serves_stale_reads(&self) -> bool {
+        let promise = self.options.reads.promise(None);
+        if promise.level == ReadLevel::Available && self.log.has_quorum() {
+            return false;
+        }
+        let seen = self.look_with_lag(&promise, |_| Ok(()));
+        let is_kept =
+            |(seen, lag): (Seen<()>, Lag)| seen.revision > LogIndex(0) && promise.is_kept_by(&lag);
+        self.log.may_answer_alone() && seen.is_ok_and(is_kept)
+    }
+
     /// Reads what is in the state: tags, manifests, lists. `query` says with `Err` that there is nothing, and why.
     pub(crate) async fn read<T>(
         &self,
@@ -80,6 +62,13 @@ impl Registry {
         self.catch_up(caller).await?;
         let promise = self.promise(caller);
         self.read_counts.count(promise.level);
+        if promise.level == ReadLevel::Available {
+            match self.barrier_while_quorum(caller.deadline).await {
+                Ok(()) => return found(self.look_for(caller, &query)?),
+                Err(RegistryError::Unavailable(LogError::NoLeader | LogError::QuorumLost)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         if let Some(found) = self.own_answer(caller, &promise, &query)? {
             return Ok(found);
         }
@@ -87,11 +76,13 @@ impl Registry {
             self.read_counts.count_asked(promise.level);
         }
         let mut is_current = self.ask_cluster(caller, offline).await?;
-        let (mut seen, mut lag) = self.look_with_lag(caller, &query)?;
+        let (mut seen, mut lag) = self.look_with_lag(&promise, &query)?;
+        caller.seen.note(seen.revision);
         if seen.value.is_err() && !is_current {
             self.barrier(caller.deadline).await?;
             is_current = true;
-            (seen, lag) = self.look_with_lag(caller, &query)?;
+            (seen, lag) = self.look_with_lag(&promise, &query)?;
+            caller.seen.note(seen.revision);
         }
         if promise.level != ReadLevel::Linearizable || !is_current {
             caller.seen.note_lag(lag);
@@ -130,7 +121,8 @@ impl Registry {
         if promise.level == ReadLevel::Linearizable || !self.log.may_answer_alone() {
             return Ok(None);
         }
-        let (seen, lag) = self.look_with_lag(caller, query)?;
+        let (seen, lag) = self.look_with_lag(promise, query)?;
+        caller.seen.note(seen.revision);
         // A node that has applied nothing has no state, not an empty one.
         let has_state = seen.revision > LogIndex(0);
         if !has_state || seen.value.is_err() || !promise.is_kept_by(&lag) {
@@ -141,6 +133,15 @@ impl Registry {
         }
         caller.seen.note_lag(lag);
         found(seen).map(Some)
+    }
+
+    /// A barrier that fails as soon as the quorum is known to be lost.
+    async fn barrier_while_quorum(&self, deadline: Instant) -> Result<()> {
+        tokio::select! {
+            biased;
+            () = self.log.quorum_lost(QuorumLoss::Noticed) => Err(no_answer(LogError::QuorumLost)),
+            passed = self.barrier(deadline) => passed,
+        }
     }
 
     /// Asks the cluster. False when it did not answer, and this node was up to date within `offline`.
@@ -179,18 +180,25 @@ impl Registry {
         drop(self.shutdown.spawn("ask for bounded reads", question));
     }
 
-    /// A look for a request, and how far behind what it saw may be.
+    /// A look, and how far behind what it saw may be.
     fn look_with_lag<T>(
         &self,
-        caller: &Caller,
+        promise: &Promise,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
     ) -> Result<(Seen<T>, Lag)> {
         // Before the look: what is confirmed later may not be in what it sees.
         let confirmed = self.confirmed.last();
-        let seen = self.look_for(caller, query)?;
+        let seen = self.look(query)?;
         let entries = self.log.committed();
+        // `Bounded` is a guarantee, and so must not depend on the wall clock.
+        let before_restart = || {
+            let age = self.confirmed.age_before_restart(seen.revision);
+            age.filter(|_| promise.level == ReadLevel::Available)
+        };
         let lag = Lag {
-            age: confirmed.map(|moment| moment.elapsed()),
+            age: confirmed
+                .map(|moment| moment.elapsed())
+                .or_else(before_restart),
             entries: entries.map(|committed| committed.0.saturating_sub(seen.revision.0)),
         };
         Ok((seen, lag))

@@ -31,7 +31,7 @@ use runtime::Shutdown;
 use storage::blob::BlobStore;
 use tokio::sync::OnceCell;
 
-use consistency::Confirmed;
+use confirmed::Confirmed;
 use gc::Gc;
 use heal::Heal;
 use pages::Pages;
@@ -42,6 +42,7 @@ use tickets::Tickets;
 mod append;
 mod backup;
 pub mod blobs;
+mod confirmed;
 mod consistency;
 pub mod error;
 mod facts;
@@ -181,6 +182,7 @@ impl Registry {
             started: Instant::now(),
         });
         tend::start(&registry);
+        confirmed::start(&registry);
         heal::start(&registry);
         prefetch::start(&registry);
         gc::start(&registry, rounds);

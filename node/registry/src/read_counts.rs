@@ -6,10 +6,11 @@ use replication::cache::CacheStatus;
 
 use crate::{ReadLevel, Registry};
 
-const LEVELS: [ReadLevel; 3] = [
+const LEVELS: [ReadLevel; 4] = [
     ReadLevel::Linearizable,
     ReadLevel::Bounded,
     ReadLevel::Local,
+    ReadLevel::Available,
 ];
 
 /// Reads of one level since this node started.
@@ -52,12 +53,17 @@ impl Registry {
         self.replication.transfers()
     }
 
-    /// Reads since this node started, by level.
-    pub fn read_counts(&self) -> [ReadCount; LEVELS.len()] {
-        LEVELS.map(|level| ReadCount {
+    /// Reads since this node started, at `Linearizable`, `Bounded` and `Local`.
+    pub fn read_counts(&self) -> [ReadCount; 3] {
+        std::array::from_fn(|at| self.read_count(LEVELS[at]))
+    }
+
+    /// Reads at one level since this node started.
+    pub fn read_count(&self, level: ReadLevel) -> ReadCount {
+        ReadCount {
             level,
             reads: self.read_counts.reads[level as usize].load(Ordering::Relaxed),
             asked: self.read_counts.asked[level as usize].load(Ordering::Relaxed),
-        })
+        }
     }
 }

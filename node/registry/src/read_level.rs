@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// What an answer promises about everything that was acknowledged before it was asked for. Later ones are weaker.
+/// What an answer promises about everything that was acknowledged before it was asked for. The first three
+/// are ordered from strong to weak; `Available` is comparable only with the first and the third.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReadLevel {
     /// All of it is in the answer.
@@ -11,6 +12,8 @@ pub enum ReadLevel {
     Bounded,
     /// Nothing: it is what this node has applied.
     Local,
+    /// `Linearizable` while a quorum responds, and `Local` up to an optional age while none does.
+    Available,
 }
 
 /// How far behind an answer at [`ReadLevel::Bounded`] may be. Both hold.
@@ -20,6 +23,20 @@ pub struct Bounds {
     pub age: Duration,
     /// At most so many entries are missing of those that this node knows to be committed.
     pub entries: u64,
+}
+
+impl Bounds {
+    const NONE: Bounds = Bounds {
+        age: Duration::MAX,
+        entries: u64::MAX,
+    };
+
+    fn narrowed(self, other: Bounds) -> Bounds {
+        Bounds {
+            age: self.age.min(other.age),
+            entries: self.entries.min(other.entries),
+        }
+    }
 }
 
 /// How far behind an answer may be, as the node that gave it knows.
@@ -50,6 +67,10 @@ pub struct ReadOptions {
     pub level: ReadLevel,
     /// The bounds of [`ReadLevel::Bounded`] where a request names none.
     pub bounds: Bounds,
+    /// The oldest state that [`ReadLevel::Available`] serves without a quorum; `None`: any.
+    pub available_age: Option<Duration>,
+    /// How often a node without requests confirms its state, so that age limits count from the start of an outage.
+    pub confirm_interval: Option<Duration>,
     /// Whether a request may have a weaker level, or wider bounds, than these. Without it, one that wishes so is answered
     /// as configured: what is newer than asked for is never wrong.
     pub allows_weaker: bool,
@@ -63,6 +84,8 @@ impl Default for ReadOptions {
                 age: Duration::from_secs(10),
                 entries: 1_000,
             },
+            available_age: None,
+            confirm_interval: None,
             allows_weaker: true,
         }
     }
@@ -78,44 +101,53 @@ pub(crate) struct Promise {
 impl ReadOptions {
     /// What a request with this wish gets.
     pub(crate) fn promise(&self, wish: Option<&ReadWish>) -> Promise {
+        let configured = Promise {
+            level: self.level,
+            bounds: self.bounds_of(self.level),
+        };
         let Some(wish) = wish else {
-            return Promise {
-                level: self.level,
-                bounds: self.bounds,
-            };
+            return configured;
         };
-        let wished = Bounds {
-            age: wish.max_age.unwrap_or(self.bounds.age),
-            entries: wish.max_entries.unwrap_or(self.bounds.entries),
-        };
-        if self.allows_weaker {
-            return Promise {
-                level: wish.level,
-                bounds: wished,
-            };
-        }
-        // Where the operator's level is `Local`, nothing is weaker, and no bounds are wider.
-        let bounds = match self.level {
-            ReadLevel::Local => wished,
-            ReadLevel::Linearizable | ReadLevel::Bounded => Bounds {
-                age: wished.age.min(self.bounds.age),
-                entries: wished.entries.min(self.bounds.entries),
+        let default = self.bounds_of(wish.level);
+        let wished = Promise {
+            level: wish.level,
+            bounds: Bounds {
+                age: wish.max_age.unwrap_or(default.age),
+                entries: wish.max_entries.unwrap_or(default.entries),
             },
         };
-        Promise {
-            level: wish.level.min(self.level),
-            bounds,
+        if self.allows_weaker || self.level == ReadLevel::Local {
+            return wished;
+        }
+        // The weakest promise that keeps both.
+        let level = match (self.level, wish.level) {
+            (ReadLevel::Linearizable, _) | (_, ReadLevel::Linearizable) => ReadLevel::Linearizable,
+            (_, ReadLevel::Local) => return configured,
+            (ReadLevel::Bounded, ReadLevel::Bounded) => ReadLevel::Bounded,
+            _ => ReadLevel::Available,
+        };
+        let bounds = wished.bounds.narrowed(configured.bounds);
+        Promise { level, bounds }
+    }
+
+    fn bounds_of(&self, level: ReadLevel) -> Bounds {
+        match level {
+            ReadLevel::Available => Bounds {
+                age: self.available_age.unwrap_or(Duration::MAX),
+                ..Bounds::NONE
+            },
+            _ => self.bounds,
         }
     }
 }
 
 impl Promise {
-    /// Whether an answer from this node's own state keeps it.
+    /// Whether an answer from this node's own state keeps it; at `Available`, once the quorum is lost.
     pub(crate) fn is_kept_by(&self, lag: &Lag) -> bool {
         match self.level {
             ReadLevel::Linearizable => false,
-            ReadLevel::Bounded => {
-                lag.age.is_some_and(|age| age <= self.bounds.age)
+            ReadLevel::Bounded | ReadLevel::Available => {
+                lag.age.unwrap_or(Duration::MAX) <= self.bounds.age
                     && lag.entries.is_none_or(|count| count <= self.bounds.entries)
             }
             ReadLevel::Local => true,
@@ -150,7 +182,27 @@ mod tests {
                 entries: 100,
             },
             allows_weaker,
+            ..ReadOptions::default()
         }
+    }
+
+    #[test]
+    fn available_and_bounded_narrow_each_other() {
+        let (available, bounded) = (ReadLevel::Available, ReadLevel::Bounded);
+        let strict = |configured, wished| {
+            let wish = ReadWish {
+                level: wished,
+                max_age: None,
+                max_entries: None,
+            };
+            promised(options(configured, false), Some(wish))
+        };
+        assert_eq!(strict(available, bounded), (available, 10, 100));
+        assert_eq!(strict(bounded, available), (available, 10, 100));
+        let unlimited = (available, u64::MAX, u64::MAX);
+        assert_eq!(strict(available, ReadLevel::Local), unlimited);
+        let linearizable = ReadLevel::Linearizable;
+        assert_eq!(strict(linearizable, available).0, linearizable);
     }
 
     fn promised(options: ReadOptions, wish: Option<ReadWish>) -> (ReadLevel, u64, u64) {

@@ -296,12 +296,14 @@ pub struct RegistrySection {
     pub read_only: bool,
     /// Accept an index whose manifests are not all in the repository.
     pub sparse_indexes: bool,
-    /// How new answers to reads are, where the request does not say: `linearizable`, `bounded` or `local`.
+    /// How new answers to reads are, where the request does not say: `linearizable`, `available`, `bounded` or `local`.
     pub read_level: ReadLevel,
     /// `bounded`: everything acknowledged until this long before the answer is in it.
     pub bounded_ms: u64,
     /// `bounded`: at most so many entries that this node knows of are missing in it.
     pub bounded_entries: u64,
+    /// `available`: the oldest state that is served without a quorum; 0: any.
+    pub available_max_age_ms: u64,
     /// Whether a request may ask for a weaker level, or wider bounds, than configured.
     pub weaker_reads: bool,
     /// Blobs are served without a quorum for this long after the last answer of one; 0: not at all.
@@ -321,6 +323,7 @@ impl Default for RegistrySection {
             read_level: ReadLevel::Linearizable,
             bounded_ms: 10_000,
             bounded_entries: 1_000,
+            available_max_age_ms: 0,
             weaker_reads: true,
             offline_reads_ms: 30_000,
             upload_ttl_ms: 3_600_000,
@@ -339,6 +342,8 @@ pub enum ReadLevel {
     Bounded,
     /// What this node has.
     Local,
+    /// `Linearizable` while a quorum responds, and `Local` while none does.
+    Available,
 }
 
 /// `[limits]`

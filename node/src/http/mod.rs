@@ -73,9 +73,18 @@ pub type Metrics =
 pub struct Front {
     registry: Arc<Registry>,
     options: FrontOptions,
-    ready: Readiness,
-    metrics: Metrics,
+    probes: Probes,
     clients: Clients,
+}
+
+/// What `/readyz` and `/metrics` report.
+pub struct Probes {
+    /// `/readyz`: the node can serve every request.
+    pub ready: Readiness,
+    /// `/readyz?for=pull`: it can serve pulls at its configured read level.
+    pub ready_for_pulls: Readiness,
+    /// `/metrics`.
+    pub metrics: Metrics,
 }
 
 impl Front {
@@ -87,11 +96,25 @@ impl Front {
         metrics: Metrics,
         clients: Clients,
     ) -> Arc<Front> {
+        let probes = Probes {
+            ready_for_pulls: ready.clone(),
+            ready,
+            metrics,
+        };
+        Front::with_probes(registry, options, probes, clients)
+    }
+
+    /// The same for a node that may serve pulls while it is not ready.
+    pub fn with_probes(
+        registry: Arc<Registry>,
+        options: FrontOptions,
+        probes: Probes,
+        clients: Clients,
+    ) -> Arc<Front> {
         Arc::new(Front {
             registry,
             options,
-            ready,
-            metrics,
+            probes,
             clients,
         })
     }
@@ -108,8 +131,14 @@ impl Front {
     }
 }
 
-async fn readyz(State(front): State<Arc<Front>>) -> Response {
-    match (front.ready)().await {
+async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let ready = match parameters.find_map(|pair| pair.strip_prefix("for=")) {
+        None | Some("push") => &front.probes.ready,
+        Some("pull") => &front.probes.ready_for_pulls,
+        Some(_) => return (StatusCode::BAD_REQUEST, "for must be pull or push\n").into_response(),
+    };
+    match ready().await {
         Ok(()) => "ready\n".into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
@@ -117,7 +146,7 @@ async fn readyz(State(front): State<Arc<Front>>) -> Response {
 
 async fn metrics(State(front): State<Arc<Front>>) -> Response {
     let kind = [(CONTENT_TYPE, "text/plain; version=0.0.4")];
-    match (front.metrics)().await {
+    match (front.probes.metrics)().await {
         Ok(page) => (kind, page).into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }

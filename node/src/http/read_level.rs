@@ -24,12 +24,13 @@ pub(super) fn wish(headers: &HeaderMap) -> Result<Option<ReadWish>, HttpError> {
         None => Err(HttpError::new(
             StatusCode::BAD_REQUEST,
             ErrorCode::Unsupported,
-            "Argosy-Read must be one of: linearizable; local; bounded, with optional max-ms=N and max-entries=N",
+            "Argosy-Read must be one of: linearizable; local; available, with optional max-ms=N; bounded, with \
+             optional max-ms=N and max-entries=N",
         )),
     }
 }
 
-/// `linearizable`, `local`, or `bounded` with `; max-ms=N` and `; max-entries=N`, each at most once.
+/// `linearizable`, `local`, or `bounded` or `available` with `; max-ms=N` and `; max-entries=N`, each at most once.
 fn parse(text: &str) -> Option<ReadWish> {
     let mut parts = text.split(';').map(str::trim);
     let name = parts.next()?;
@@ -37,6 +38,7 @@ fn parse(text: &str) -> Option<ReadWish> {
         ("linearizable", ReadLevel::Linearizable),
         ("bounded", ReadLevel::Bounded),
         ("local", ReadLevel::Local),
+        ("available", ReadLevel::Available),
     ];
     let (_, level) = levels
         .into_iter()
@@ -47,7 +49,7 @@ fn parse(text: &str) -> Option<ReadWish> {
         max_entries: None,
     };
     for part in parts {
-        if level != ReadLevel::Bounded {
+        if !matches!(level, ReadLevel::Bounded | ReadLevel::Available) {
             return None;
         }
         let (key, number) = part.split_once('=')?;
@@ -58,7 +60,7 @@ fn parse(text: &str) -> Option<ReadWish> {
         let is_repeated = if key.eq_ignore_ascii_case("max-ms") {
             let age = Duration::from_millis(number);
             wish.max_age.replace(age).is_some()
-        } else if key.eq_ignore_ascii_case("max-entries") {
+        } else if key.eq_ignore_ascii_case("max-entries") && level == ReadLevel::Bounded {
             wish.max_entries.replace(number).is_some()
         } else {
             return None;

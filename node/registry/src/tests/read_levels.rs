@@ -272,6 +272,7 @@ async fn the_operator_decides_whether_a_request_may_be_content_with_less() {
             entries: 0,
         },
         allows_weaker: false,
+        ..ReadOptions::default()
     };
     let behind = Behind::new(configured);
     behind.push(1).await;

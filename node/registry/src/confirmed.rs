@@ -1,0 +1,110 @@
+//! How old this node's state may be: the last moment of which it is known to have everything acknowledged until then.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use metadata::ids::LogIndex;
+use tokio::sync::Semaphore;
+
+use crate::{ReadLevel, Registry, heal};
+
+/// The note that carries a confirmation over a restart: Unix milliseconds, and the index applied by then.
+const NOTE: &str = "confirmed";
+const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+/// Long enough for an election.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Confirmed {
+    last: Mutex<Option<Instant>>,
+    /// Held by who asks in the background: one question is enough for all.
+    pub(crate) asking: Arc<Semaphore>,
+    /// The last confirmation of an earlier process, and the index that it holds for.
+    before_restart: OnceLock<(SystemTime, LogIndex)>,
+}
+
+impl Default for Confirmed {
+    fn default() -> Self {
+        Confirmed {
+            last: Mutex::default(),
+            asking: Arc::new(Semaphore::new(1)),
+            before_restart: OnceLock::new(),
+        }
+    }
+}
+
+impl Confirmed {
+    /// A quorum answered a question that was asked at `moment`.
+    pub(crate) fn at(&self, moment: Instant) {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = (*last).max(Some(moment));
+    }
+
+    pub(crate) fn last(&self) -> Option<Instant> {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The age of the state at `revision` by the wall clock, for a process that has no confirmation of its own. Unknown if
+    /// the clock or the state went back.
+    pub(crate) fn age_before_restart(&self, revision: LogIndex) -> Option<Duration> {
+        let (moment, applied) = self.before_restart.get()?;
+        moment.elapsed().ok().filter(|_| revision >= *applied)
+    }
+}
+
+pub(crate) fn start(registry: &Arc<Registry>) {
+    let Some(interval) = registry.options.reads.confirm_interval else {
+        return;
+    };
+    heal::every(registry, "confirm the state", interval, move |registry| {
+        Box::pin(async move { registry.confirm_if_idle(interval).await })
+    });
+    if registry.options.reads.level == ReadLevel::Available {
+        let loading = registry.clone();
+        let load = async move { loading.load_confirmation().await };
+        drop(registry.shutdown.spawn("load the confirmation", load));
+        heal::every(
+            registry,
+            "save the confirmation",
+            NOTE_INTERVAL,
+            |registry| Box::pin(async move { registry.save_confirmation().await }),
+        );
+    }
+}
+
+impl Registry {
+    async fn confirm_if_idle(&self, interval: Duration) {
+        let last = self.confirmed.last();
+        if last.is_none_or(|last| last.elapsed() >= interval) {
+            // Without a response the state just grows older.
+            let _ = self.barrier(Instant::now() + CONFIRM_TIMEOUT).await;
+        }
+    }
+
+    async fn load_confirmation(&self) {
+        let note = self.blobs.note(NOTE).await.ok().flatten();
+        let parse = |note: Vec<u8>| {
+            let text = String::from_utf8(note).ok()?;
+            let (unix_ms, applied) = text.split_once(' ')?;
+            let moment = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms.parse().ok()?))?;
+            Some((moment, LogIndex(applied.parse().ok()?)))
+        };
+        if let Some(saved) = note.and_then(parse) {
+            self.confirmed.before_restart.get_or_init(|| saved);
+        }
+    }
+
+    async fn save_confirmation(&self) {
+        let age = self.confirmed.last().map(|last| last.elapsed());
+        let Some(age) = age.filter(|age| *age < NOTE_INTERVAL) else {
+            return;
+        };
+        let Ok(seen) = self.look(|_| Ok(())) else {
+            return;
+        };
+        let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age);
+        let note = format!("{} {}", unix_ms.as_millis(), seen.revision.0);
+        if let Err(error) = self.blobs.save_note(NOTE, note.into_bytes()).await {
+            tracing::debug!(%error, "failed to save the time of the last confirmation");
+        }
+    }
+}
