@@ -210,6 +210,11 @@ pub(crate) async fn gc(endpoints: &Endpoints) -> Result<GcClient<Channel>, Comma
     endpoints.channel().await.map(GcClient::new)
 }
 
+/// Self-healing of the first endpoint that answers.
+pub(crate) async fn heal(endpoints: &Endpoints) -> Result<HealClient<Channel>, CommandError> {
+    endpoints.channel().await.map(HealClient::new)
+}
+
 /// Rules of placement, of the first endpoint that answers.
 pub(crate) async fn placement(
     endpoints: &Endpoints,

@@ -10,7 +10,9 @@ mod access;
 mod client;
 mod commands;
 mod invocation;
+mod loss;
 mod output;
+mod overview;
 mod placement_rules;
 mod reference;
 mod voters;
@@ -23,8 +25,8 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use access::Access;
 use client::CommandError;
 use commands::{
-    backup, certs, check, gc, help, init, leader, manifest, member, placement, recover, repair,
-    scrub, status, tag,
+    backup, certs, check, gc, health, help, init, leader, manifest, member, placement, recover,
+    repair, scrub, status, tag,
 };
 use output::Format;
 
@@ -52,6 +54,8 @@ enum Command {
     Init(init::Arguments),
     /// Show cluster status: nodes, roles, leader, log lag, blobs, missing copies and disk space.
     Status(status::Arguments),
+    /// Check that the cluster has a quorum, every node is ready and no image needs a lost blob. Exits with 1 if not.
+    Health,
     /// Verify the replicated state on every node and compare it across nodes. Reads the entire state.
     Check,
     /// List, add, replace and remove cluster members.
@@ -120,6 +124,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Certs(command) => certs::run(nodes, secret_file, output, command).await,
         Command::Init(init) => init::run(&nodes()?, output, init).await,
         Command::Status(status) => status::run(&nodes()?, output, status).await,
+        Command::Health => health::run(&nodes()?, output).await,
         Command::Check => check::run(&nodes()?, output).await,
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,

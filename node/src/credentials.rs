@@ -34,6 +34,16 @@ pub(crate) async fn of(config: &Config, disk_id: &str) -> Result<LiveCredentials
     Ok(LiveCredentials::new(credentials)?)
 }
 
+/// Credentials for a command that calls other nodes. With a secret they are an operator's, which still work after this
+/// node was removed.
+pub(crate) fn of_operator(config: &Config) -> Result<Credentials, StartupError> {
+    if has_own_authority(config) {
+        return own_certificates(config);
+    }
+    let secret = ClusterSecret::load(&secret_file(config, &config.raw.node.data_dir))?;
+    Ok(Credentials::issue(&secret, Bearer::Operator)?)
+}
+
 /// What the files say now; `None` when that is what this node has already.
 ///
 /// # Errors

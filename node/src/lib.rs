@@ -21,5 +21,6 @@ mod metrics;
 pub mod readiness;
 pub mod recover;
 pub mod remedy;
+pub mod salvage;
 mod scoped;
 pub mod telemetry;

@@ -3,6 +3,8 @@
 //! Exit codes: 0 stopped in order, 1 a node failed or could not start, 2 the configuration or the command line is
 //! wrong. Of `fsck`: 0 nothing is wrong, 1 something is, 2 not everything could be checked.
 
+mod recovery_commands;
+
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +13,6 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use metadata::ids::NodeId;
 use node::assemble::{Node, StartupError};
 use node::config::{self, ConfigError, Loaded};
 use node::fsck::FsckOptions;
@@ -46,6 +47,11 @@ enum Command {
     /// Writes that did not reach this node are lost. The cluster gets a new ID, and nodes of the old cluster cannot
     /// join it. Choose the node with the most recent log, and never start the other voters again.
     Recover(Recover),
+    /// Send blobs that a cluster has lost from this node's data directory to a running node. Safe to retry.
+    ///
+    /// Run it after `argosy recover`, for every other surviving data directory, including those of edges. The directory
+    /// is only read, and may be damaged. Exits with 1 if a blob that it may hold could not be sent.
+    Salvage(Salvage),
     /// Check the data directories of stopped nodes, individually and against each other. Read-only.
     ///
     /// Exit codes: 0 no errors, 1 errors found, 2 check incomplete.
@@ -79,6 +85,16 @@ struct Recover {
     /// Node IDs of all other voters, separated by commas.
     #[arg(long, required = true, value_delimiter = ',', value_name = "NODES")]
     without: Vec<u64>,
+}
+
+/// From where, and to where.
+#[derive(Debug, Args)]
+struct Salvage {
+    #[command(flatten)]
+    settings: Settings,
+    /// gRPC address of the node that receives the blobs.
+    #[arg(long, value_name = "HOST:PORT")]
+    to: String,
 }
 
 /// What to check.
@@ -174,7 +190,11 @@ fn main() -> ExitCode {
         },
         Command::AcceptCopy(AcceptCopy { directory }) => accept_copy(&directory),
         Command::Recover(Recover { settings, without }) => match settings.load() {
-            Ok(loaded) => recover(&loaded, without),
+            Ok(loaded) => complete(&loaded, recovery_commands::recover(&loaded.config, without)),
+            Err(error) => refuse(&error),
+        },
+        Command::Salvage(Salvage { settings, to }) => match settings.load() {
+            Ok(loaded) => complete(&loaded, recovery_commands::salvage(&loaded.config, &to)),
             Err(error) => refuse(&error),
         },
         Command::Fsck(Fsck {
@@ -297,38 +317,12 @@ fn accept_copy(directory: &Path) -> ExitCode {
     }
 }
 
-fn recover(loaded: &Loaded, without: Vec<u64>) -> ExitCode {
+/// Runs a command with logs and a runtime.
+fn complete(loaded: &Loaded, command: impl Future<Output = ExitCode>) -> ExitCode {
     if let Err(error) = node::telemetry::start(&loaded.config.raw.telemetry) {
         return refuse(&error);
     }
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let lost = without.into_iter().map(NodeId).collect();
-    match runtime.block_on(node::recover::run(&loaded.config, &lost)) {
-        Ok(recovered) => {
-            let node = loaded.config.raw.node.id;
-            let (applied, cluster_id) = (recovered.applied, recovered.cluster_id);
-            println!(
-                "node {node} recovered as cluster {cluster_id}, with everything through log entry {applied}"
-            );
-            let elsewhere = recovered.elsewhere;
-            println!(
-                "{} blobs with {} bytes have no copy here; start the node, then run this to list them and accept their \
-                 loss:",
-                elsewhere.blobs, elsewhere.bytes
-            );
-            for lost in recovered.lost {
-                println!("    {}", remedy::give_up(&loaded.config, lost));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("argosy: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    runtime().map_or_else(|code| code, |runtime| runtime.block_on(command))
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {

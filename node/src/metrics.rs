@@ -1,6 +1,8 @@
 //! `GET /metrics` in the text format of Prometheus: gauges and counters read when they are asked for.
 //!
-//! Names are `argosy_<floor>_<noun>_<unit>`. Labels never carry names of repositories or digests.
+//! Names are `argosy_<floor>_<noun>_<unit>`. Only the capped `argosy_heal_broken_image` has names of repositories in labels.
+
+use std::collections::BTreeSet;
 
 use consensus::{RaftNode, Role};
 use metadata::log;
@@ -14,6 +16,9 @@ use trust::Credentials;
 
 use crate::certificates;
 use crate::grpc::heal::{health_name, state_name};
+
+/// Series of `argosy_heal_broken_image`.
+const BROKEN_IMAGES_MAX: usize = 100;
 
 /// The value of a sample. Prometheus has only floats.
 trait Sample {
@@ -115,7 +120,28 @@ async fn blob_directory(
 ) -> Result<(), String> {
     repair(page, registry).await?;
     disk(page, blobs).await?;
-    scrub(page, registry).await
+    scrub(page, registry).await?;
+    broken_images(page, registry).await
+}
+
+async fn broken_images(page: &mut Page, registry: &Registry) -> Result<(), String> {
+    let lost = registry.lost_blobs(None, true).await;
+    let blobs = lost.map_err(|error| error.to_string())?.blobs;
+    let images: BTreeSet<_> = blobs.into_iter().flat_map(|blob| blob.images).collect();
+    let series = images.into_iter().take(BROKEN_IMAGES_MAX).map(|image| {
+        let reference = image
+            .tag
+            .map_or_else(|| image.manifest.to_string(), |tag| tag.to_string());
+        ([image.repository.to_string(), reference], 1_u8)
+    });
+    let help = "1 for an image that needs a lost, unavailable or damaged blob; at most 100 images.";
+    page.gauges(
+        "argosy_heal_broken_image",
+        help,
+        ["repository", "tag"],
+        series,
+    );
+    Ok(())
 }
 
 fn consensus(page: &mut Page, raft: &RaftNode) {
@@ -336,7 +362,19 @@ async fn repair(page: &mut Page, registry: &Registry) -> Result<(), String> {
     );
     suspects(page, &status);
     conditions(page, &status);
+    loss(page, status.loss);
     Ok(())
+}
+
+fn loss(page: &mut Page, loss: query::Loss) {
+    let help = "Blobs of which no node holds a copy.";
+    page.gauge("argosy_heal_lost_blobs", help, loss.lost_blobs);
+    let help = "Blobs with copies only on nodes that are down.";
+    page.gauge(
+        "argosy_heal_unavailable_blobs",
+        help,
+        loss.unavailable_blobs,
+    );
 }
 
 /// What is suspected and not decided. Of nodes only the leader knows.

@@ -64,6 +64,14 @@ pub fn give_up(config: &Config, lost: NodeId) -> String {
     )
 }
 
+/// What sends another survivor's blobs to this node.
+pub fn salvage(config: &Config) -> String {
+    format!(
+        "argosy salvage --config FILE --to {}",
+        config.grpc_advertise
+    )
+}
+
 /// What the system calls a full disk.
 const NO_SPACE: &str = "No space left on device";
 

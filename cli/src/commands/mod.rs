@@ -5,6 +5,7 @@ pub(crate) mod certs;
 pub(crate) mod check;
 mod explain;
 pub(crate) mod gc;
+pub(crate) mod health;
 pub(crate) mod help;
 pub(crate) mod init;
 pub(crate) mod leader;

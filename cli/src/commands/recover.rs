@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use proto::admin::{Member, StatusReply};
+use proto::admin::{CountOutsideRequest, Member, StatusReply};
 use serde::Serialize;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
+use crate::overview;
 
 /// What to do.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -25,11 +26,18 @@ struct Plan {
     silent: Vec<u64>,
     /// All other voters.
     without: Vec<u64>,
+    /// The other reachable nodes, learners and edges too: their blobs can be salvaged.
+    survivors: Vec<u64>,
+    /// Blobs with no counted copy on any reachable node; `None` if the node is too old to tell.
+    blobs_on_no_survivor: Option<u64>,
+    /// Where the node that goes on is reached.
+    grpc_address: String,
 }
 
 /// Asks all members, and prints the plan.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let plan = plan(&ask_all(endpoints).await?).map_err(CommandError::Refused)?;
+    let mut plan = plan(&ask_all(endpoints).await?).map_err(CommandError::Refused)?;
+    plan.blobs_on_no_survivor = count_outside(endpoints, &plan).await;
     if format == Format::Json {
         println!("{:#}", serde_json::json!(plan));
         return Ok(());
@@ -37,10 +45,15 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
     let (node, silent) = (plan.node, listed(&plan.silent));
     println!("unreachable voters: {silent}. Restart them if you can: that loses no data.");
     println!(
-        "Otherwise recover from node {node} alone. This loses writes acknowledged after log index {}, and {} \
-         blobs that have no copy on that node.",
-        plan.last_log_index, plan.blobs_elsewhere
+        "Otherwise recover from node {node}. This loses writes acknowledged after log index {}.",
+        plan.last_log_index
     );
+    println!("{} blobs have no copy on that node.", plan.blobs_elsewhere);
+    if let Some(blobs) = plan.blobs_on_no_survivor {
+        println!(
+            "{blobs} blobs have none on any reachable node; an edge's cache, a readable disk or a backup may have them."
+        );
+    }
     println!(
         "Stop all nodes, the others permanently. Then run on the host of node {node}, as the user that runs the node:"
     );
@@ -48,7 +61,28 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         "    argosy recover --config FILE --without {}",
         listed(&plan.without)
     );
+    if plan.blobs_elsewhere > 0 {
+        let hosts = match &plan.survivors[..] {
+            [] => "on every other host whose disk is readable".to_owned(),
+            nodes => format!(
+                "on the hosts of nodes {}, and wherever else a disk is readable",
+                listed(nodes)
+            ),
+        };
+        println!("Start node {node}. Then run {hosts}:");
+        println!(
+            "    argosy salvage --config FILE --to {}",
+            plan.grpc_address
+        );
+    }
     Ok(())
+}
+
+async fn count_outside(endpoints: &Endpoints, plan: &Plan) -> Option<u64> {
+    let nodes = [&plan.survivors[..], &[plan.node]].concat();
+    let mut client = client::heal(&endpoints.at(&plan.grpc_address)).await.ok()?;
+    let counted = client.count_outside(client::request(CountOutsideRequest { nodes }));
+    Some(counted.await.ok()?.into_inner().blobs)
 }
 
 /// Asks every member that any of them knows: the first one may have been away for long.
@@ -77,9 +111,11 @@ async fn ask_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError
 /// Chooses among those that answered as an election would: the log that ends with the latest leader, then the longest (Raft,
 /// section 5.4.1).
 fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
-    if let Some(ready) = replies.iter().find(|reply| reply.ready) {
-        let node = ready.node_id;
-        return Err(format!("the quorum is not lost: node {node} is ready"));
+    if let Some(reply) = replies.iter().find(|reply| overview::has_quorum(reply)) {
+        let node = reply.node_id;
+        return Err(format!(
+            "the quorum is not lost: node {node} is in contact with one"
+        ));
     }
     let voters = |reply: &StatusReply| -> Vec<u64> {
         let voting = reply.members.iter().filter(|member| member.voter);
@@ -96,14 +132,24 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     let all = voters(best);
     let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
     let (answering, silent): (Vec<u64>, Vec<u64>) = all.iter().copied().partition(answers);
-    if answering.len() > silent.len() {
+    let is_majority = |set: &[u64]| set.iter().filter(|node| answers(node)).count() > set.len() / 2;
+    let has_quorum = match &best.voter_sets[..] {
+        [] => is_majority(&all),
+        sets => sets.iter().all(|set| is_majority(&set.nodes)),
+    };
+    if has_quorum {
         return Err(format!(
             "the quorum is not lost: voters {} are reachable; check the network between them",
             listed(&answering)
         ));
     }
     let blobs = best.totals.map_or(0, |totals| totals.blobs);
+    let others = replies.iter().map(|reply| reply.node_id);
+    let survivors: BTreeSet<u64> = others.filter(|node| *node != best.node_id).collect();
     Ok(Plan {
+        survivors: survivors.into_iter().collect(),
+        blobs_on_no_survivor: None,
+        grpc_address: best.grpc_address.clone(),
         node: best.node_id,
         last_log_index: best.last_log_index,
         blobs_elsewhere: blobs.saturating_sub(best.local_blobs),
@@ -119,7 +165,7 @@ fn listed(nodes: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::Totals;
+    use proto::admin::{Totals, VoterSet};
 
     use super::*;
 
@@ -152,6 +198,9 @@ mod tests {
             blobs_elsewhere: 3,
             silent: vec![3, 4, 5],
             without: vec![1, 3, 4, 5],
+            survivors: vec![1, 6],
+            blobs_on_no_survivor: None,
+            grpc_address: String::new(),
         };
         let replies = [reply(1, 1, 90), reply(2, 2, 50), reply(6, 2, 60)];
         assert_eq!(plan(&replies), Ok(wanted));
@@ -176,6 +225,25 @@ mod tests {
             ready: true,
             ..reply(1, 1, 9)
         };
-        assert!(plan(&[ready]).unwrap_err().contains("node 1 is ready"));
+        assert!(plan(&[ready]).unwrap_err().contains("node 1 is in contact"));
+    }
+
+    #[test]
+    fn a_joint_configuration_needs_a_majority_of_each_set() {
+        let plan_with = |sets: [&[u64]; 2], reachable: &[u64]| {
+            let joint = |node: &u64| StatusReply {
+                voter_sets: sets
+                    .map(|set| VoterSet {
+                        nodes: set.to_vec(),
+                    })
+                    .to_vec(),
+                ..reply(*node, 1, 9)
+            };
+            plan(&reachable.iter().map(joint).collect::<Vec<_>>())
+        };
+        let sets: [&[u64]; 2] = [&[1, 2, 3], &[3, 4, 5]];
+        assert_eq!(plan_with(sets, &[1, 2, 3]).unwrap().silent, [4, 5]);
+        let sets: [&[u64]; 2] = [&[1, 2, 3], &[1, 2, 4]];
+        assert!(plan_with(sets, &[1, 2]).unwrap_err().contains("not lost"));
     }
 }

@@ -5,12 +5,13 @@ use proto::admin::{RepairStatusReply, RepairStatusRequest};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
+use crate::loss::BrokenImages;
 use crate::output::{self, Format};
 
 /// What to ask about repair.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show missing copies, and each node's state and repair activity.
+    /// Show missing copies, images with lost blobs, and each node's state and repair activity.
     Status,
 }
 
@@ -22,7 +23,11 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     let Command::Status = command;
     let (mut replies, mut outcome) = (Vec::new(), Ok(()));
+    let mut broken = BrokenImages::default();
     for (node_id, mut client) in client::heal_of_all(endpoints).await? {
+        if let Err(status) = broken.add(&mut client, usize::MAX).await {
+            outcome = Err(client::failed_at(node_id, &status));
+        }
         let reply = client.repair_status(client::request(RepairStatusRequest {}));
         match reply.await {
             Ok(reply) => replies.push(reply.into_inner()),
@@ -31,13 +36,20 @@ pub(crate) async fn run(
         }
     }
     match format {
-        Format::Json => println!("{:#}", as_json(&replies)),
-        Format::Table => print_tables(&replies),
+        Format::Json => println!("{:#}", as_json(&replies, &broken)),
+        Format::Table => {
+            print_tables(&replies);
+            let (lines, has_more) = broken.lines(usize::MAX);
+            lines.iter().for_each(|line| println!("{line}"));
+            if has_more {
+                println!("some of these blobs are in more images than can be listed");
+            }
+        }
     }
     outcome
 }
 
-fn as_json(replies: &[RepairStatusReply]) -> Value {
+fn as_json(replies: &[RepairStatusReply], broken: &BrokenImages) -> Value {
     let nodes = replies.iter().map(|reply| {
         let counts = reply.counts.unwrap_or_default();
         let states = reply.nodes.iter().map(
@@ -53,22 +65,35 @@ fn as_json(replies: &[RepairStatusReply]) -> Value {
             "checks": counts.checks, "checked_ago_ms": reply.checked_ago_ms,
             "next_check_ms": reply.next_check_ms,
             "under_replicated_blobs": reply.under_replicated_blobs,
+            "lost_blobs": reply.lost_blobs, "unavailable_blobs": reply.unavailable_blobs,
             "missing_copies": reply.missing_copies, "states": states.collect::<Vec<_>>(),
         })
     });
-    json!({ "nodes": nodes.collect::<Vec<_>>() })
+    json!({ "nodes": nodes.collect::<Vec<_>>(), "broken": broken.as_json() })
 }
 
 fn print_tables(replies: &[RepairStatusReply]) {
     if let Some(first) = replies.first() {
         println!(
-            "under-replicated blobs {}   missing copies {}\n",
-            first.under_replicated_blobs, first.missing_copies
+            "under-replicated blobs {}   missing copies {}   lost blobs {}   blobs only on nodes that are down {}\n",
+            first.under_replicated_blobs,
+            first.missing_copies,
+            first.lost_blobs,
+            first.unavailable_blobs
         );
     }
     let mut table = output::table(&[
-        "NODE", "STATE", "DISK", "RUNNING", "WAITING", "REPAIRED", "BYTES", "FAILED", "ADOPTED",
-        "TRIMMED", "LOST",
+        "NODE",
+        "STATE",
+        "DISK",
+        "RUNNING",
+        "WAITING",
+        "REPAIRED",
+        "BYTES",
+        "FAILED",
+        "ADOPTED",
+        "TRIMMED",
+        "BAD COPIES",
     ]);
     for reply in replies {
         let counts = reply.counts.unwrap_or_default();

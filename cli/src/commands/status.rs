@@ -4,12 +4,13 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use comfy_table::Table;
-use futures::future::join_all;
 use proto::admin::{Member, StatusReply, Totals};
 use serde_json::{Value, json};
 
-use crate::client::{self, CommandError, Endpoints};
+use crate::client::{CommandError, Endpoints};
+use crate::loss::BrokenImages;
 use crate::output::{self, Format};
+use crate::overview::{self, Row, look};
 use crate::voters;
 
 /// Clears a terminal and goes to its first line.
@@ -28,13 +29,6 @@ const COLUMNS: [&str; 9] = [
     "DISK FREE",
 ];
 
-/// A member, and what it said.
-struct Row {
-    member: Member,
-    /// `None`: the node did not answer.
-    reply: Option<StatusReply>,
-}
-
 /// How to look.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -51,22 +45,26 @@ pub(crate) async fn run(
     arguments: Arguments,
 ) -> Result<(), CommandError> {
     let Some(seconds) = arguments.watch else {
-        let (first, rows) = look(endpoints).await?;
+        let (first, rows, broken) = look_with_loss(endpoints).await?;
         match format {
-            Format::Json => println!("{:#}", as_json(&first, &rows)),
-            Format::Table => print_tables(endpoints, &first, &rows),
+            Format::Json => println!("{:#}", as_json(&first, &rows, &broken)),
+            Format::Table => print_tables(endpoints, &first, &rows, &broken),
         }
         return Ok(());
     };
     loop {
-        let looked = look(endpoints).await;
+        let looked = look_with_loss(endpoints).await;
         if io::stdout().is_terminal() && format == Format::Table {
             print!("{CLEAR}");
         }
         match (looked, format) {
             // A document on each line, for programs that read along.
-            (Ok((first, rows)), Format::Json) => println!("{}", as_json(&first, &rows)),
-            (Ok((first, rows)), Format::Table) => print_tables(endpoints, &first, &rows),
+            (Ok((first, rows, broken)), Format::Json) => {
+                println!("{}", as_json(&first, &rows, &broken))
+            }
+            (Ok((first, rows, broken)), Format::Table) => {
+                print_tables(endpoints, &first, &rows, &broken)
+            }
             (Err(error @ (CommandError::Usage(_) | CommandError::Denied(_))), _) => {
                 return Err(error);
             }
@@ -77,27 +75,12 @@ pub(crate) async fn run(
     }
 }
 
-/// Asks one node who belongs to the cluster, then each of them how it is.
-async fn look(endpoints: &Endpoints) -> Result<(StatusReply, Vec<Row>), CommandError> {
-    let first = client::status(endpoints).await?;
-    // At the same time: several may be dead, and each keeps its asker waiting.
-    let members = first.members.iter();
-    let mut rows = join_all(members.map(|member| ask(endpoints, &first, member))).await;
-    rows.sort_by_key(|row| row.member.id);
-    Ok((first, rows))
-}
-
-async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row {
-    let reply = if member.id == first.node_id {
-        Some(first.clone())
-    } else {
-        let asked = client::status(&endpoints.at(&member.grpc_address)).await;
-        asked.ok()
-    };
-    Row {
-        member: member.clone(),
-        reply,
-    }
+async fn look_with_loss(
+    endpoints: &Endpoints,
+) -> Result<(StatusReply, Vec<Row>, BrokenImages), CommandError> {
+    let (first, rows) = look(endpoints).await?;
+    let broken = overview::broken_images(endpoints, &first, &rows).await;
+    Ok((first, rows, broken))
 }
 
 /// Prints who belongs to the cluster.
@@ -106,7 +89,7 @@ pub(crate) async fn list_members(
     format: Format,
 ) -> Result<(), CommandError> {
     let (first, rows) = look(endpoints).await?;
-    let is_leader = |row: &Row| first.leader_id == Some(row.member.id);
+    let is_leader = |row: &Row| overview::leader(&first, &rows) == Some(row.member.id);
     if format == Format::Json {
         let members = rows.iter().map(|row| {
             let (member, reply) = (&row.member, row.reply.as_ref());
@@ -156,13 +139,8 @@ fn readiness(row: &Row) -> &'static str {
 
 /// Why nodes are not ready: too long for a table.
 fn print_reasons(rows: &[Row]) {
-    for row in rows {
-        let id = row.member.id;
-        match &row.reply {
-            None => println!("node {id} is unreachable"),
-            Some(reply) if !reply.ready => println!("node {id} is not ready: {}", reply.reason),
-            Some(_) => {}
-        }
+    for line in overview::unready(rows) {
+        println!("{line}");
     }
 }
 
@@ -210,11 +188,14 @@ fn lag(row: &StatusReply, rows: &[Row]) -> u64 {
         .saturating_sub(row.applied_index)
 }
 
-fn as_json(first: &StatusReply, rows: &[Row]) -> Value {
+fn as_json(first: &StatusReply, rows: &[Row], broken: &BrokenImages) -> Value {
     let totals = first.totals.unwrap_or_default();
     let voters = voter_ids(rows).len();
     json!({
-        "cluster_id": first.cluster_id, "leader": first.leader_id, "term": first.term,
+        "cluster_id": first.cluster_id, "leader": overview::leader(first, rows), "term": first.term,
+        "has_quorum": overview::with_quorum(first, rows).is_some(),
+        "lost_blobs": totals.lost_blobs, "unavailable_blobs": totals.unavailable_blobs, "broken": broken.as_json(),
+        "replication_differs": !overview::differing_settings(rows).is_empty(),
         "voters": voters, "even_voters": voters > 0 && voters.is_multiple_of(2),
         "copies": first.copies, "write_copies": first.write_copies,
         "feature_level": first.feature_level, "held_back_by": held_back_by(first).1,
@@ -241,6 +222,8 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
             "last_log_index": reply.last_log_index, "committed_index": reply.committed_index,
             "applied_index": reply.applied_index, "lag_entries": lag(reply, rows),
             "blobs": reply.local_blobs, "repairs_running": reply.repairs_running,
+            "has_quorum": overview::has_quorum(reply), "damaged_blobs": reply.damaged_blobs,
+            "configured_copies": reply.configured_copies, "configured_write_copies": reply.configured_write_copies,
             "disk_total_bytes": disk.total_bytes, "disk_free_bytes": disk.free_bytes,
         });
         if let (Value::Object(node), Value::Object(said)) = (&mut node, said) {
@@ -250,10 +233,12 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
     node
 }
 
-fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row]) {
-    let leader = first
-        .leader_id
-        .map_or_else(|| "none".to_owned(), |id| format!("node {id}"));
+fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken: &BrokenImages) {
+    let leader = match overview::with_quorum(first, rows).map(|reply| reply.leader_id) {
+        Some(Some(id)) => format!("node {id}"),
+        Some(None) => "none".to_owned(),
+        None => "none, NO QUORUM".to_owned(),
+    };
     let name = if first.cluster_id.is_empty() {
         "not initialised"
     } else {
@@ -280,6 +265,13 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row]) {
             );
         }
     }
+    let settings = overview::differing_settings(rows);
+    for line in overview::broken_lines(endpoints, broken)
+        .iter()
+        .chain(&settings)
+    {
+        println!("{line}");
+    }
     if let Some(advice) = voters::advice(endpoints, &voter_ids(rows)) {
         println!("{advice}");
     }
@@ -298,6 +290,12 @@ fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
         "copies {}, {} before a push is acknowledged   missing copies {}, {repairs_running} being repaired",
         first.copies, first.write_copies, totals.missing_copies
     );
+    if totals.lost_blobs + totals.unavailable_blobs > 0 {
+        println!(
+            "LOST blobs {}   blobs only on nodes that are down {}",
+            totals.lost_blobs, totals.unavailable_blobs
+        );
+    }
     let (newest, behind) = held_back_by(first);
     if !behind.is_empty() {
         let behind: Vec<String> = behind.iter().map(|id| format!("node {id}")).collect();
@@ -397,13 +395,17 @@ mod tests {
 
     #[test]
     fn states_and_repairs_are_told() {
-        let told = as_json(&StatusReply::default(), &rows());
+        let told = as_json(&StatusReply::default(), &rows(), &BrokenImages::default());
         let states: Vec<&Value> = (0..4).map(|at| &told["nodes"][at]["state"]).collect();
         assert_eq!(states, ["up", "suspect", "draining", "down"]);
         assert_eq!(told["repairs_running"], 32);
         assert_eq!(told["even_voters"], true);
         assert_eq!(
-            as_json(&StatusReply::default(), &rows()[..3])["even_voters"],
+            as_json(
+                &StatusReply::default(),
+                &rows()[..3],
+                &BrokenImages::default()
+            )["even_voters"],
             false
         );
     }

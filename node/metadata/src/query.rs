@@ -20,12 +20,13 @@ mod explain;
 mod gc;
 mod images;
 mod lists;
+mod loss;
 mod placement;
 
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,
-    blobs_of_node, copies_on, is_referenced, needed_copies_on, stats, under_replicated,
-    under_replicated_for,
+    blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on, stats,
+    under_replicated, under_replicated_for,
 };
 pub use explain::{Deletion, ExplainedLink, ExplainedManifest, Explanation, Naming, explain};
 pub use gc::{
@@ -37,7 +38,7 @@ pub use lists::{
     DeletedBlob, DeletedManifest, ManifestBody, deleted_blob, deleted_blobs, deleted_manifest,
     deleted_manifests, manifest_bodies, tag_history_before,
 };
-
+pub use loss::{ImageName, Loss, blobs_outside, blobs_without_live_copy, images_with, loss};
 pub use placement::{
     PlaceStatus, PlacedBlob, PlacedCopy, PlacedRepository, PlacementStatus, RuleStatus,
     placed_blob, placement_status,

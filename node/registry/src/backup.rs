@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use metadata::command::{CloseTickets, Command, OpenTickets, Placement, RenewTickets, TicketKind};
 use metadata::ids::{NodeId, TicketId};
+use metadata::placement::Topology;
 use metadata::query::{self, NodeRecord};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
@@ -100,8 +101,8 @@ impl Registry {
         })
     }
 
-    /// Stores a blob of the state that no node holds on this node, and counts it. False, without a look at `body`, when
-    /// there is nothing to do: a node holds it, or the state does not know it.
+    /// Stores a blob that [`Registry::lost_blobs`] lists on this node, and counts it. False, without a look at `body`, when
+    /// there is nothing to do: a live node holds it, or the state does not know it.
     ///
     /// # Errors
     /// [`GcError`]; of bytes that are not the blob's, [`BlobError::DigestMismatch`].
@@ -111,9 +112,17 @@ impl Registry {
         size_bytes: u64,
         body: BodyStream,
     ) -> Result<bool, GcError> {
-        let blob = self.gc_look(|view| query::blob(view, &digest))?;
-        if !blob.is_some_and(|blob| blob.holders.is_empty() && blob.size_bytes == size_bytes) {
+        let (blob, topology) =
+            self.gc_look(|view| Ok((query::blob(view, &digest)?, Topology::load(view)?)))?;
+        let Some(blob) = blob.filter(|blob| blob.size_bytes == size_bytes) else {
             return Ok(false);
+        };
+        if topology.live_copies(&blob.holders) > 0 && !self.is_damaged(&digest).await {
+            return Ok(false);
+        }
+        let me = self.log.node_id();
+        if !topology.may_store(&blob.rule_ids(), me) {
+            return Err(GcError::Refused(Rejection::NodeOutsideRegions(me)));
         }
         let registry = self.clone();
         let storing = async move { registry.take_in(digest, size_bytes, body).await };
@@ -139,7 +148,10 @@ impl Registry {
             return Err(GcError::Unavailable(metadata::log::LogError::NoLeader));
         };
         let counted = match self.blobs.commit(staged, &digest, ticket).await {
-            Ok(_) => self.count(digest, ticket).await,
+            Ok(_) => {
+                self.list_damaged(&digest, false).await;
+                self.count(digest, ticket).await
+            }
             Err((error, staged)) => {
                 if let Some(staged) = staged {
                     self.discard_restored(staged).await;

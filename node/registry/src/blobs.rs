@@ -105,16 +105,26 @@ impl Registry {
     /// Opens the blob for reading (end-2): from this node, else from another holder.
     ///
     /// # Errors
-    /// `BlobUnknown`, `Unavailable`; `ContentUnavailable` when no holder can be reached.
+    /// `BlobUnknown`, `BlobLost`, `Unavailable`; `ContentUnavailable` when no holder can be reached.
     pub async fn open_blob(
         self: &Arc<Self>,
         caller: &Caller,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Seen<OpenBlob>> {
-        let seen = self
+        let mut seen = self
             .read_blob(caller, |view| self.linked(view, repository, digest))
             .await?;
+        // An uncounted copy here, as in an edge's cache, is still worth serving.
+        if seen.value.blob.holders.is_empty() && matches!(self.blobs.stat(digest).await, Ok(None)) {
+            let held = |found: Found| match found.blob.holders[..] {
+                [] => Err(RegistryError::BlobLost(*digest)),
+                _ => Ok(found),
+            };
+            let query =
+                |view: &dyn MetadataView| Ok(self.linked(view, repository, digest)?.and_then(held));
+            seen = self.find(caller, query).await?;
+        }
         let info = BlobInfo {
             digest: *digest,
             size_bytes: seen.value.blob.size_bytes,

@@ -17,6 +17,9 @@ pub enum RegistryError {
     /// The repository does not have the blob.
     #[error("the blob {0} is unknown to the repository")]
     BlobUnknown(Digest),
+    /// The repository names the blob, but no node holds a copy.
+    #[error("the blob {0} is lost: no node holds a copy; push the image again")]
+    BlobLost(Digest),
     /// The repository does not have the manifest or tag.
     #[error("the manifest {reference} is unknown to the repository")]
     ManifestUnknown {

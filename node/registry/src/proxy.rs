@@ -251,6 +251,7 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         RegistryError::NodesDown(nodes) => UploadAnswer::NodesDown(nodes),
         error @ (RegistryError::RepositoryUnknown
         | RegistryError::BlobUnknown(_)
+        | RegistryError::BlobLost(_)
         | RegistryError::ManifestUnknown { .. }
         | RegistryError::ManifestInvalid(_)
         | RegistryError::ManifestTooLarge { .. }

@@ -2,6 +2,7 @@
 //! in words what is wrong. Changes nothing.
 
 mod directory;
+mod loss;
 mod report;
 mod together;
 mod unaccounted;
@@ -29,6 +30,10 @@ pub fn run(options: &FsckOptions) -> Report {
     let mut checked: Vec<Checked> = Vec::new();
     for path in &options.directories {
         checked.extend(directory::check(path, options, &mut report));
+    }
+    // The directory that has applied the most knows best.
+    if let Some(latest) = checked.iter().max_by_key(|each| each.applied) {
+        loss::check(latest, &mut report);
     }
     if options.directories.len() > 1 {
         together::check(&checked, &mut report);

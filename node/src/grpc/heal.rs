@@ -9,7 +9,7 @@ use oci::Digest;
 use proto::admin as wire;
 use proto::admin::heal_server::{Heal, HealServer};
 use registry::Registry;
-use registry::heal::HealCounts;
+use registry::heal::{HealCounts, LostBlob};
 use storage::blob::BlobHealth;
 use tonic::{Request, Response, Status};
 
@@ -74,6 +74,20 @@ fn names(digests: &[Digest]) -> Vec<String> {
     digests.iter().map(ToString::to_string).collect()
 }
 
+fn lost_blob(blob: LostBlob) -> wire::LostBlob {
+    let images = blob.images.into_iter().map(|image| wire::ImageName {
+        repository: image.repository.to_string(),
+        tag: image.tag.map(|tag| tag.to_string()).unwrap_or_default(),
+        manifest: image.manifest.to_string(),
+    });
+    wire::LostBlob {
+        digest: blob.digest.to_string(),
+        size_bytes: blob.size_bytes,
+        state: blob.kind.name().to_owned(),
+        images: images.collect(),
+    }
+}
+
 #[tonic::async_trait]
 impl Heal for HealFront {
     async fn repair_status(
@@ -99,6 +113,8 @@ impl Heal for HealFront {
             suspect_copies: status.suspect_copies as u64,
             checked_ago_ms: status.checked_ago.map(milliseconds),
             next_check_ms: milliseconds(status.next_check_in),
+            lost_blobs: status.loss.lost_blobs,
+            unavailable_blobs: status.loss.unavailable_blobs,
         }))
     }
 
@@ -123,6 +139,33 @@ impl Heal for HealFront {
             quarantine_files: status.quarantine.files,
             quarantine_bytes: status.quarantine.bytes,
         }))
+    }
+
+    async fn list_lost(
+        &self,
+        request: Request<wire::ListLostRequest>,
+    ) -> Result<Response<wire::ListLostReply>, Status> {
+        let request = request.into_inner();
+        let after = Some(request.after.as_str()).filter(|after| !after.is_empty());
+        let after = after.map(Digest::parse).transpose();
+        let after = after.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let page = self.registry.lost_blobs(after, request.with_images).await;
+        let page = page.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(wire::ListLostReply {
+            blobs: page.blobs.into_iter().map(lost_blob).collect(),
+            next: page.next.map(|next| next.to_string()).unwrap_or_default(),
+            omits_images: page.omits_images,
+        }))
+    }
+
+    async fn count_outside(
+        &self,
+        request: Request<wire::CountOutsideRequest>,
+    ) -> Result<Response<wire::CountOutsideReply>, Status> {
+        let nodes: Vec<NodeId> = request.into_inner().nodes.into_iter().map(NodeId).collect();
+        let blobs = self.registry.blobs_outside(&nodes);
+        let blobs = blobs.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(wire::CountOutsideReply { blobs }))
     }
 
     async fn start_scrub(

@@ -10,7 +10,7 @@ use metadata::record::{BlobGroupRecord, ClusterRecord, NodeRecord};
 use metadata::view::{MetadataView, ViewError};
 use proto::admin as wire;
 use registry::heal::RepairStatus;
-use storage::blob::BlobStore as _;
+use storage::blob::BlobStore;
 use tonic::Status;
 
 use super::heal::{milliseconds, state_name};
@@ -23,6 +23,7 @@ struct Facts {
     /// Of those that drain: what has to be copied elsewhere.
     needed: Vec<(NodeId, BlobGroupRecord)>,
     stats: query::Stats,
+    loss: query::Loss,
     local_blobs: u64,
 }
 
@@ -36,9 +37,23 @@ impl Facts {
             needed: needed.collect::<Result<_, ViewError>>()?,
             cluster: query::cluster(view)?,
             stats: query::stats(view)?,
+            loss: query::loss(view)?,
             local_blobs: query::copies_on(view, this)?.blobs,
             nodes,
         })
+    }
+
+    fn totals(&self) -> wire::Totals {
+        wire::Totals {
+            repositories: self.stats.repositories,
+            tags: self.stats.tags,
+            manifests: self.stats.manifests,
+            blobs: self.stats.blobs,
+            blob_bytes: self.stats.blob_bytes,
+            missing_copies: self.stats.missing_copies,
+            lost_blobs: self.loss.lost_blobs,
+            unavailable_blobs: self.loss.unavailable_blobs,
+        }
     }
 
     /// A member, with what it said of itself. One that is new has not said anything yet.
@@ -77,14 +92,20 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let facts = log::read(parts.raft.as_ref(), |view| Facts::read(view, raft.node))
         .map_err(|error| status::of_view(&error))?;
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
-    let (disk, repair, not_ready) = tokio::join!(
+    let (damaged, disk, repair, not_ready) = tokio::join!(
+        BlobStore::damaged(parts.blobs.as_ref()),
         parts.blobs.usage(),
         parts.registry.repair_status(),
         crate::readiness::reason(&parts.raft, &parts.blobs)
     );
     let (disk, repair) = (disk.unwrap_or_default(), repair.ok());
     let credentials = parts.keeper.credentials().get();
-    let (cluster, stats) = (facts.cluster.as_ref(), facts.stats);
+    let cluster = facts.cluster.as_ref();
+    let configured = parts.raft.wanted_copies();
+    let configured = configured.map_err(|error| status::of_view(&error))?;
+    let voter_sets = raft.voter_sets.iter().map(|set| wire::VoterSet {
+        nodes: set.iter().map(|node| node.0).collect(),
+    });
     let members = raft.members.iter();
     Ok(wire::StatusReply {
         node_id: raft.node.0,
@@ -110,14 +131,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         grpc_address: parts.grpc_address.clone(),
         copies: cluster.map_or(0, |cluster| cluster.copies),
         write_copies: cluster.map_or(0, |cluster| cluster.write_copies),
-        totals: Some(wire::Totals {
-            repositories: stats.repositories,
-            tags: stats.tags,
-            manifests: stats.manifests,
-            blobs: stats.blobs,
-            blob_bytes: stats.blob_bytes,
-            missing_copies: stats.missing_copies,
-        }),
+        totals: Some(facts.totals()),
         disk: Some(wire::Disk {
             total_bytes: disk.total_bytes,
             free_bytes: disk.free_bytes,
@@ -127,6 +141,11 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         certificate_not_after_ms: credentials.not_after_ms(),
         repairs_running: repair.map_or(0, |repair| repair.running.len() as u64),
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
+        has_quorum: Some(raft.has_quorum),
+        voter_sets: voter_sets.collect(),
+        configured_copies: configured.0,
+        configured_write_copies: configured.1,
+        damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
     })
 }
 

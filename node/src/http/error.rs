@@ -157,7 +157,9 @@ impl From<ParseError> for HttpError {
 fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
     match error {
         RegistryError::RepositoryUnknown => (StatusCode::NOT_FOUND, ErrorCode::NameUnknown),
-        RegistryError::BlobUnknown(_) => (StatusCode::NOT_FOUND, ErrorCode::BlobUnknown),
+        RegistryError::BlobUnknown(_) | RegistryError::BlobLost(_) => {
+            (StatusCode::NOT_FOUND, ErrorCode::BlobUnknown)
+        }
         RegistryError::ManifestUnknown { .. } => {
             (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown)
         }
@@ -238,6 +240,7 @@ impl From<RegistryError> for HttpError {
         }
         match error {
             RegistryError::BlobUnknown(digest)
+            | RegistryError::BlobLost(digest)
             | RegistryError::ReferenceSizeInvalid { digest, .. } => {
                 answer.detail(json!({ "digest": digest.to_string() }))
             }

@@ -13,6 +13,7 @@
 mod claim;
 mod create;
 mod delete;
+mod fill;
 mod holders;
 mod layout;
 mod list;
@@ -20,6 +21,7 @@ mod lock;
 mod place;
 mod progress;
 mod restore;
+mod send;
 mod source;
 mod verify;
 
@@ -42,6 +44,9 @@ pub(crate) enum Command {
     /// Restore a backup as a new cluster, on an empty node running with cluster.wait_for_init. Safe to retry if
     /// interrupted.
     Restore(RestoreArguments),
+    /// Copy the blobs that a running cluster has lost from a backup store. Changes no tag. Exits with 1 if some remain
+    /// lost.
+    Fill(FillArguments),
     /// Print a backup's placement rules as a file for `placement set`. A restore does not apply them, because the new
     /// cluster may have different regions.
     Rules(RulesArguments),
@@ -103,6 +108,17 @@ pub(crate) struct RestoreArguments {
     parallel: usize,
 }
 
+/// Where lost blobs come from.
+#[derive(Debug, Args)]
+pub(crate) struct FillArguments {
+    /// Backup store: a directory or s3://BUCKET/PREFIX. The blobs of all its backups are used.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Number of blobs to copy in parallel.
+    #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
+    parallel: usize,
+}
+
 /// Whose rules, and where it is.
 #[derive(Debug, Args)]
 pub(crate) struct RulesArguments {
@@ -157,6 +173,7 @@ pub(crate) async fn run(
         Command::List(arguments) => list::run(format, &arguments.from).await,
         Command::Verify(arguments) => verify::run(format, arguments).await,
         Command::Restore(arguments) => restore::run(&endpoints()?, format, arguments).await,
+        Command::Fill(arguments) => fill::run(&endpoints()?, format, arguments).await,
         Command::Rules(arguments) => rules(format, &arguments).await,
         Command::Delete(arguments) => delete::run(format, arguments).await,
     }

@@ -1,26 +1,17 @@
 //! `clusterctl backup restore`.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-
-use bytes::Bytes;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use proto::admin::backup_client::BackupClient;
-use proto::admin::restore_blob_request::Part as BlobPart;
+use futures::{StreamExt as _, TryStreamExt as _};
 use proto::admin::restore_state_request::Part as StatePart;
-use proto::admin::{
-    BlobEntry, PrepareRestoreRequest, RestoreBlobRequest, RestoreStateRequest, StateEnd,
-};
+use proto::admin::{PrepareRestoreRequest, RestoreStateRequest, StateEnd};
 use serde_json::json;
-use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use super::RestoreArguments;
 use super::claim::Claim;
 use super::holders::Holders;
 use super::layout::{self, Entry, Summary};
-use super::place::{ByteStream, Place};
+use super::place::Place;
 use super::progress::Progress;
+use super::send::{Sender, Sent, pieces};
 use super::source::{self, Entries};
 use super::verify::{self, Findings};
 use crate::client::{self, CommandError, Endpoints};
@@ -28,11 +19,6 @@ use crate::output::{self, Format};
 
 /// Blobs that the node is asked about at once.
 const BATCH: usize = 500;
-/// The largest message.
-const MESSAGE_BYTES: usize = 256 << 10;
-/// How often a blob is sent to a node that is busy or elects itself.
-const TRIES: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// Makes a new cluster of a backup and says what is in it.
 pub(super) async fn run(
@@ -71,9 +57,11 @@ async fn restore(
     let prepared = client.prepare_restore(request).await?.into_inner();
     let is_resumed = !prepared.cluster_id.is_empty();
     let restore = Restore {
-        client: client.clone(),
+        sender: Sender {
+            client: client.clone(),
+            place: place.clone(),
+        },
         holders: Holders::new(endpoints, client),
-        place: place.clone(),
         summary,
         parallel: arguments.parallel,
     };
@@ -117,9 +105,8 @@ struct Done {
 }
 
 struct Restore {
-    client: BackupClient<Channel>,
+    sender: Sender,
     holders: Holders,
-    place: Place,
     summary: Summary,
     parallel: usize,
 }
@@ -128,7 +115,7 @@ impl Restore {
     /// Reads what will be sent. A node that has the state already lacks only some of the blobs.
     async fn verify(&self, is_resumed: bool) -> Result<Findings, CommandError> {
         let id = &self.summary.id;
-        let problems = verify::file_problems(&self.place, &self.summary).await?;
+        let problems = verify::file_problems(&self.sender.place, &self.summary).await?;
         if !problems.is_empty() {
             return Err(CommandError::Refused(format!(
                 "backup {id} is damaged: {}",
@@ -137,7 +124,7 @@ impl Restore {
         }
         let mut findings = Findings::default();
         let progress = Progress::new("verified", self.summary.blobs);
-        let mut entries = Entries::open(&self.place, id).await?;
+        let mut entries = Entries::open(&self.sender.place, id).await?;
         while let Some(batch) = self.next_batch(&mut entries).await? {
             let wanted = match is_resumed {
                 true => self.lacking(batch).await?,
@@ -146,7 +133,7 @@ impl Restore {
             let checks = futures::stream::iter(&wanted).map(|entry| {
                 let progress = &progress;
                 async move {
-                    let problem = source::blob_problem(&self.place, entry, progress).await;
+                    let problem = source::blob_problem(&self.sender.place, entry, progress).await;
                     progress.add_blob();
                     problem
                 }
@@ -201,7 +188,7 @@ impl Restore {
     /// Sends the state. Returns the name of the new cluster.
     async fn state(&self) -> Result<String, CommandError> {
         let path = layout::state_path(&self.summary.id);
-        let Some((size_bytes, bytes)) = self.place.read(&path).await? else {
+        let Some((size_bytes, bytes)) = self.sender.place.read(&path).await? else {
             return Err(CommandError::Refused(format!("{path} is missing")));
         };
         let (pieces, failure) = pieces(bytes);
@@ -211,7 +198,7 @@ impl Restore {
             .chain(pieces.map(StatePart::Data))
             .chain(futures::stream::iter([end]));
         let requests = parts.map(|part| RestoreStateRequest { part: Some(part) });
-        let reply = self.client.clone().restore_state(requests).await;
+        let reply = self.sender.client.clone().restore_state(requests).await;
         failure.check()?;
         Ok(reply?.into_inner().cluster_id)
     }
@@ -219,7 +206,7 @@ impl Restore {
     /// Sends the blobs that the node lacks.
     async fn blobs(&self) -> Result<Done, CommandError> {
         let progress = Progress::new("restored", self.summary.blobs);
-        let mut entries = Entries::open(&self.place, &self.summary.id).await?;
+        let mut entries = Entries::open(&self.sender.place, &self.summary.id).await?;
         let mut done = Done::default();
         let lost = self.summary.missing.iter();
         done.missing
@@ -231,7 +218,7 @@ impl Restore {
             let sending = futures::stream::iter(&wanted).map(|entry| {
                 let progress = &progress;
                 async move {
-                    let sent = self.blob(entry, progress).await;
+                    let sent = self.sender.blob(entry, progress).await;
                     progress.add_blob();
                     Ok::<_, CommandError>((sent?, entry.size_bytes))
                 }
@@ -250,109 +237,6 @@ impl Restore {
         }
         Ok(done)
     }
-
-    async fn blob(&self, entry: &Entry, progress: &Progress) -> Result<Sent, CommandError> {
-        for attempt in 1_u32.. {
-            match self.send(entry).await? {
-                Ok(true) => {
-                    progress.add_bytes(entry.size_bytes);
-                    return Ok(Sent::Stored);
-                }
-                Ok(false) => return Ok(Sent::NotWanted),
-                Err(Refusal::Damaged(problem)) => return Ok(Sent::Damaged(problem)),
-                Err(Refusal::Node(status)) => {
-                    let may_pass = matches!(status.code(), Code::Unavailable | Code::Unknown);
-                    if !may_pass || attempt == TRIES {
-                        return Err(status.into());
-                    }
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
-        }
-        Ok(Sent::NotWanted)
-    }
-
-    async fn send(&self, entry: &Entry) -> Result<Result<bool, Refusal>, CommandError> {
-        let digest = entry.digest;
-        let damaged = |error| -> Result<Result<bool, Refusal>, CommandError> {
-            let reason = self.place.blame_object(error)?;
-            Ok(Err(Refusal::Damaged(format!("blob {digest}: {reason}"))))
-        };
-        let found = match self.place.read(&layout::blob_path(&digest)).await {
-            Ok(found) => found,
-            Err(error) => return damaged(error),
-        };
-        let Some((size_bytes, bytes)) = found else {
-            let problem = format!("blob {digest} is missing");
-            return Ok(Err(Refusal::Damaged(problem)));
-        };
-        if size_bytes != entry.size_bytes {
-            let problem = format!("blob {digest} has the wrong size: {size_bytes} bytes");
-            return Ok(Err(Refusal::Damaged(problem)));
-        }
-        let (pieces, failure) = pieces(bytes);
-        let start = BlobPart::Start(BlobEntry {
-            digest: digest.to_key().into(),
-            size_bytes,
-        });
-        let parts = futures::stream::iter([start]).chain(pieces.map(BlobPart::Data));
-        let requests = parts.map(|part| RestoreBlobRequest { part: Some(part) });
-        let reply = self.client.clone().restore_blob(requests).await;
-        if let Err(error) = failure.check() {
-            return damaged(error);
-        }
-        Ok(match reply {
-            Ok(reply) => Ok(reply.into_inner().stored),
-            Err(status) if status.code() == Code::DataLoss => Err(Refusal::Damaged(format!(
-                "blob {digest} does not match its digest"
-            ))),
-            Err(status) => Err(Refusal::Node(status)),
-        })
-    }
-}
-
-enum Sent {
-    Stored,
-    NotWanted,
-    Damaged(String),
-}
-
-enum Refusal {
-    Damaged(String),
-    Node(Status),
-}
-
-/// Why a stream ended before its end: a message to the node has no place for it.
-#[derive(Clone, Default)]
-struct Failure(Arc<Mutex<Option<CommandError>>>);
-
-impl Failure {
-    fn note(&self, error: CommandError) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-    }
-
-    fn check(self) -> Result<(), CommandError> {
-        let noted = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        noted.map_or(Ok(()), Err)
-    }
-}
-
-/// The bytes in pieces that fit into messages, until one cannot be read.
-fn pieces(bytes: ByteStream) -> (impl Stream<Item = Bytes> + Send, Failure) {
-    let failure = Failure::default();
-    let noted = failure.clone();
-    let read = bytes.scan((), move |(), piece| {
-        let piece = piece.map_err(|error| noted.note(error)).ok();
-        futures::future::ready(piece)
-    });
-    let split = read.flat_map(|mut bytes| {
-        let mut pieces = Vec::new();
-        while !bytes.is_empty() {
-            pieces.push(bytes.split_to(bytes.len().min(MESSAGE_BYTES)));
-        }
-        futures::stream::iter(pieces)
-    });
-    (split, failure)
 }
 
 fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {

@@ -116,7 +116,7 @@ fn under_replicated_where(
     let mut found = Vec::new();
     for group in &groups {
         let copies = u32::try_from(lasting(group)).unwrap_or(u32::MAX);
-        let digests = blobs_of_group(view, group, limit - found.len())?;
+        let digests = blobs_of_group(view, group, None, limit - found.len())?;
         found.extend(
             digests
                 .into_iter()
@@ -139,8 +139,30 @@ pub fn blobs_of_groups(
     let mut found = Vec::new();
     for group in blob_groups(view)? {
         if is_chosen(&topology, &group) {
-            let digests = blobs_of_group(view, &group, limit - found.len())?;
+            let digests = blobs_of_group(view, &group, None, limit - found.len())?;
             found.extend(digests.into_iter().map(|digest| (digest, group.clone())));
+        }
+    }
+    Ok(found)
+}
+
+/// The blobs of the groups that are chosen, by digest, after `after`.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn blobs_of_groups_after(
+    view: &dyn MetadataView,
+    after: Option<&Digest>,
+    limit: usize,
+    is_chosen: impl Fn(&Topology, &BlobGroup) -> bool,
+) -> Result<Vec<Digest>, ViewError> {
+    let topology = Topology::load(view)?;
+    let mut found = Vec::new();
+    for group in blob_groups(view)? {
+        if is_chosen(&topology, &group) {
+            found.extend(blobs_of_group(view, &group, after, limit)?);
+            found.sort_unstable();
+            found.truncate(limit);
         }
     }
     Ok(found)
@@ -149,10 +171,12 @@ pub fn blobs_of_groups(
 fn blobs_of_group(
     view: &dyn MetadataView,
     group: &BlobGroup,
+    after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<Digest>, ViewError> {
     let blobs = key::grouped_blob(&group.rules, &group.holders, None);
-    scan::page(view, &blobs, None, limit, |key, _| {
+    let after = after.map(|after| key::grouped_blob(&group.rules, &group.holders, Some(after)));
+    scan::page(view, &blobs, after.as_deref(), limit, |key, _| {
         let mut parts = Reader::new(Table::GroupedBlob, key)?;
         let _group = key::read_group(&mut parts)?;
         Ok(Some(parts.digest()?))

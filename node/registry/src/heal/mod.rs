@@ -16,6 +16,7 @@
 
 mod check;
 mod damage;
+mod loss;
 mod planner;
 mod recount;
 mod repair;
@@ -36,6 +37,7 @@ use tokio::sync::Semaphore;
 
 use crate::Registry;
 use crate::options::HealOptions;
+pub use loss::{LossKind, LossPage, LostBlob};
 use planner::Planner;
 pub use status::{HealCounts, NodeHealth, RepairStatus, ScrubStatus};
 use trim::Surplus;

@@ -52,6 +52,8 @@ pub struct RepairStatus {
     pub under_replicated_blobs: u64,
     /// Copies to make.
     pub missing_copies: u64,
+    /// Blobs of the cluster without a live copy.
+    pub loss: query::Loss,
     /// Copies this node is making.
     pub running: Vec<Digest>,
     /// Blobs that wait here because an attempt failed.
@@ -91,8 +93,8 @@ impl Registry {
     /// # Errors
     /// The state or the blob directory cannot be read.
     pub async fn repair_status(&self) -> Result<RepairStatus> {
-        let (stats, nodes) = self
-            .look(|view| Ok((query::stats(view)?, query::nodes(view)?)))?
+        let (stats, nodes, loss) = self
+            .look(|view| Ok((query::stats(view)?, query::nodes(view)?, query::loss(view)?)))?
             .value;
         let health = self.blobs.health().await.map_err(not_stored)?;
         let now = self.heal_clock();
@@ -100,6 +102,7 @@ impl Registry {
         Ok(RepairStatus {
             under_replicated_blobs: stats.under_replicated_blobs,
             missing_copies: stats.missing_copies,
+            loss,
             running: memory.running.iter().copied().collect(),
             backed_off: memory.planner.backed_off(now),
             counts: memory.counts,

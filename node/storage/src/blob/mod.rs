@@ -18,6 +18,7 @@ pub mod offline;
 mod options;
 mod quarantine;
 pub mod reader;
+pub mod salvage;
 mod shelf;
 mod space;
 mod spool;

@@ -1,0 +1,90 @@
+//! `clusterctl backup fill`.
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use oci::Digest;
+use proto::admin::{ListLostRequest, LostBlob};
+use serde::Serialize;
+
+use super::FillArguments;
+use super::layout::Entry;
+use super::place::Place;
+use super::progress::Progress;
+use super::send::{Sender, Sent};
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format};
+
+#[derive(Default, Serialize)]
+struct Filled {
+    restored_blobs: u64,
+    restored_bytes: u64,
+    /// Blobs that stay lost, with the reason.
+    missing: Vec<String>,
+}
+
+/// Sends the blobs that the first reachable node lists as lost to that node.
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: FillArguments,
+) -> Result<(), CommandError> {
+    let place = Place::open(&arguments.from)?;
+    let status = client::status(endpoints).await?;
+    let totals = status.totals.unwrap_or_default();
+    let lost_blobs = totals.lost_blobs + totals.unavailable_blobs + status.damaged_blobs;
+    let progress = Progress::new("filled", lost_blobs);
+    let mut heal = client::heal(endpoints).await?;
+    let client = client::backup(endpoints).await?;
+    let sender = Sender { client, place };
+    let (mut request, mut filled) = (ListLostRequest::default(), Filled::default());
+    loop {
+        let page = heal
+            .list_lost(client::request(request.clone()))
+            .await?
+            .into_inner();
+        let sends = page.blobs.iter().map(|blob| send(&sender, blob, &progress));
+        let mut sends = futures::stream::iter(sends).buffer_unordered(arguments.parallel);
+        while let Some((sent, size_bytes)) = sends.try_next().await? {
+            match sent {
+                Sent::Stored => {
+                    filled.restored_blobs += 1;
+                    filled.restored_bytes += size_bytes;
+                }
+                Sent::NotWanted => {}
+                Sent::Damaged(problem) => filled.missing.push(problem),
+            }
+        }
+        if page.next.is_empty() {
+            return report(format, &filled);
+        }
+        request.after.clone_from(&page.next);
+    }
+}
+
+async fn send(
+    sender: &Sender,
+    blob: &LostBlob,
+    progress: &Progress,
+) -> Result<(Sent, u64), CommandError> {
+    let digest = Digest::parse(&blob.digest);
+    let entry = Entry {
+        digest: digest.map_err(|error| CommandError::Refused(error.to_string()))?,
+        size_bytes: blob.size_bytes,
+    };
+    let sent = sender.blob(&entry, progress).await?;
+    progress.add_blob();
+    Ok((sent, entry.size_bytes))
+}
+
+fn report(format: Format, filled: &Filled) -> Result<(), CommandError> {
+    if format == Format::Json {
+        println!("{:#}", serde_json::json!(filled));
+    } else {
+        filled.missing.iter().for_each(|line| println!("{line}"));
+        let size = output::size(filled.restored_bytes);
+        println!("{} blobs restored, {size}", filled.restored_blobs);
+    }
+    match filled.missing.len() {
+        0 => Ok(()),
+        count => Err(CommandError::Refused(format!("{count} blobs remain lost"))),
+    }
+}

@@ -1,0 +1,141 @@
+//! Sends blobs from a backup store to a node.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use proto::admin::backup_client::BackupClient;
+use proto::admin::restore_blob_request::Part as BlobPart;
+use proto::admin::{BlobEntry, RestoreBlobRequest};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::layout::{self, Entry};
+use super::place::{ByteStream, Place};
+use super::progress::Progress;
+use crate::client::CommandError;
+
+/// The largest message.
+const MESSAGE_BYTES: usize = 256 << 10;
+/// How often a blob is sent to a node that is busy or elects itself.
+const TRIES: u32 = 10;
+const PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) struct Sender {
+    pub(super) client: BackupClient<Channel>,
+    pub(super) place: Place,
+}
+
+impl Sender {
+    pub(super) async fn blob(
+        &self,
+        entry: &Entry,
+        progress: &Progress,
+    ) -> Result<Sent, CommandError> {
+        for attempt in 1_u32.. {
+            match self.send(entry).await? {
+                Ok(true) => {
+                    progress.add_bytes(entry.size_bytes);
+                    return Ok(Sent::Stored);
+                }
+                Ok(false) => return Ok(Sent::NotWanted),
+                Err(Refusal::Damaged(problem)) => return Ok(Sent::Damaged(problem)),
+                Err(Refusal::Node(status)) => {
+                    let may_pass = matches!(status.code(), Code::Unavailable | Code::Unknown);
+                    if !may_pass || attempt == TRIES {
+                        return Err(status.into());
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+        Ok(Sent::NotWanted)
+    }
+
+    async fn send(&self, entry: &Entry) -> Result<Result<bool, Refusal>, CommandError> {
+        let digest = entry.digest;
+        let damaged = |error| -> Result<Result<bool, Refusal>, CommandError> {
+            let reason = self.place.blame_object(error)?;
+            Ok(Err(Refusal::Damaged(format!("blob {digest}: {reason}"))))
+        };
+        let found = match self.place.read(&layout::blob_path(&digest)).await {
+            Ok(found) => found,
+            Err(error) => return damaged(error),
+        };
+        let Some((size_bytes, bytes)) = found else {
+            let problem = format!("blob {digest} is missing");
+            return Ok(Err(Refusal::Damaged(problem)));
+        };
+        if size_bytes != entry.size_bytes {
+            let problem = format!("blob {digest} has the wrong size: {size_bytes} bytes");
+            return Ok(Err(Refusal::Damaged(problem)));
+        }
+        let (pieces, failure) = pieces(bytes);
+        let start = BlobPart::Start(BlobEntry {
+            digest: digest.to_key().into(),
+            size_bytes,
+        });
+        let parts = futures::stream::iter([start]).chain(pieces.map(BlobPart::Data));
+        let requests = parts.map(|part| RestoreBlobRequest { part: Some(part) });
+        let reply = self.client.clone().restore_blob(requests).await;
+        if let Err(error) = failure.check() {
+            return damaged(error);
+        }
+        Ok(match reply {
+            Ok(reply) => Ok(reply.into_inner().stored),
+            Err(status) if status.code() == Code::DataLoss => Err(Refusal::Damaged(format!(
+                "blob {digest} does not match its digest"
+            ))),
+            // Its placement rule excludes this node; other blobs may still succeed.
+            Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Damaged(
+                format!("blob {digest}: {}", status.message()),
+            )),
+            Err(status) => Err(Refusal::Node(status)),
+        })
+    }
+}
+
+pub(super) enum Sent {
+    Stored,
+    NotWanted,
+    Damaged(String),
+}
+
+enum Refusal {
+    Damaged(String),
+    Node(Status),
+}
+
+/// Why a stream ended before its end: a message to the node has no place for it.
+#[derive(Clone, Default)]
+pub(super) struct Failure(Arc<Mutex<Option<CommandError>>>);
+
+impl Failure {
+    fn note(&self, error: CommandError) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+    }
+
+    pub(super) fn check(self) -> Result<(), CommandError> {
+        let noted = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        noted.map_or(Ok(()), Err)
+    }
+}
+
+/// The bytes in pieces that fit into messages, until one cannot be read.
+pub(super) fn pieces(bytes: ByteStream) -> (impl Stream<Item = Bytes> + Send, Failure) {
+    let failure = Failure::default();
+    let noted = failure.clone();
+    let read = bytes.scan((), move |(), piece| {
+        let piece = piece.map_err(|error| noted.note(error)).ok();
+        futures::future::ready(piece)
+    });
+    let split = read.flat_map(|mut bytes| {
+        let mut pieces = Vec::new();
+        while !bytes.is_empty() {
+            pieces.push(bytes.split_to(bytes.len().min(MESSAGE_BYTES)));
+        }
+        futures::stream::iter(pieces)
+    });
+    (split, failure)
+}

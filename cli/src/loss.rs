@@ -1,0 +1,98 @@
+//! The images that need a blob which no node can serve.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::admin::heal_client::HealClient;
+use proto::admin::{ImageName, ListLostRequest};
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::client;
+
+/// What nodes reported, merged.
+#[derive(Debug, Default)]
+pub(crate) struct BrokenImages {
+    /// Repository, tag and manifest, with the states of the blobs that the image lacks.
+    images: BTreeMap<(String, String, String), BTreeSet<String>>,
+    /// There may be more.
+    is_partial: bool,
+}
+
+impl BrokenImages {
+    /// Adds what one node knows, from at most `pages` requests.
+    pub(crate) async fn add(
+        &mut self,
+        client: &mut HealClient<Channel>,
+        pages: usize,
+    ) -> Result<(), Status> {
+        let mut after = String::new();
+        for _ in 0..pages {
+            let request = ListLostRequest {
+                after,
+                with_images: true,
+            };
+            let page = match client.list_lost(client::request(request)).await {
+                Ok(page) => page.into_inner(),
+                // Version 0.1.0.
+                Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+                Err(status) => return Err(status),
+            };
+            self.is_partial |= page.omits_images;
+            for blob in page.blobs {
+                for ImageName {
+                    repository,
+                    tag,
+                    manifest,
+                } in blob.images
+                {
+                    let states = self.images.entry((repository, tag, manifest)).or_default();
+                    states.insert(blob.state.clone());
+                }
+            }
+            if page.next.is_empty() {
+                return Ok(());
+            }
+            after = page.next;
+        }
+        self.is_partial = true;
+        Ok(())
+    }
+
+    /// Notes that a node which knows of some could not be asked.
+    pub(crate) fn note_gap(&mut self) {
+        self.is_partial = true;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.images.is_empty() && !self.is_partial
+    }
+
+    pub(crate) fn as_json(&self) -> Value {
+        let images = self.images.iter().map(|((repository, tag, manifest), states)| {
+            let tag = Some(tag).filter(|tag| !tag.is_empty());
+            json!({ "repository": repository, "tag": tag, "manifest": manifest, "states": states })
+        });
+        json!({ "images": Value::from_iter(images), "complete": !self.is_partial })
+    }
+
+    /// A line for each of the first `limit` images, and whether any are left out.
+    pub(crate) fn lines(&self, limit: usize) -> (Vec<String>, bool) {
+        let lines = self
+            .images
+            .iter()
+            .take(limit)
+            .map(|((repository, tag, manifest), states)| {
+                let states = Vec::from_iter(states.iter().map(String::as_str)).join(" and ");
+                if tag.is_empty() {
+                    format!("image {repository}@{manifest} needs {states} blobs")
+                } else {
+                    format!("image {repository}:{tag} needs {states} blobs")
+                }
+            });
+        (
+            lines.collect(),
+            self.is_partial || self.images.len() > limit,
+        )
+    }
+}

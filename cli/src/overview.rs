@@ -1,0 +1,133 @@
+//! The cluster as its members report it, for `status`, `health` and `member list`.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use proto::admin::{Member, StatusReply};
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::loss::BrokenImages;
+
+/// Broken images that a summary names.
+const IMAGES_SHOWN: usize = 20;
+
+/// A member, and what it said.
+pub(crate) struct Row {
+    pub(crate) member: Member,
+    /// `None`: the node did not answer.
+    pub(crate) reply: Option<StatusReply>,
+}
+
+/// Asks one node who belongs to the cluster, then each of them how it is.
+pub(crate) async fn look(endpoints: &Endpoints) -> Result<(StatusReply, Vec<Row>), CommandError> {
+    let first = client::status(endpoints).await?;
+    // At the same time: several may be dead, and each keeps its asker waiting.
+    let members = first.members.iter();
+    let mut rows = join_all(members.map(|member| ask(endpoints, &first, member))).await;
+    rows.sort_by_key(|row| row.member.id);
+    Ok((first, rows))
+}
+
+async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row {
+    let reply = if member.id == first.node_id {
+        Some(first.clone())
+    } else {
+        let asked = client::status(&endpoints.at(&member.grpc_address)).await;
+        asked.ok()
+    };
+    Row {
+        member: member.clone(),
+        reply,
+    }
+}
+
+/// Whether a node is in contact with a quorum. Version 0.1.0 only reports whether it is ready.
+pub(crate) fn has_quorum(reply: &StatusReply) -> bool {
+    reply.has_quorum.unwrap_or(reply.ready)
+}
+
+/// A member of the first node's cluster that has a quorum; the first node if it has.
+pub(crate) fn with_quorum<'a>(first: &'a StatusReply, rows: &'a [Row]) -> Option<&'a StatusReply> {
+    let replies = rows.iter().filter_map(|row| row.reply.as_ref());
+    let mut replies = [first].into_iter().chain(replies);
+    replies.find(|reply| reply.cluster_id == first.cluster_id && has_quorum(reply))
+}
+
+/// The leader, if it has a quorum.
+pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
+    with_quorum(first, rows)?.leader_id
+}
+
+/// Why nodes are not ready.
+pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
+    let reason = |row: &Row| {
+        let id = row.member.id;
+        match &row.reply {
+            None => Some(format!("node {id} is unreachable")),
+            Some(reply) if !reply.ready => {
+                Some(format!("node {id} is not ready: {}", reply.reason))
+            }
+            Some(_) => None,
+        }
+    };
+    rows.iter().filter_map(reason).collect()
+}
+
+/// What each voter's `[replication]` asks for, if they differ.
+pub(crate) fn differing_settings(rows: &[Row]) -> Vec<String> {
+    let voters = rows.iter().filter(|row| row.member.voter);
+    let replies = voters.filter_map(|row| row.reply.as_ref());
+    let replies = replies.filter(|reply| reply.configured_copies > 0);
+    let counts = |reply: &StatusReply| (reply.configured_copies, reply.configured_write_copies);
+    if replies.clone().map(counts).collect::<BTreeSet<_>>().len() < 2 {
+        return Vec::new();
+    }
+    let line = |reply: &StatusReply| {
+        let (copies, write_copies) = counts(reply);
+        let id = reply.node_id;
+        format!(
+            "[replication] differs: node {id} asks for copies {copies}, write_copies {write_copies}"
+        )
+    };
+    replies.map(line).collect()
+}
+
+/// The first broken images. Only nodes that report a loss are asked.
+pub(crate) async fn broken_images(
+    endpoints: &Endpoints,
+    first: &StatusReply,
+    rows: &[Row],
+) -> BrokenImages {
+    let newest = with_quorum(first, rows).unwrap_or(first);
+    let totals = newest.totals.unwrap_or_default();
+    let has_loss = totals.lost_blobs + totals.unavailable_blobs > 0;
+    let mut broken = BrokenImages::default();
+    for row in rows {
+        let is_damaged = row
+            .reply
+            .as_ref()
+            .is_some_and(|reply| reply.damaged_blobs > 0);
+        if is_damaged || (has_loss && row.member.id == newest.node_id) {
+            let added = match client::heal(&endpoints.at(&row.member.grpc_address)).await {
+                Ok(mut client) => broken.add(&mut client, 1).await.is_ok(),
+                Err(_) => false,
+            };
+            if !added {
+                broken.note_gap();
+            }
+        }
+    }
+    broken
+}
+
+/// The first of them, and where to find the rest.
+pub(crate) fn broken_lines(endpoints: &Endpoints, broken: &BrokenImages) -> Vec<String> {
+    let (mut lines, has_more) = broken.lines(IMAGES_SHOWN);
+    if has_more {
+        let command = endpoints.command("repair status");
+        lines.push(format!(
+            "more images may be broken; list them with `{command}`"
+        ));
+    }
+    lines
+}

@@ -1,0 +1,133 @@
+//! Blobs that cannot be read from any node, and the images that they break.
+
+use std::collections::BTreeSet;
+
+use oci::{Digest, RepositoryName, Tag};
+
+use super::copies::{blob_groups, blobs_of_groups_after};
+use super::repository_name;
+use crate::codec;
+use crate::ids::{NodeId, RepositoryId};
+use crate::key::{self, Reader, Table};
+use crate::placement::Topology;
+use crate::scan;
+use crate::view::{MetadataView, ViewError};
+
+/// How many blobs have no live copy. Condemned blobs do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// No node holds a copy.
+    pub lost_blobs: u64,
+    /// Only nodes that are down hold one.
+    pub unavailable_blobs: u64,
+}
+
+/// Counts them without reading any blob record.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn loss(view: &dyn MetadataView) -> Result<Loss, ViewError> {
+    let topology = Topology::load(view)?;
+    let mut loss = Loss::default();
+    for group in blob_groups(view)? {
+        if group.holders.is_empty() {
+            loss.lost_blobs += group.held.blobs;
+        } else if topology.live_copies(&group.holders) == 0 {
+            loss.unavailable_blobs += group.held.blobs;
+        }
+    }
+    Ok(loss)
+}
+
+/// The blobs that [`loss`] counts, by digest.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn blobs_without_live_copy(
+    view: &dyn MetadataView,
+    after: Option<&Digest>,
+    limit: usize,
+) -> Result<Vec<Digest>, ViewError> {
+    blobs_of_groups_after(view, after, limit, |topology, group| {
+        topology.live_copies(&group.holders) == 0
+    })
+}
+
+/// How many blobs have no counted copy on any of `nodes`.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn blobs_outside(view: &dyn MetadataView, nodes: &[NodeId]) -> Result<u64, ViewError> {
+    let groups = blob_groups(view)?.into_iter();
+    let outside = groups.filter(|group| !group.holders.iter().any(|node| nodes.contains(node)));
+    Ok(outside.map(|group| group.held.blobs).sum())
+}
+
+/// An image as a client names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ImageName {
+    /// Its repository.
+    pub repository: RepositoryName,
+    /// `None` for a manifest that has no tag and is in no index.
+    pub tag: Option<Tag>,
+    /// The manifest that the tag points to.
+    pub manifest: Digest,
+}
+
+impl std::fmt::Display for ImageName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.tag {
+            Some(tag) => write!(f, "{}:{tag}", self.repository),
+            None => write!(f, "{}@{}", self.repository, self.manifest),
+        }
+    }
+}
+
+/// Up to `limit` images that need a blob, directly or through an index.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn images_with(
+    view: &dyn MetadataView,
+    blob: &Digest,
+    limit: usize,
+) -> Result<Vec<ImageName>, ViewError> {
+    let mut next = parents(view, key::of_digest(Table::Edge, blob), limit)?;
+    let mut seen: BTreeSet<_> = next.iter().copied().collect();
+    let mut images = Vec::new();
+    while let Some((id, manifest)) = next.pop().filter(|_| images.len() < limit) {
+        let Some(repository) = repository_name(view, id)? else {
+            continue;
+        };
+        let mut tags = scan::page(view, &key::tags_of(id, &manifest), None, limit, |key, _| {
+            let mut parts = Reader::new(Table::TagOf, key)?;
+            let (_repository, _digest) = (parts.number()?, parts.digest()?);
+            Ok(Some(Some(codec::tag(parts.text()?)?)))
+        })?;
+        let indexes = parents(view, key::edges_of(&manifest, id), limit)?;
+        if tags.is_empty() && indexes.is_empty() {
+            tags.push(None);
+        }
+        next.extend(indexes.into_iter().filter(|index| seen.insert(*index)));
+        images.extend(tags.into_iter().map(|tag| ImageName {
+            repository: repository.clone(),
+            tag,
+            manifest,
+        }));
+    }
+    images.truncate(limit);
+    images.sort();
+    Ok(images)
+}
+
+fn parents(
+    view: &dyn MetadataView,
+    edges: Vec<u8>,
+    limit: usize,
+) -> Result<Vec<(RepositoryId, Digest)>, ViewError> {
+    scan::page(view, &edges, None, limit, |key, _| {
+        let mut parts = Reader::new(Table::Edge, key)?;
+        let _child = parts.digest()?;
+        Ok(Some((RepositoryId(parts.number()?), parts.digest()?)))
+    })
+}

@@ -1,0 +1,73 @@
+//! Blobs that no node can serve, as far as one directory can tell, and the images that they break.
+
+use std::collections::BTreeSet;
+
+use metadata::ids::NodeId;
+use metadata::query;
+use metadata::view::{MetadataView, ViewError};
+use oci::Digest;
+
+use super::directory::{Checked, LISTED};
+use super::report::Report;
+
+const PAGE: usize = 1000;
+
+pub(super) fn check(checked: &Checked, report: &mut Report) {
+    let path = checked.path();
+    let read = checked.state.read(|view| {
+        let lost = lost(view, checked.node_id(), &checked.whole)?;
+        Ok((lost, query::loss(view)?.unavailable_blobs))
+    });
+    let (findings, unavailable) = match read {
+        Ok(read) => read,
+        Err(error) => return report.error(&path, format!("state: {error}")),
+    };
+    for finding in findings {
+        // What follows in the log may count another copy.
+        if checked.is_behind {
+            report.warning(&path, finding);
+        } else {
+            report.error(&path, finding);
+        }
+    }
+    if unavailable > 0 {
+        let what = format!("{unavailable} blobs have copies only on nodes that are down");
+        report.warning(&path, what);
+    }
+}
+
+/// Reports the blobs that no other node holds and that are not intact here.
+fn lost(
+    view: &dyn MetadataView,
+    node: NodeId,
+    intact: &BTreeSet<Digest>,
+) -> Result<Vec<String>, ViewError> {
+    let (mut blobs, mut images, mut after) = (0, BTreeSet::new(), None);
+    loop {
+        let page = query::blobs_of_groups_after(view, after.as_ref(), PAGE, |_, group| {
+            group.holders.iter().all(|holder| *holder == node)
+        })?;
+        let Some(last) = page.last() else { break };
+        after = Some(*last);
+        for digest in page.iter().filter(|digest| !intact.contains(digest)) {
+            blobs += 1;
+            if images.len() <= LISTED {
+                images.extend(query::images_with(view, digest, LISTED + 1)?);
+            }
+        }
+    }
+    let listed = images.iter().take(LISTED);
+    let mut findings: Vec<String> = listed
+        .map(|image| format!("image {image} needs a lost blob"))
+        .collect();
+    if images.len() > LISTED {
+        findings
+            .push("more images need lost blobs; `clusterctl repair status` lists them".to_owned());
+    }
+    if blobs > 0 {
+        findings.push(format!(
+            "{blobs} blobs are lost: no node holds an intact copy"
+        ));
+    }
+    Ok(findings)
+}

@@ -1,0 +1,57 @@
+//! The commands of `argosy` that follow a lost quorum: `recover` and `salvage`.
+
+use std::process::ExitCode;
+
+use metadata::ids::NodeId;
+use node::config::Config;
+use node::remedy;
+
+pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
+    let lost = without.into_iter().map(NodeId).collect();
+    let recovered = match node::recover::run(config, &lost).await {
+        Ok(recovered) => recovered,
+        Err(error) => return fail(&error),
+    };
+    println!(
+        "node {} recovered as cluster {}, with everything through log entry {}",
+        config.raw.node.id, recovered.cluster_id, recovered.applied
+    );
+    println!("start the node.");
+    let elsewhere = recovered.elsewhere;
+    if elsewhere.blobs > 0 {
+        println!(
+            "{} blobs with {} bytes have no copy here. Run this for every other data directory that survived, those of \
+             edges too:",
+            elsewhere.blobs, elsewhere.bytes
+        );
+        println!("    {}", remedy::salvage(config));
+        println!("`clusterctl backup fill --from URL` supplies the rest from a backup store.");
+    }
+    println!(
+        "then remove the old members; `clusterctl repair status` lists the images that stay broken:"
+    );
+    for lost in recovered.lost {
+        println!("    {}", remedy::give_up(config, lost));
+    }
+    ExitCode::SUCCESS
+}
+
+pub(crate) async fn salvage(config: &Config, to: &str) -> ExitCode {
+    let warn = |problem| eprintln!("argosy: {problem}");
+    let report = match node::salvage::run(config, to, warn).await {
+        Ok(report) => report,
+        Err(error) => return fail(&error),
+    };
+    println!(
+        "salvaged {} blobs with {} bytes; {} failed, and {} lost blobs are not in this directory",
+        report.blobs, report.bytes, report.failed, report.absent
+    );
+    ExitCode::from(u8::from(
+        report.failed > 0 || (report.lacks_index && report.absent > 0),
+    ))
+}
+
+fn fail(error: &dyn std::error::Error) -> ExitCode {
+    eprintln!("argosy: {error}");
+    ExitCode::FAILURE
+}
