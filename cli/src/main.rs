@@ -25,8 +25,8 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use access::Access;
 use client::CommandError;
 use commands::{
-    backup, certs, check, gc, health, help, init, leader, manifest, member, placement, recover,
-    repair, scrub, status, tag,
+    backup, certs, check, gc, health, help, init, leader, manifest, member, placement, rebalance,
+    recover, repair, scrub, status, tag,
 };
 use output::Format;
 
@@ -82,6 +82,9 @@ enum Command {
     /// Manage and verify blob placement rules.
     #[command(subcommand)]
     Placement(placement::Command),
+    /// Spread existing blobs onto new nodes.
+    #[command(subcommand)]
+    Rebalance(rebalance::Command),
     /// Show the repair status of under-replicated blobs.
     #[command(subcommand)]
     Repair(repair::Command),
@@ -134,6 +137,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,
         Command::Backup(command) => backup::run(nodes, output, command).await,
         Command::Placement(command) => placement::run(&nodes()?, command, output).await,
+        Command::Rebalance(command) => rebalance::run(&nodes()?, command, output).await,
         Command::Repair(command) => repair::run(&nodes()?, command, output).await,
         Command::Scrub(command) => scrub::run(&nodes()?, command, output).await,
         Command::Completions { shell } => {

@@ -108,6 +108,7 @@ fn replication_options(config: &Config) -> ReplicationOptions {
         copies_timeout: Duration::from_millis(raw.replication.copies_timeout_ms),
         repair_bytes_per_second: raw.repair.bytes_per_second,
         repair_busy_bytes_per_second: raw.repair.busy_bytes_per_second,
+        rebalance_bytes_per_second: raw.repair.rebalance_bytes_per_second,
         ..ReplicationOptions::default()
     }
 }

@@ -64,6 +64,7 @@ pub struct Replication {
     placements: Placements,
     /// Of all copies that nobody reads, together.
     repair_pacer: Pacer,
+    rebalance_pacer: Pacer,
     /// Bytes of memory left for copies that go on after their commit.
     straggler_memory: Semaphore,
 }
@@ -81,6 +82,7 @@ impl Replication {
         let fetches = Fetches::new(options.fetches_max);
         let cache = Cache::new(log.clone(), blobs.clone(), options.cache_max_bytes);
         let repair_pacer = Pacer::new(options.repair_bytes_per_second);
+        let rebalance_pacer = Pacer::new(options.rebalance_bytes_per_second);
         let straggler_memory = Semaphore::new(options.straggler_memory_bytes);
         let placements = Placements::start(log.clone(), options.propose_timeout, &shutdown);
         let replication = Arc::new(Replication {
@@ -94,6 +96,7 @@ impl Replication {
             repair_tickets: RepairTickets::default(),
             placements,
             repair_pacer,
+            rebalance_pacer,
             straggler_memory,
         });
         let cleaner = replication.clone();

@@ -45,6 +45,8 @@ pub struct ReplicationOptions {
     /// How fast while it or their source serves clients; each copy counts 64 KiB more for its start. 0: no other limit.
     /// Default 32 MiB.
     pub repair_busy_bytes_per_second: u64,
+    /// How fast it makes copies for rebalancing, within the two limits above; 0: no other limit. Default 32 MiB.
+    pub rebalance_bytes_per_second: u64,
     /// Lifetime of the ticket of a copy that is kept, in log time. Default 10 min.
     pub repair_ttl_ms: u64,
     /// How long a proposal of replication may take. Default 10 s.
@@ -69,6 +71,7 @@ impl Default for ReplicationOptions {
             cache_max_bytes: 0,
             repair_bytes_per_second: 0,
             repair_busy_bytes_per_second: 32 << 20,
+            rebalance_bytes_per_second: 32 << 20,
             repair_ttl_ms: 600_000,
             propose_timeout: Duration::from_secs(10),
         }

@@ -19,6 +19,8 @@ pub struct RepairSection {
     pub bytes_per_second: u64,
     /// How fast while it or the node they come from serves clients; 0: no other limit.
     pub busy_bytes_per_second: u64,
+    /// How fast it makes copies for `clusterctl rebalance`, within the two limits above; 0: no other limit.
+    pub rebalance_bytes_per_second: u64,
     /// A node silent for this long is suspect.
     pub suspect_after_ms: u64,
     /// A node silent for this long (log time) is down: its copies do not count any more.
@@ -38,6 +40,7 @@ impl Default for RepairSection {
             parallel: 4,
             bytes_per_second: 0,
             busy_bytes_per_second: 32 << 20,
+            rebalance_bytes_per_second: 32 << 20,
             suspect_after_ms: 30_000,
             down_after_ms: 600_000,
             trim_delay_ms: 3_600_000,

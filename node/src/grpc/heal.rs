@@ -168,6 +168,30 @@ impl Heal for HealFront {
         Ok(Response::new(wire::CountOutsideReply { blobs }))
     }
 
+    async fn rebalance(
+        &self,
+        request: Request<wire::RebalanceRequest>,
+    ) -> Result<Response<wire::RebalanceReply>, Status> {
+        let failed = |error: registry::RegistryError| Status::internal(error.to_string());
+        if let Some(is_running) = request.into_inner().running {
+            self.registry
+                .set_rebalancing(is_running)
+                .await
+                .map_err(failed)?;
+        }
+        let status = self.registry.rebalance_status().await.map_err(failed)?;
+        Ok(Response::new(wire::RebalanceReply {
+            node_id: self.node.0,
+            running: status.is_running,
+            held_bytes: status.held_bytes,
+            share_bytes: status.share_bytes,
+            moved_blobs: status.counts.moved_blobs,
+            moved_bytes: status.counts.moved_bytes,
+            failed: status.counts.failed,
+            surplus_copies: status.surplus_copies,
+        }))
+    }
+
     async fn start_scrub(
         &self,
         _request: Request<wire::StartScrubRequest>,

@@ -5,6 +5,7 @@
 //! watch    leader: nodes that stay silent become Down, nodes that answer again become Up
 //! repair   every node: fetches the missing copies that are its own to make (planner decides)
 //! trim     every node: drops its copies that are too many for a while, or where they must not be
+//! rebalance  every node, on request: takes over copies until it holds its share
 //! recount  leader: counts links anew when repositories got another rule of placement
 //! check    every node, soon after its start and then hourly: placements against the directory
 //! scrub    every node, fortnightly: every blob and manifest against its digest
@@ -18,6 +19,7 @@ mod check;
 mod damage;
 mod loss;
 mod planner;
+mod rebalance;
 mod recount;
 mod repair;
 mod scrub;
@@ -39,6 +41,7 @@ use crate::Registry;
 use crate::options::HealOptions;
 pub use loss::{LossKind, LossPage, LostBlob};
 use planner::Planner;
+pub use rebalance::{RebalanceCounts, RebalanceStatus};
 pub use status::{HealCounts, NodeHealth, RepairStatus, ScrubStatus};
 use trim::Surplus;
 use watch::Watch;
@@ -68,6 +71,7 @@ struct Memory {
     /// Manifests whose bytes in the state of this node do not match their digest.
     damaged_manifests: BTreeSet<Digest>,
     surplus: Surplus,
+    rebalance: RebalanceCounts,
     /// Silent nodes, as this node sees them while it leads.
     silent: BTreeMap<NodeId, Duration>,
     /// When the directory is compared with the state next, and when it was last.
@@ -110,6 +114,9 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     });
     every(registry, "surplus copies", round, |registry| {
         Box::pin(async move { registry.trim_surplus().await })
+    });
+    every(registry, "rebalance", round, |registry| {
+        Box::pin(async move { registry.rebalance_if_wanted().await })
     });
     every(registry, "placement rules", round, |registry| {
         Box::pin(async move { registry.recount_links().await })

@@ -188,6 +188,20 @@ impl Replication {
         reader.kept().await
     }
 
+    /// [`Replication::copy_here`] for a blob that has all its copies, so that another holder can drop its own.
+    ///
+    /// # Errors
+    /// As [`Replication::copy_here`].
+    pub async fn move_here(
+        self: &Arc<Self>,
+        digest: &Digest,
+        size_bytes: u64,
+        holders: Vec<NodeId>,
+    ) -> Result<(), ReplicationError> {
+        let reader = self.follow(*digest, size_bytes, holders, Purpose::Rebalance);
+        reader.kept().await
+    }
+
     /// A reader with a stream of its own, and nothing on the disk.
     fn pass_on(
         self: &Arc<Self>,

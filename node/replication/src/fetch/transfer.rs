@@ -39,6 +39,8 @@ pub(super) enum Purpose {
     Read,
     /// For a copy that is missing. It keeps to a pace while nobody else reads it.
     Repair,
+    /// For a copy that will replace another node's. Paced like a repair, and by a rate of its own.
+    Rebalance,
 }
 
 /// Why the bytes of a transfer stay on this node.
@@ -91,6 +93,7 @@ impl Transfer {
             Err(failure) => return self.fail(failure),
         };
         match self.receive(&mut staged).await {
+            Ok(()) if self.purpose == Purpose::Rebalance => self.keep(staged, Keep::Counted).await,
             Ok(()) => match keep_of(&self.replication, &self.digest) {
                 Some(keep) => self.keep(staged, keep).await,
                 None => self.serve_unkept(staged).await,
@@ -146,7 +149,7 @@ impl Transfer {
                 return Err(match self.purpose {
                     // Clients do not wait for the copies of others: each has a stream of its own.
                     Purpose::Read => Failure::NoSpace,
-                    Purpose::Repair => Failure::NoSource,
+                    Purpose::Repair | Purpose::Rebalance => Failure::NoSource,
                 });
             }
         };
@@ -198,7 +201,7 @@ impl Transfer {
         let replication = self.replication.clone();
         let flow = match self.purpose {
             Purpose::Read => Flow::Eager,
-            Purpose::Repair => Flow::Paced,
+            Purpose::Repair | Purpose::Rebalance => Flow::Paced,
         };
         let fetched = replication.fetch_from(
             node,
@@ -236,9 +239,13 @@ impl Transfer {
     }
 
     async fn keep_pace(&self, source: NodeId, bytes: u64) {
-        if self.purpose == Purpose::Repair && self.state.receiver_count() <= 1 {
-            self.replication.keep_pace(source, bytes).await;
+        if self.purpose == Purpose::Read || self.state.receiver_count() > 1 {
+            return;
         }
+        if self.purpose == Purpose::Rebalance {
+            self.replication.rebalance_pacer.take(bytes).await;
+        }
+        self.replication.keep_pace(source, bytes).await;
     }
 
     async fn verify(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
