@@ -21,6 +21,7 @@ mod lock;
 mod place;
 mod progress;
 mod restore;
+mod s3;
 mod send;
 mod source;
 mod verify;

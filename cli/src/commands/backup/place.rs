@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{
-    BackoffConfig, ClientConfigKey, Error, GetResultPayload, MultipartUpload, ObjectStore,
-    ObjectStoreExt as _, RetryConfig,
-};
+use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt as _};
 
 use tokio_util::io::ReaderStream;
 
+use super::s3::bucket;
 use crate::client::CommandError;
 
 /// Bytes of one read of a file.
@@ -26,12 +22,6 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// Parts of a large object; S3 takes none below 5 MiB, and no more than 10,000.
 const PART_BYTES: usize = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
-/// How often a store that does not answer is asked again, and how long it may say nothing.
-const RETRIES: usize = 4;
-const SILENCE: &str = "30s";
-/// The client ends a request after half a minute unless it is told otherwise, in the middle of a blob too.
-const READ: Duration = Duration::from_secs(7 * 24 * 3600);
-const READ_TEXT: &str = "7days";
 /// What is shown of an error: some stores answer with a page of markup.
 const ERROR_CHARACTERS: usize = 600;
 
@@ -321,30 +311,15 @@ fn prefix_of(url: &str) -> Result<Path, CommandError> {
     Ok(Path::from(prefix))
 }
 
-fn bucket(url: &str) -> Result<impl ObjectStore, Error> {
-    let builder = AmazonS3Builder::from_env().with_url(url);
-    let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-        .iter()
-        .find_map(|name| std::env::var(name).ok());
-    // Whoever writes http:// means it.
-    let is_plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-    let client = AmazonS3ConfigKey::Client;
-    let retry = RetryConfig {
-        backoff: BackoffConfig::default(),
-        max_retries: RETRIES,
-        retry_timeout: READ,
-    };
-    builder
-        .with_allow_http(is_plain)
-        .with_config(client(ClientConfigKey::Timeout), READ_TEXT)
-        .with_config(client(ClientConfigKey::ReadTimeout), SILENCE)
-        .with_retry(retry)
-        .build()
-}
-
 /// The causes of an error on one line, without what repeats.
 fn in_a_line(error: &Error) -> String {
-    let text = error.to_string();
+    let mut text = error.to_string();
+    for cause in std::iter::successors(std::error::Error::source(error), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
     let words: Vec<&str> = text.split_whitespace().collect();
     let line = words.join(" ");
     match line.char_indices().nth(ERROR_CHARACTERS) {
