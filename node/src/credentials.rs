@@ -117,6 +117,33 @@ pub fn check(config: &Config) -> Result<(), StartupError> {
     }
 }
 
+/// Reads the files that a start would read, without creating a secret or redeeming a token.
+pub(crate) fn check_files(config: &Config) -> Result<(), StartupError> {
+    check(config)?;
+    let cluster = &config.raw.cluster;
+    let file = secret_file(config, &config.raw.node.data_dir);
+    if has_own_authority(config) {
+        LiveCredentials::new(own_certificates(config)?)?;
+    } else if !cluster.secret_file.as_os_str().is_empty() || file.exists() {
+        ClusterSecret::load(&file)?;
+    } else if !cluster.join_token_file.as_os_str().is_empty() {
+        read_token(&cluster.join_token_file, config.raw.node.id)?;
+    }
+    Ok(())
+}
+
+fn read_token(file: &Path, node: u64) -> Result<(String, JoinToken), StartupError> {
+    let text = JoinToken::load(file)?;
+    let token = JoinToken::read(&text).map_err(|error| StartupError::Join(error.to_string()))?;
+    if token.node != node {
+        let of = token.node;
+        return Err(StartupError::Join(format!(
+            "the token is for node {of}, this is node {node}"
+        )));
+    }
+    Ok((text, token))
+}
+
 async fn secret_of(config: &Config, disk_id: &str) -> Result<ClusterSecret, StartupError> {
     check(config)?;
     let raw = &config.raw;
@@ -136,14 +163,7 @@ async fn secret_of(config: &Config, disk_id: &str) -> Result<ClusterSecret, Star
 /// Gives the token back for the secret. The name of the data directory makes it a request that may be repeated: by a node
 /// that got no answer, or lost it in a crash, and by nobody else.
 async fn join(file: &Path, node: u64, disk_id: &str) -> Result<ClusterSecret, StartupError> {
-    let text = JoinToken::load(file)?;
-    let token = JoinToken::read(&text).map_err(|error| StartupError::Join(error.to_string()))?;
-    if token.node != node {
-        let of = token.node;
-        return Err(StartupError::Join(format!(
-            "the token is for node {of}, this is node {node}"
-        )));
-    }
+    let (text, token) = read_token(file, node)?;
     let request = RedeemRequest {
         token: text,
         disk_id: disk_id.to_owned(),

@@ -18,6 +18,7 @@ pub mod grpc;
 pub mod http;
 mod local_socket;
 mod metrics;
+pub mod preflight;
 pub mod readiness;
 pub mod recover;
 pub mod remedy;

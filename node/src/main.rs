@@ -16,7 +16,7 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use node::assemble::{Node, StartupError};
 use node::config::{self, ConfigError, Loaded};
 use node::fsck::FsckOptions;
-use node::{credentials, remedy};
+use node::{preflight, remedy};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long threads that wait for a disk may hold up the end of the process.
@@ -125,7 +125,7 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Validate the configuration.
+    /// Validate the configuration, and the files and addresses that it names. Run it where the node runs.
     Check(Settings),
     /// Print every setting and its source.
     Show(Settings),
@@ -285,7 +285,10 @@ fn refuse_arguments(error: &clap::Error) -> ExitCode {
 }
 
 fn check(loaded: &Loaded) -> ExitCode {
-    match credentials::check(&loaded.config) {
+    for warning in &loaded.warnings {
+        eprintln!("argosy: {warning}");
+    }
+    match preflight::check(&loaded.config) {
         Ok(()) => {
             println!("the configuration is valid");
             let members = loaded.config.raw.cluster.members.len();
@@ -377,6 +380,9 @@ fn print_repair(error: &StartupError, loaded: &Loaded) {
 }
 
 async fn run(loaded: &Loaded) -> Result<(), StartupError> {
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
     let mut terminate = signal(SignalKind::terminate()).map_err(StartupError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(StartupError::Signals)?;
     // A start may wait for other nodes. One that is cut off is finished by the next.

@@ -6,7 +6,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt;
 use tracing_subscriber::prelude::*;
 
-use crate::config::{LogFormat, TelemetrySection};
+use crate::config::{LogFormat, TelemetrySection, log_filter};
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +25,7 @@ const LIBRARIES: &str = "openraft=error,openraft::raft::raft_inner=off,\
 
 /// The configured level, which may name libraries, too.
 fn filter(level: &str) -> Result<EnvFilter, FilterError> {
+    let level = log_filter::normalized(level).map_err(FilterError)?;
     EnvFilter::try_new(format!("{LIBRARIES},{level}"))
         .map_err(|error| FilterError(error.to_string()))
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use metadata::profile::MAX_PLACE_BYTES;
 
-use super::{Config, RawConfig, edge, heal};
+use super::{Config, RawConfig, edge, heal, log_filter};
 
 /// Largest `limits.manifest_max_bytes`: a manifest must fit one log entry and one gRPC message.
 const MANIFEST_CEILING_BYTES: u64 = 8 << 20;
@@ -80,6 +80,9 @@ impl TryFrom<RawConfig> for Config {
         check_limits(&raw)?;
         check_external_url(&raw.http.external_url)?;
         check_times(&raw)?;
+        if let Err(message) = log_filter::normalized(&raw.telemetry.level) {
+            return invalid("telemetry", "level", message);
+        }
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
         let prefetch = edge::check(&raw)?;

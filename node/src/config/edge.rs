@@ -5,6 +5,7 @@ use registry::gc::RepositoryPattern;
 use serde::{Deserialize, Serialize};
 
 use super::check::{ConfigError, invalid};
+use super::values;
 use super::{BlobDuty, RawConfig};
 
 /// `[edge]`
@@ -12,6 +13,7 @@ use super::{BlobDuty, RawConfig};
 #[serde(default, deny_unknown_fields)]
 pub struct EdgeSection {
     /// Repositories whose images an edge fetches as soon as a tag points to them; `*` stands for any characters.
+    #[serde(deserialize_with = "values::list")]
     pub prefetch: Vec<String>,
     /// Blobs it fetches so at once.
     pub prefetch_parallel: usize,

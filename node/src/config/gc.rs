@@ -8,32 +8,42 @@ use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
 use super::check::invalid;
+use super::values;
 
 /// `[gc]`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GcSection {
     /// Whether this node collects by itself while it leads. `clusterctl gc run` works either way.
+    #[serde(deserialize_with = "values::flag")]
     pub enabled: bool,
     /// Between two rounds.
+    #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
     /// How long a blob that no manifest names stays in its repository (log time).
+    #[serde(deserialize_with = "values::millis")]
     pub grace_ms: u64,
     /// How long a blob that no repository has waits before it is condemned (log time).
+    #[serde(deserialize_with = "values::millis")]
     pub condemn_delay_ms: u64,
     /// How long a condemned blob waits before it is deleted (log time).
+    #[serde(deserialize_with = "values::millis")]
     pub quarantine_ms: u64,
     /// How long a deleted tag or manifest can be restored (log time).
+    #[serde(deserialize_with = "values::millis")]
     pub undelete_ms: u64,
     /// Items that one log entry of garbage collection may handle.
     pub step_budget: u32,
     /// Shortest time between two scans of all manifests that confirm what is about to be deleted.
+    #[serde(deserialize_with = "values::millis")]
     pub verify_interval_ms: u64,
     /// Between two walks over the blobs of this node.
+    #[serde(deserialize_with = "values::millis")]
     pub walk_interval_ms: u64,
     /// Repositories whose untagged manifests are deleted. None unless named.
     pub untagged: Vec<Untagged>,
     /// Whether untagged manifests that referred to a deleted one, such as signatures, are deleted after `grace_ms`.
+    #[serde(deserialize_with = "values::flag")]
     pub referrers: bool,
 }
 
@@ -44,6 +54,7 @@ pub struct Untagged {
     /// Repository names; `*` stands for any characters, `/` included.
     pub pattern: String,
     /// How long a manifest must have been without a tag (log time).
+    #[serde(deserialize_with = "values::millis")]
     pub min_age_ms: u64,
 }
 

@@ -6,30 +6,40 @@ use registry::HealOptions;
 use serde::{Deserialize, Serialize};
 
 use super::check::{ConfigError, invalid};
+use super::values;
 
 /// `[repair]`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RepairSection {
     /// Between two looks at what is missing, too many or silent.
+    #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
     /// Copies this node makes at once; of up to 256 KiB eight in the place of one.
     pub parallel: usize,
     /// How fast it makes them while no client waits for them; 0: no limit.
+    #[serde(deserialize_with = "values::bytes")]
     pub bytes_per_second: u64,
     /// How fast while it or the node they come from serves clients; 0: no other limit.
+    #[serde(deserialize_with = "values::bytes")]
     pub busy_bytes_per_second: u64,
     /// How fast it makes copies for `clusterctl rebalance`, within the two limits above; 0: no other limit.
+    #[serde(deserialize_with = "values::bytes")]
     pub rebalance_bytes_per_second: u64,
     /// A node silent for this long is suspect.
+    #[serde(deserialize_with = "values::millis")]
     pub suspect_after_ms: u64,
     /// A node silent for this long (log time) is down: its copies do not count any more.
+    #[serde(deserialize_with = "values::millis")]
     pub down_after_ms: u64,
     /// A blob has too many copies for this long (log time) before one is dropped.
+    #[serde(deserialize_with = "values::millis")]
     pub trim_delay_ms: u64,
     /// Between two comparisons of the blob directory with the state.
+    #[serde(deserialize_with = "values::millis")]
     pub check_interval_ms: u64,
     /// The first one after a start comes between this and twice this time later, if not earlier by `check_interval_ms`.
+    #[serde(deserialize_with = "values::millis")]
     pub check_first_ms: u64,
 }
 
@@ -55,8 +65,10 @@ impl Default for RepairSection {
 #[serde(default, deny_unknown_fields)]
 pub struct ScrubSection {
     /// Between the starts of two scrubs.
+    #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
     /// How fast a scrub reads; 0: no limit.
+    #[serde(deserialize_with = "values::bytes")]
     pub bytes_per_second: u64,
 }
 

@@ -45,6 +45,8 @@ pub struct Loaded {
     pub config: Config,
     /// `section.key` to its source.
     pub sources: BTreeMap<String, Source>,
+    /// About variables that look like settings and are ignored.
+    pub warnings: Vec<String>,
 }
 
 /// Reads all layers. `environment` is every variable of the process; `flags` are `(flag name, section.key, value)`.
@@ -63,10 +65,10 @@ pub fn load(
             }
         }
     }
-    let mut variables: Vec<(String, String)> = environment
+    let (mut variables, others): (Vec<_>, Vec<_>) = environment
         .into_iter()
-        .filter(|(name, _)| name.starts_with(PREFIX))
-        .collect();
+        .partition(|(name, _)| name.starts_with(PREFIX));
+    let warnings = others.iter().filter_map(|(name, _)| misspelled(name));
     variables.sort();
     for (name, value) in variables {
         let path = name[PREFIX.len()..].to_lowercase().replacen("__", ".", 1);
@@ -85,7 +87,21 @@ pub fn load(
     Ok(Loaded {
         config: Config::try_from(raw)?,
         sources,
+        warnings: warnings.collect(),
     })
+}
+
+/// A warning if the name differs from a setting's only by underscores or case.
+fn misspelled(name: &str) -> Option<String> {
+    let letters = |name: &str| name.replace('_', "").to_uppercase();
+    let given = Some(letters(name)).filter(|given| given.starts_with(&letters(PREFIX)))?;
+    let sections = Table::try_from(RawConfig::default()).ok()?;
+    let mut variables = sections.iter().flat_map(|(section, keys)| {
+        let keys = keys.as_table().into_iter().flat_map(Table::keys);
+        keys.map(move |key| format!("{PREFIX}{section}__{key}").to_uppercase())
+    });
+    let meant = variables.find(|variable| letters(variable) == given)?;
+    Some(format!("{name} is ignored; did you mean {meant}?"))
 }
 
 /// What is wrong, and for a key that is gone what to write instead.
@@ -104,12 +120,13 @@ fn read_file(path: &Path) -> Result<Table, ConfigError> {
         path: path.to_owned(),
         source,
     })?;
+    let text = text.trim_start_matches('\u{feff}');
     let syntax = |error: toml::de::Error| ConfigError::Syntax {
         path: path.to_owned(),
         message: explained(error.to_string()),
     };
-    toml::from_str::<RawConfig>(&text).map_err(syntax)?;
-    toml::from_str::<Table>(&text).map_err(syntax)
+    toml::from_str::<RawConfig>(text).map_err(syntax)?;
+    toml::from_str::<Table>(text).map_err(syntax)
 }
 
 /// Sets `section.key` and checks at once that the result still deserialises, so that the culprit is named.

@@ -6,20 +6,24 @@ mod check;
 mod edge;
 mod gc;
 mod heal;
+mod limits;
 mod load;
+pub(crate) mod log_filter;
 mod sections;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub use check::ConfigError;
 pub use edge::EdgeSection;
 pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
+pub use limits::LimitsSection;
 pub use load::{Loaded, Source, load};
 pub use sections::{
-    BlobDuty, ClusterSection, GrpcSection, HttpSection, LimitsSection, LogFormat, Member,
-    NodeSection, RaftSection, RawConfig, ReadLevel, RegistrySection, ReplicationSection,
-    StorageSection, TelemetrySection,
+    BlobDuty, ClusterSection, GrpcSection, HttpSection, LogFormat, Member, NodeSection,
+    RaftSection, RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
+    TelemetrySection,
 };
 
 use metadata::profile::NodeProfile;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::edge::EdgeSection;
 use super::gc::GcSection;
 use super::heal::{RepairSection, ScrubSection};
+use super::limits::LimitsSection;
+use super::values;
 
 /// The file as written, defaults filled in.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -55,8 +57,10 @@ pub struct NodeSection {
     /// What fails together with it; empty: nothing.
     pub zone: String,
     /// What it does with blobs.
+    #[serde(deserialize_with = "values::choice")]
     pub blobs: BlobDuty,
     /// Its share of the copies; 0: the size of the file system.
+    #[serde(deserialize_with = "values::bytes")]
     pub capacity_bytes: u64,
 }
 
@@ -91,10 +95,12 @@ impl Default for NodeSection {
 #[serde(default, deny_unknown_fields)]
 pub struct HttpSection {
     /// Address and port to listen on.
+    #[serde(deserialize_with = "values::listen")]
     pub listen: String,
     /// `host:port` told to others; empty: the listen address, and when that is 0.0.0.0 the host of the gRPC address.
     pub advertise: String,
     /// Send complete URLs in `Location`, built from the request's `Host` and forwarding headers.
+    #[serde(deserialize_with = "values::flag")]
     pub absolute_urls: bool,
     /// Send complete URLs under this scheme and host instead; empty: none.
     pub external_url: String,
@@ -116,6 +122,7 @@ impl Default for HttpSection {
 #[serde(default, deny_unknown_fields)]
 pub struct GrpcSection {
     /// Address and port to listen on.
+    #[serde(deserialize_with = "values::listen")]
     pub listen: String,
     /// `host:port` told to other nodes; empty: the listen address, and when that is 0.0.0.0 the one in `cluster.members`. A
     /// node that listens on 0.0.0.0 and waits to be added has to say it here.
@@ -149,8 +156,10 @@ impl Default for GrpcSection {
 pub struct ClusterSection {
     /// The first members. Empty: this node is a cluster of one. Once the cluster exists, only the addresses count:
     /// this node reaches the others there, whatever they advertise.
+    #[serde(deserialize_with = "values::list")]
     pub members: Vec<Member>,
     /// Wait for `clusterctl init` (or for being added) instead of starting the cluster from `members`.
+    #[serde(deserialize_with = "values::flag")]
     pub wait_for_init: bool,
     /// The secret of the cluster, the same on every node. Empty: `secret` in the data directory, made at the first start
     /// of a node that is a cluster of one.
@@ -177,29 +186,49 @@ pub struct Member {
     pub grpc: String,
 }
 
+/// `ID=HOST:PORT`, as `clusterctl` takes it.
+impl std::str::FromStr for Member {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Member, String> {
+        let member = text.split_once('=').and_then(|(id, grpc)| {
+            let (id, grpc) = (id.trim().parse().ok()?, grpc.trim().to_owned());
+            Some(Member { id, grpc })
+        });
+        member.ok_or_else(|| format!("expected ID=HOST:PORT, not {text:?}"))
+    }
+}
+
 /// `[raft]`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftSection {
     /// The leader is heard at least this often.
+    #[serde(deserialize_with = "values::millis")]
     pub heartbeat_ms: u64,
     /// A follower that hears nothing for `election_max_ms`, and then for a random time from here …
+    #[serde(deserialize_with = "values::millis")]
     pub election_min_ms: u64,
     /// … to here, calls an election.
+    #[serde(deserialize_with = "values::millis")]
     pub election_max_ms: u64,
     /// Log entries between two state snapshots.
     pub snapshot_entries: u64,
     /// Log entries kept behind a snapshot, so that a short absence needs no snapshot.
     pub keep_entries: u64,
     /// Bytes of log entries after which older ones are dropped, however few they are.
+    #[serde(deserialize_with = "values::bytes")]
     pub log_max_bytes: u64,
     /// A state that is sent to another node goes on where it broke off for so long; then both sides forget it.
+    #[serde(deserialize_with = "values::millis")]
     pub snapshot_resume_ms: u64,
     /// A node whose applied index is further behind is not ready.
     pub ready_lag_entries: u64,
     /// A node whose log takes longer to sync is not ready and gives leadership away: its disk hangs.
+    #[serde(deserialize_with = "values::millis")]
     pub sync_max_ms: u64,
     /// Between two ticks of log time, by which everything expires.
+    #[serde(deserialize_with = "values::millis")]
     pub tick_ms: u64,
 }
 
@@ -225,22 +254,31 @@ impl Default for RaftSection {
 #[serde(default, deny_unknown_fields)]
 pub struct StorageSection {
     /// Blobs up to this size live in the local index instead of a file each.
+    #[serde(deserialize_with = "values::bytes")]
     pub inline_max_bytes: u64,
     /// Bytes of unfinished small uploads in memory, all together; beyond it they go to files.
+    #[serde(deserialize_with = "values::bytes")]
     pub inline_memory_bytes: u64,
     /// Uploads are refused when less space than this is free; 0: 256 MiB or 1 %, whichever is smaller.
+    #[serde(deserialize_with = "values::bytes")]
     pub min_free_bytes: u64,
     /// Put aside in the Raft directory, and given up when the disk is full, so that deletes still work; 0: none.
+    #[serde(deserialize_with = "values::bytes")]
     pub reserve_bytes: u64,
     /// How long the files of deleted blobs stay in the trash; 0: no trash.
+    #[serde(deserialize_with = "values::millis")]
     pub trash_ttl_ms: u64,
     /// Most that the trash holds.
+    #[serde(deserialize_with = "values::bytes")]
     pub trash_max_bytes: u64,
     /// Most that damaged copies may take in quarantine.
+    #[serde(deserialize_with = "values::bytes")]
     pub quarantine_max_bytes: u64,
     /// Most that an edge keeps of what was read or pushed through it.
+    #[serde(deserialize_with = "values::bytes")]
     pub cache_max_bytes: u64,
     /// Block cache of the replicated state.
+    #[serde(deserialize_with = "values::bytes")]
     pub state_cache_bytes: u64,
 }
 
@@ -270,8 +308,10 @@ pub struct ReplicationSection {
     /// consensus survives.
     pub write_copies: u32,
     /// Accept a W that does not survive the losses that consensus survives.
+    #[serde(deserialize_with = "values::flag")]
     pub allow_weak_durability: bool,
     /// How long a push waits for W copies.
+    #[serde(deserialize_with = "values::millis")]
     pub copies_timeout_ms: u64,
 }
 
@@ -291,26 +331,36 @@ impl Default for ReplicationSection {
 #[serde(default, deny_unknown_fields)]
 pub struct RegistrySection {
     /// Whether tags, manifests and blobs can be deleted; otherwise 405.
+    #[serde(deserialize_with = "values::flag")]
     pub deletes_enabled: bool,
     /// Refuse every push and delete with 405. Of a whole cluster when every node has it.
+    #[serde(deserialize_with = "values::flag")]
     pub read_only: bool,
     /// Accept an index whose manifests are not all in the repository.
+    #[serde(deserialize_with = "values::flag")]
     pub sparse_indexes: bool,
     /// How new answers to reads are, where the request does not say: `linearizable`, `available`, `bounded` or `local`.
+    #[serde(deserialize_with = "values::choice")]
     pub read_level: ReadLevel,
     /// `bounded`: everything acknowledged until this long before the answer is in it.
+    #[serde(deserialize_with = "values::millis")]
     pub bounded_ms: u64,
     /// `bounded`: at most so many entries that this node knows of are missing in it.
     pub bounded_entries: u64,
     /// `available`: the oldest state that is served without a quorum; 0: any.
+    #[serde(deserialize_with = "values::millis")]
     pub available_max_age_ms: u64,
     /// Whether a request may ask for a weaker level, or wider bounds, than configured.
+    #[serde(deserialize_with = "values::flag")]
     pub weaker_reads: bool,
     /// Blobs are served without a quorum for this long after the last answer of one; 0: not at all.
+    #[serde(deserialize_with = "values::millis")]
     pub offline_reads_ms: u64,
     /// An upload session without bytes for this long (log time) is dropped.
+    #[serde(deserialize_with = "values::millis")]
     pub upload_ttl_ms: u64,
     /// Announced as `OCI-Chunk-Min-Length`; 0: not announced. Smaller chunks are accepted all the same.
+    #[serde(deserialize_with = "values::bytes")]
     pub chunk_min_bytes: u64,
 }
 
@@ -346,63 +396,12 @@ pub enum ReadLevel {
     Available,
 }
 
-/// `[limits]`
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LimitsSection {
-    /// Largest manifest; larger ones get 413. At most 8 MiB.
-    pub manifest_max_bytes: u64,
-    /// Largest blob; an upload that outgrows it ends with 413. 0: no limit.
-    pub blob_max_bytes: u64,
-    /// Largest page of a list; larger wishes are clamped.
-    pub page_max: usize,
-    /// Memory for pages of lists that nobody changed since they were made; 0: none is kept.
-    pub list_cache_bytes: usize,
-    /// Memory for everything buffered on behalf of requests; beyond it they wait, then get 429.
-    pub request_memory_bytes: usize,
-    /// Open upload sessions with bytes on this node; more get 429.
-    pub uploads_max: usize,
-    /// HTTP connections; more get 503. Fewer when the limit of file descriptors is low.
-    pub connections_max: usize,
-    /// Names and values of the headers of a request, in bytes; more get 431.
-    pub header_max_bytes: usize,
-    /// A request's head must arrive within this time.
-    pub header_timeout_ms: u64,
-    /// How long a request waits for consensus before 503.
-    pub request_deadline_ms: u64,
-    /// A body that brings no byte for this long is cut off.
-    pub body_idle_ms: u64,
-    /// A stopping node is not ready, but still accepts, for this long: load balancers need to notice.
-    pub stop_notice_ms: u64,
-    /// How long a stopping node then waits for requests and uploads in flight.
-    pub drain_ms: u64,
-}
-
-impl Default for LimitsSection {
-    fn default() -> Self {
-        LimitsSection {
-            manifest_max_bytes: 4 << 20,
-            blob_max_bytes: 0,
-            page_max: 1_000,
-            list_cache_bytes: 8 << 20,
-            request_memory_bytes: 256 << 20,
-            uploads_max: 4_096,
-            connections_max: 8_192,
-            header_max_bytes: 64 * 1024,
-            header_timeout_ms: 30_000,
-            request_deadline_ms: 15_000,
-            body_idle_ms: 120_000,
-            stop_notice_ms: 1_000,
-            drain_ms: 20_000,
-        }
-    }
-}
-
 /// `[telemetry]`
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetrySection {
     /// `human` or `json`.
+    #[serde(deserialize_with = "values::choice")]
     pub format: LogFormat,
     /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,consensus=debug`.
     pub level: String,

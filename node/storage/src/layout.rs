@@ -22,6 +22,10 @@ use std::sync::{Mutex, PoisonError};
 use metadata::ids::NodeId;
 use rustix::fs::{Mode, OFlags};
 
+mod check;
+
+pub use self::check::check;
+use self::check::check_owner;
 use crate::durable;
 use crate::error::StorageError;
 use crate::identity::{self, Identity};
@@ -80,13 +84,7 @@ impl DataDir {
         for name in SCRATCH {
             durable::create_dir(&root.join(name))?;
         }
-        if identity.node_id != node_id {
-            let why = format!(
-                "it belongs to node {}, not {node_id}; check the configured node id and data directory",
-                identity.node_id
-            );
-            return Err(StorageError::Refused { path: root, why });
-        }
+        check_owner(&root, &identity, node_id)?;
         check_place(&root)?;
         move_uploads(&root)?;
         Ok(DataDir {

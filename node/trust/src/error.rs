@@ -16,7 +16,7 @@ pub enum TrustError {
     /// Others on the machine could read a secret.
     #[error(
         "{}: permissions are too open (mode {mode:03o}); restrict the file to the user that runs this process: \
-         chmod 600",
+         chmod 600 (or 440, for a Kubernetes secret volume with fsGroup)",
         path.display()
     )]
     Exposed {

@@ -184,12 +184,13 @@ pub(crate) fn authenticate(key: &[u8; 32], message: &[u8]) -> Hmac<Sha256> {
     mac.chain_update(message)
 }
 
-/// A file with a secret: refused when others could have read it.
+/// A file with a secret: refused when others could have read it. Mode 0440 is how Kubernetes hands a secret that root owns
+/// to the group of a pod.
 pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
     let failed = |source| TrustError::file(path, source);
     let file = File::open(path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
-    if mode & 0o077 != 0 {
+    if mode & 0o077 != 0 && mode != 0o440 {
         return Err(TrustError::Exposed {
             path: path.to_owned(),
             mode,
@@ -203,7 +204,7 @@ pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
         let message = format!("longer than {FILE_MAX_BYTES} bytes");
         return Err(TrustError::malformed(path, message));
     }
-    Ok(text)
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Never readable by others, not even for a moment, and never half of it: a node that lost power while it wrote its secret

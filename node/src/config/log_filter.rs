@@ -1,0 +1,102 @@
+//! `telemetry.level`. A filter takes any unknown word for the name of a module, so a typo would silence every log.
+
+use tracing_subscriber::EnvFilter;
+
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+/// Crates that a filter may name without a level, which enables all their logs.
+const CRATES: &[&str] = &[
+    "argosy",
+    "node",
+    "registry",
+    "consensus",
+    "replication",
+    "storage",
+    "runtime",
+    "metadata",
+    "trust",
+    "openraft",
+    "h2",
+    "hyper",
+    "tonic",
+    "rustls",
+];
+
+/// The filter with standard level names. Without a general level, warnings of all other modules stay on.
+///
+/// # Errors
+/// What is wrong with it.
+pub(crate) fn normalized(filter: &str) -> Result<String, String> {
+    let directives = filter
+        .split(',')
+        .map(str::trim)
+        .filter(|one| !one.is_empty());
+    let has_level = directives.clone().any(|one| level(one).is_some());
+    let directives = directives.map(|one| directive(one, has_level));
+    let mut directives = directives.collect::<Result<Vec<_>, _>>()?;
+    if !has_level {
+        let general = if directives.is_empty() {
+            "info"
+        } else {
+            "warn"
+        };
+        directives.insert(0, general.to_owned());
+    }
+    let filter = directives.join(",");
+    EnvFilter::try_new(&filter).map_err(|error| error.to_string())?;
+    Ok(filter)
+}
+
+/// Beside a general level an unknown word silences nothing, and may be any library's name.
+fn directive(text: &str, has_level: bool) -> Result<String, String> {
+    if let Some(level) = level(text) {
+        return Ok(level.to_owned());
+    }
+    match text.rsplit_once('=') {
+        Some((target, name)) => Ok(format!("{target}={}", level(name).unwrap_or(name))),
+        None if has_level
+            || CRATES.contains(&text)
+            || text.contains("::")
+            || text.contains('[') =>
+        {
+            Ok(text.to_owned())
+        }
+        None => Err(format!(
+            "{text:?} is not a log level: use {}, or a filter such as \"info,consensus=debug\"",
+            LEVELS.join(", ")
+        )),
+    }
+}
+
+fn level(name: &str) -> Option<&'static str> {
+    let name = name.to_lowercase();
+    let name = if name == "warning" { "warn" } else { &name };
+    let numbered = name
+        .parse()
+        .ok()
+        .and_then(|number: usize| LEVELS.get(number));
+    numbered
+        .or_else(|| LEVELS.iter().find(|level| **level == name))
+        .copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::normalized;
+
+    #[test]
+    fn no_spelling_silences_the_log() {
+        for (written, meant) in [
+            ("WARNING", "warn"),
+            ("", "info"),
+            ("Info, consensus=warning", "info,consensus=warn"),
+            ("consensus=debug", "warn,consensus=debug"),
+            ("off", "off"),
+            ("info,tower", "info,tower"),
+        ] {
+            assert_eq!(normalized(written).as_deref(), Ok(meant));
+        }
+        for typo in ["inof", "h2=off,debgu", "consensus=loud"] {
+            assert!(normalized(typo).is_err(), "{typo}");
+        }
+    }
+}
