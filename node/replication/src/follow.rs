@@ -64,7 +64,11 @@ impl Follower {
                 None if self.end.has_changed().is_err() => return Err(PeerError::Abandoned),
                 _ => {}
             }
-            let bytes = self.source.read_at(self.offset_bytes, CHUNK_BYTES).await?;
+            let bytes = match self.source.read_at(self.offset_bytes, CHUNK_BYTES).await {
+                // The upload was discarded before it needed copies, as when the cluster has the blob already.
+                Err(BlobError::Gone) if end.is_none() => return Err(PeerError::Abandoned),
+                bytes => bytes?,
+            };
             if !bytes.is_empty() {
                 let offset_bytes = self.offset_bytes;
                 self.offset_bytes += bytes.len() as u64;

@@ -129,8 +129,16 @@ impl Registry {
         let quarantine = self.blobs.quarantine_usage().await.map_err(not_stored)?;
         let damaged = self.blobs.damaged().await.map_err(not_stored)?;
         let memory = self.heal.memory();
+        // A read may have found them, outside any pass.
+        let known_bad = damaged.len() as u64;
+        let progress = memory
+            .scrub
+            .or_else(|| (known_bad > 0).then(ScrubProgress::default));
         Ok(ScrubStatus {
-            progress: memory.scrub,
+            progress: progress.map(|progress| ScrubProgress {
+                bad: progress.bad.max(known_bad),
+                ..progress
+            }),
             counts: memory.counts,
             unrecoverable: damaged.into_iter().collect(),
             damaged_manifests: memory.damaged_manifests.iter().copied().collect(),
