@@ -403,8 +403,7 @@ async fn a_leader_that_lost_its_state_answers_no_barrier_from_the_past() {
         cluster.stop(node).await;
     }
     cluster.stop(leader).await;
-    let state = cluster.seat(leader).directory.path().join("state");
-    std::fs::remove_dir_all(state).unwrap();
+    cluster.lose_stores(leader, &["state"]);
     let (log, _) = open_stores(cluster.seat(leader).directory.path());
     log.set_hard_state("committed", Bytes::new(), true).unwrap();
     drop(log);

@@ -203,10 +203,14 @@ impl TestCluster {
 
     /// Empties the directory of a stopped node.
     pub(super) fn lose_disk(&self, node: u64) {
+        self.lose_stores(node, &["log", "state"]);
+    }
+
+    pub(super) fn lose_stores(&self, node: u64, stores: &[&str]) {
         let directory = self.seat(node).directory.path();
         // Opened again, they are closed for certain: nobody writes there while they are removed.
         drop(open_stores(directory));
-        for store in ["log", "state"] {
+        for store in stores {
             std::fs::remove_dir_all(directory.join(store)).unwrap();
         }
     }

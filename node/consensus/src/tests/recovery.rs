@@ -96,10 +96,8 @@ async fn who_lost_its_state_goes_on_alone_with_its_log() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
+    cluster.lose_stores(1, &["state"]);
     let directory = cluster.seat(1).directory.path();
-    // Opened again, they are closed for certain.
-    drop(open_stores(directory));
-    std::fs::remove_dir_all(directory.join("state")).unwrap();
     {
         let (log, state) = open_stores(directory);
         let lost = BTreeSet::from([NodeId(2), NodeId(3)]);
