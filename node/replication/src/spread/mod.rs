@@ -194,7 +194,18 @@ impl Spread {
     async fn wait_for_enough(&self, target: &Target) -> Result<(), ReplicationError> {
         let limit = self.replication.options.copies_timeout;
         let mut progress = self.progress.clone();
-        let tally = |now: &Progress| target.acknowledged(&self.with_own(&now.durable));
+        let tally = |now: &Progress| {
+            // A copy may be on a node that registered during this wait.
+            let is_known = |node: &NodeId| target.topology.nodes.contains_key(node);
+            let newer = (!now.durable.iter().all(is_known))
+                .then(|| state::target(self.replication.log.as_ref(), &self.repository).ok());
+            let holders = self.with_own(&now.durable);
+            newer
+                .flatten()
+                .as_ref()
+                .unwrap_or(target)
+                .acknowledged(&holders)
+        };
         if !tally(&self.progress.borrow()).is_met() {
             // A node is held to be down after minutes: nobody waits for it. The copies that can be made go on.
             let down = target.needed_and_down();

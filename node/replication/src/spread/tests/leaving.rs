@@ -1,11 +1,30 @@
-//! Uploads while nodes leave.
+//! Uploads while nodes join and leave.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::command::{Command, RemoveNode, SetNodeState};
+use metadata::profile::NodeProfile;
+use storage::blob::MemoryBlobs;
 
 use super::{MIB, end_of, start};
-use crate::testing::{Cluster, ONE, noise, staged, stop};
+use crate::testing::{Cluster, ONE, TWO, noise, staged, stop};
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_counts_on_a_node_that_registered_during_the_push() {
+    let cluster = Cluster::new(1, 2, 2);
+    let body = noise(MIB, 34);
+    let staged = staged(&cluster, &body).await;
+    let mut spread = start(&cluster, staged.reader());
+    let (copies, _) = tokio::join!(spread.finish(end_of(&cluster, &body)), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.log.register(TWO, NodeProfile::default()).unwrap();
+        cluster.network.join(TWO, Arc::new(MemoryBlobs::new()))
+    });
+    assert_eq!(copies.unwrap().holders, [TWO]);
+    spread.stragglers(None);
+    stop(cluster).await;
+}
 
 /// The log refuses a commit that names it, so the client tries again.
 #[tokio::test(start_paused = true)]
