@@ -1,0 +1,86 @@
+"""The packages as shipped, installed on a machine that has a real systemd and no checkout."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from harness.cluster import wait_for
+from harness.images import layout_digest, tar_of, write_layout
+from harness.shell import run
+from service import Booted
+
+BUILD = Path(__file__).resolve().parents[2] / "deploy/build"
+pytestmark = pytest.mark.full
+
+# The machine borrows this one's /usr read-only; the overlay takes what is installed.
+PREPARE = """
+mkdir -p /layer /var/lib/dpkg/{info,updates} /var/tmp
+mount -t tmpfs tmpfs /layer
+mkdir /layer/{upper,scratch}
+mount -t overlay overlay -o lowerdir=/usr,upperdir=/layer/upper,workdir=/layer/scratch /usr
+rm -f /usr/{,local/}bin/{argosy,clusterctl}
+cp /mnt/status /var/lib/dpkg/
+"""
+START = """
+printf '[node]\\ndata_dir = "/var/lib/argosy"\\n' > /etc/argosy.toml
+systemctl enable --now argosy
+"""
+IMAGE = "docker://127.0.0.1:5000/team/app:v1"
+
+
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("dist")
+    run(BUILD / "dist", directory)
+    return directory
+
+
+@pytest.fixture
+def machine(dist, tmp_path):
+    run(BUILD / "packages", "systemd")
+    shutil.copytree(dist, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "status").write_text(run("dpkg", "--status", "passwd") + "\n")
+    with Booted(tmp_path) as machine:
+        wait_for(lambda: machine.answers("systemctl is-active basic.target", "active"), "systemd has booted", 30)
+        machine.type(PREPARE)
+        yield machine
+
+
+def assert_serves(machine, prefix):
+    for name in ("argosy", "clusterctl"):
+        assert machine.type(f"command -v {name}") == f"{prefix}/bin/{name}"
+        assert ".SH SYNOPSIS" in machine.type(f"zcat {prefix}/share/man/man1/{name}.1.gz")
+        assert name in machine.type(f"source {prefix}/share/bash-completion/completions/{name}; complete -p {name}")
+    machine.type(f"argosy config check --config {prefix}/share/doc/argosy/config.example.toml")
+    machine.type(START)
+    wait_for(lambda: machine.answers("curl -fs http://127.0.0.1:5000/readyz", "ready"), "the node is ready", 30)
+    digest = write_layout(machine.home / "pushed", [tar_of({"hello": b"world"})])
+    machine.type(f"skopeo --insecure-policy copy --dest-tls-verify=false oci:/mnt/pushed:v1 {IMAGE}")
+    machine.type(f"skopeo --insecure-policy copy --src-tls-verify=false {IMAGE} oci:/mnt/pulled:v1")
+    assert layout_digest(machine.home / "pulled") == digest
+    assert digest in machine.type("clusterctl --output json tag history team/app:v1")
+
+
+def test_deb_installs_upgrades_and_purges(machine):
+    machine.type("dpkg --install /mnt/*.deb")
+    assert_serves(machine, "/usr")
+
+    main_pid = "systemctl show argosy --property MainPID --value"
+    before = machine.type(main_pid)
+    machine.type("dpkg --install /mnt/*.deb")
+    assert machine.type(main_pid) == before, "an upgrade must not restart the node"
+
+    machine.type("dpkg --purge argosy")
+    machine.type(f"test ! -e /proc/{before} && test ! -e /usr/bin/argosy && test -s /var/lib/argosy/format")
+
+
+def test_tarball_installs(machine):
+    machine.type("tar -xf /mnt/*.tar.gz -C /usr/local --strip-components 1")
+    machine.type("useradd --system argosy; systemctl daemon-reload")
+    assert_serves(machine, "/usr/local")
+
+
+def test_checksums_hold_for_a_second_build(dist, tmp_path):
+    run(BUILD / "dist", tmp_path)
+    assert run("sha256sum", "--check", dist / "SHA256SUMS", cwd=tmp_path).count(": OK") == 2
