@@ -8,8 +8,9 @@ from functools import cache
 from compat.content import UPLOAD, admin, populate, stopped_cluster
 from harness import interface
 from harness.cluster import Cluster, Node, binary, wait_for
-from harness.registry import expect, sha256
+from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.shell import run
+from healing import blob_files
 from operating import clusterctl
 from trusting import Authority, own_certificates
 
@@ -60,6 +61,7 @@ class Tour:
         self.call("leader transfer", 1)
         self.call("member add", f"4={edge.grpc}")
         edge.wait_ready()
+        wait_for(lambda: "argosy_cache_blobs gauge" in interface.metrics(edge), "the edge opens its cache", 20)
         self.names.update(f"metric {name}" for node in (self.node, edge) for name in interface.metrics(node))
 
     def inspect(self) -> None:
@@ -107,6 +109,18 @@ class Tour:
         self.node.kill()
         self.note("fsck", json.loads(run(binary(), "fsck", "--output", "json", "--data", self.node.directory / "data")))
 
+    def lose_blob(self) -> None:
+        with Cluster(1) as cluster:
+            node, data = cluster.nodes[0], bytes(200_000)
+            registry = node.registry()
+            digest = registry.push_blob("team/app", data)
+            manifest = {"schemaVersion": 2, "config": descriptor(OCI_CONFIG, data), "layers": []}
+            registry.push_manifest("team/app", "v1", encode(manifest))
+            for path in blob_files(node):
+                path.unlink()
+            wait_for(lambda: registry.blob("team/app", digest).status == 404, "the blob is lost", 20)
+            self.names.update(f"metric {name}" for name in interface.metrics(node))
+
     def use_certificates(self) -> None:
         with Cluster(1, start=False) as cluster:
             node = cluster.nodes[0]
@@ -130,5 +144,6 @@ def names() -> set[str]:
         tour.back_up()
         tour.change_members()
         tour.lose_quorum()
+        tour.lose_blob()
         tour.use_certificates()
     return {*tour.names, *command_line(), *(f"config {key}" for key in interface.config_keys())}

@@ -1,0 +1,35 @@
+"""The reference pages agree with the code."""
+
+import re
+from pathlib import Path
+
+from compat import surface
+from docs import cli_reference
+from harness import interface
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def page(name):
+    return (ROOT / "deploy/docs" / name).read_text()
+
+
+def test_cli_reference_is_current():
+    assert page("cli.md") == cli_reference.render(), "regenerate it: see node/docs/testing.md"
+
+
+def test_configuration_reference_lists_every_key():
+    assert set(re.findall(r"^\| `(\w+\.\w+)`", page("configuration.md"), re.M)) == interface.config_keys()
+
+
+def test_metrics_reference_lists_every_metric_with_its_type():
+    documented = re.findall(r"^\| `(argosy_\w+)` \| (\w+)", page("metrics.md"), re.M)
+    served = {name for name in surface.names() if name.startswith("metric ") and "{" not in name}
+    assert {f"metric {name} {kind}" for name, kind in documented} == served
+
+
+def test_http_reference_lists_every_header():
+    source = "".join(path.read_text() for path in (ROOT / "node/src/http").glob("*.rs") if path.name != "tests.rs")
+    served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
+    assert served
+    assert {name.lower() for name in re.findall(r"\bArgosy-[A-Z][\w-]+", page("http.md"))} == served
