@@ -30,9 +30,9 @@ GROWTH_BYTES = 16 << 20
 BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
 
-def replaced(text, pattern, by):
+def replaced(text, pattern, by, times=1):
     text, count = re.subn(pattern, by, text)
-    check(count == 1, f"deploy/nginx.conf has {count} times {pattern}")
+    check(count == times, f"deploy/nginx.conf has {count} times {pattern}")
     return text
 
 
@@ -42,7 +42,7 @@ def configuration(cluster, port, directory):
     Below them nginx makes a directory for each file that it buffers in, and leaves it: empty means that it never did."""
     text = SHIPPED.read_text()
     for number, node in enumerate(cluster.nodes, 1):
-        text = replaced(text, rf"server 127\.0\.0\.1:500{number} ", f"server {node.host} ")
+        text = replaced(text, rf"server 127\.0\.0\.1:500{number} ", f"server {node.host} ", 2)
     text = replaced(text, r"listen 5000;",
                     f"listen 127.0.0.1:{port};\n        add_header X-Served-By $upstream_addr always;")
     text = replaced(text, r"pid /run/nginx.pid;", f"pid {directory}/pid;")
