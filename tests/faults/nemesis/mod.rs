@@ -24,10 +24,12 @@ use turns::Turns;
 
 /// A node that was killed replays its log; the machine may be busy.
 const READY_TIME: Duration = Duration::from_secs(300);
-/// What the majority may need until it serves again, on a busy machine.
-const SETTLE_TIME: Duration = Duration::from_secs(10);
-/// The shortest time in which it must then be seen to serve.
-const SERVING_TIME: Duration = Duration::from_secs(5);
+/// Writes resume within 5 s of any fault that leaves a majority connected. That holds for the default election timeout
+/// of 900 ms, and scales with [`ELECTION`].
+const RESUME_TIME: Duration = ELECTION
+    .saturating_mul(5_000)
+    .checked_div(900)
+    .expect("not zero");
 /// How long a fault goes on at most until a write has succeeded in it: elections and disks are slow on a busy machine.
 const WRITE_TIME: Duration = Duration::from_secs(120);
 /// The longest a follower waits before it stands for election; the configuration of the nodes.
@@ -240,15 +242,22 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Waits while a majority of the nodes can work: after the time that an election takes, writes must succeed. Returns
-    /// the longest time without one until then.
+    /// Waits while a majority of the nodes can reach each other: writes must never pause for [`RESUME_TIME`]. Returns their
+    /// longest pause.
     pub(crate) fn hold_serving(&self, time: Duration) -> Duration {
-        let silence = self.longest_silence(time.min(SETTLE_TIME));
-        let rest = time.saturating_sub(SETTLE_TIME);
-        if rest < SERVING_TIME {
-            self.hold(rest);
-        } else {
-            self.serving(|| self.hold(rest));
+        // A second fault may take the majority away.
+        if !self.is_alone.load(Ordering::SeqCst) {
+            return self.longest_silence(time);
+        }
+        // Long enough to tell a pause from a stop.
+        let silence = self.longest_silence(time.max(RESUME_TIME + Duration::from_secs(1)));
+        self.report.made(Check::Progress);
+        if silence > RESUME_TIME {
+            let at = self.world.started.elapsed().as_secs();
+            let text = format!(
+                "at {at} s: no write succeeded for {silence:.1?} although a majority was connected"
+            );
+            self.report.found(Check::Progress, text);
         }
         silence
     }

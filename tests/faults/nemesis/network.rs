@@ -63,6 +63,14 @@ fn cut_one(stage: &Stage<'_>, rng: &mut Rng) -> (String, bool) {
             others.iter().for_each(|other| set(*other, victim));
             "is heard but does not hear"
         }
+        // The one that it reaches keeps hearing it, and so would never vote for another.
+        _ if others.len() > 2 && rng.percent(50) => {
+            others[1..].iter().for_each(|other| {
+                set(victim, *other);
+                set(*other, victim);
+            });
+            "reaches only one other"
+        }
         _ => {
             let other = *rng.pick(&others);
             set(victim, other);
@@ -82,7 +90,7 @@ fn split(stage: &Stage<'_>, rng: &mut Rng) -> (String, bool) {
     for last in (1..ids.len()).rev() {
         ids.swap(last, rng.index(last + 1));
     }
-    let (name, has_majority) = *rng.pick(&[("3/2", true), ("2/2/1", false), ("ring", false)]);
+    let (name, has_majority) = *rng.pick(&[("3/2", true), ("2/2/1", false), ("ring", true)]);
     let count = ids.len();
     let is_linked = |one: usize, other: usize| match name {
         "3/2" => (one < 3) == (other < 3),
@@ -100,7 +108,11 @@ fn split(stage: &Stage<'_>, rng: &mut Rng) -> (String, bool) {
 /// Sets the links of one node, or all.
 fn weather(stage: &Stage<'_>, rng: &mut Rng, weather: Weather) -> String {
     let everywhere = rng.percent(40);
-    let node = stage.any(rng);
+    let node = if rng.percent(50) {
+        stage.leader(rng)
+    } else {
+        stage.any(rng)
+    };
     for from in stage.cluster.nodes.iter().map(|node| node.id) {
         for to in others(stage, from) {
             if everywhere || from == node || to == node {
@@ -109,16 +121,17 @@ fn weather(stage: &Stage<'_>, rng: &mut Rng, weather: Weather) -> String {
         }
     }
     let time = Duration::from_millis(rng.range(3_000, 20_000));
-    if weather.reset_per_mille == 0 {
-        stage.hold_serving(time);
+    let silence = if weather.reset_per_mille == 0 {
+        format!(", at most {:.1?} without a write", stage.hold_serving(time))
     } else {
         stage.hold(time);
-    }
+        String::new()
+    };
     stage.cluster.network.heal();
     if everywhere {
-        "all links".to_owned()
+        format!("all links{silence}")
     } else {
-        format!("links of node {node}")
+        format!("links of node {node}{silence}")
     }
 }
 
