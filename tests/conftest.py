@@ -1,4 +1,4 @@
-"""What every pytest test gets: a fixed seed, and no silent skip."""
+"""What every pytest test gets: a fixed seed and no silent skip; on request, long election timeouts."""
 
 import pytest
 
@@ -8,6 +8,12 @@ from harness import repeatable
 @pytest.fixture(autouse=True)
 def _seed(request):
     repeatable.seed(request.node.name)
+
+
+@pytest.fixture
+def stable_leader(monkeypatch):
+    for name, value in repeatable.STABLE_LEADER.items():
+        monkeypatch.setenv(name, value)
 
 
 def pytest_deselected(items):

@@ -15,6 +15,8 @@ class Network:
         self.delay_seconds, self.bytes_per_second = delay_seconds, bytes_per_second
         self.cut_off, self.open, self.ports, self.servers = set(), {}, {}, []
         self.carried_bytes = {}
+        # Further delay on all links of a node, by its ID, and pairs of IDs that cannot reach each other.
+        self.node_delays, self.cut_links = {}, set()
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.thread.start()
@@ -33,8 +35,16 @@ class Network:
         """Nothing passes between this node and the others; connections end."""
         self.call(self._cut(node.id))
 
+    def cut_link(self, one, other):
+        """Nothing passes between these two nodes."""
+        self.call(self._cut_link({one.id, other.id}))
+
     def heal(self):
         self.cut_off.clear()
+        self.cut_links.clear()
+
+    def delay(self, pair):
+        return self.delay_seconds + sum(self.node_delays.get(node, 0) for node in pair)
 
     def carried(self, node):
         """Bytes that passed between this node and the others, in both directions."""
@@ -71,13 +81,19 @@ class Network:
             if node in pair:
                 writer.transport.abort()
 
+    async def _cut_link(self, nodes):
+        self.cut_links.add(frozenset(nodes))
+        for writer, pair in list(self.open.items()):
+            if set(pair) == nodes:
+                writer.transport.abort()
+
     async def _connect(self, pair, target, reader, writer):
         writers = [writer]
         self.open[writer] = pair
         try:
             # The handshake of a connection has to travel, too.
-            await asyncio.sleep(2 * self.delay_seconds)
-            if not self.cut_off & set(pair):
+            await asyncio.sleep(2 * self.delay(pair))
+            if not self.cut_off & set(pair) and frozenset(pair) not in self.cut_links:
                 far_reader, far_writer = await asyncio.open_connection(*target)
                 writers.append(far_writer)
                 self.open[far_writer] = pair
@@ -107,7 +123,7 @@ class Network:
             while data := await reader.read(CHUNK_BYTES):
                 self.carried_bytes[pair] = self.carried_bytes.get(pair, 0) + len(data)
                 free = max(free, self.loop.time()) + len(data) / self.bytes_per_second
-                await late.put((free + self.delay_seconds, data))
+                await late.put((free + self.delay(pair), data))
             await late.put(None)
             await delivery
         finally:

@@ -1,0 +1,31 @@
+"""Small questions to a running node."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+from .cluster import Node, binary
+from .registry import expect
+from .shell import run
+
+
+def admin(node: Node, *arguments: object) -> Any:
+    """The JSON of a clusterctl command that has to succeed."""
+    return json.loads(run(binary("clusterctl"), "--endpoints", node.grpc, "--output", "json", *arguments))
+
+
+def readyz(node: Node, query: str = "") -> int:
+    return int(node.registry().request("GET", f"/readyz{query}").status)
+
+
+def samples(node: Node) -> dict[str, float]:
+    """Every series of /metrics."""
+    page = expect(node.registry().request("GET", "/metrics"), 200).body.decode()
+    return {series: float(value) for series, value in re.findall(r"^(\w\S*) (\S+)$", page, re.M)}
+
+
+def peak_memory_mib(node: Node) -> int:
+    assert node.process, "the node is not running"
+    lines = Path(f"/proc/{node.process.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) >> 10
