@@ -20,8 +20,8 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(
-            "{} blobs with {} bytes have no copy here. Run this for every other data directory that survived, those of \
-             edges too:",
+            "{} blobs with {} bytes have no counted copy here. Run this for every data directory that survived, this \
+             one first, and those of edges too:",
             elsewhere.blobs, elsewhere.bytes
         );
         println!("    {}", remedy::salvage(config));

@@ -15,7 +15,7 @@ from harness.registry import OCI_INDEX, OCI_LAYER, descriptor, encode, expect, i
 from harness.shell import run
 from healing import blob_files, flip_a_bit
 from operating import clusterctl, complete
-from recovering import recover
+from recovering import configure, recover
 
 REPO = "team/app"
 FAST_REPAIR = "[repair]\ninterval_ms = 200\n"
@@ -125,6 +125,48 @@ def assert_only_late_is_lost(node, image):
     assert f"image {REPO}:late needs a lost blob" in checked.stdout
     node.start()
     node.wait_ready()
+
+
+@pytest.mark.full
+def test_a_witness_is_recovered_and_a_new_node_receives_the_blobs():
+    with Cluster(4, FAST_REPAIR, start=False) as cluster:
+        holder, other, witness, new = cluster.nodes
+        configure(cluster, holder, other, witness)
+        witness.environment["ARGOSY__NODE__BLOBS"] = "none"
+        for node in (holder, other, witness):
+            node.start()
+        for node in (holder, other, witness):
+            node.wait_ready()
+        image = patiently(lambda: push(holder, "v1"))
+        whole(witness.registry(), REPO, image, "v1")
+        for node in (holder, other):
+            node.kill()
+        wait_for(lambda: "It is a witness" in clusterctl(witness, "recover"), "a recovery plan", 30)
+        recovered(cluster, witness)
+        refused = salvage(holder, witness)
+        assert (refused.returncode, "holds no blobs" in refused.stderr) == (1, True)
+        configure(cluster, witness)
+        new.start()
+        new.wait_answers()
+        clusterctl(witness, "member", "add", f"4={new.grpc}")
+        new.wait_ready()
+        assert "salvaged 2 blobs" in salvage(holder, new).stdout
+        whole(new.registry(), REPO, image, "v1")
+
+
+@pytest.mark.full
+def test_a_running_node_salvages_its_own_trash():
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        image = push(node, "v1")
+        digest = sha256(image.layers[0])
+        (path,) = blob_files(node)
+        trash = node.directory / "data/blobs/trash"
+        trash.mkdir(exist_ok=True)
+        path.rename(trash / digest.replace(":", "-"))
+        wait_for(lambda: node.registry().blob(REPO, digest).status == 404, "the blob is lost", 20)
+        assert "salvaged 1 blobs" in salvage(node, node).stdout
+        whole(node.registry(), REPO, image, "v1")
 
 
 @pytest.mark.full

@@ -30,6 +30,8 @@ struct Plan {
     survivors: Vec<u64>,
     /// Blobs with no counted copy on any reachable node; `None` if the node is too old to tell.
     blobs_on_no_survivor: Option<u64>,
+    /// False for a witness, which cannot receive salvaged blobs.
+    holds_blobs: bool,
     /// Where the node that goes on is reached.
     grpc_address: String,
 }
@@ -62,20 +64,23 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         listed(&plan.without)
     );
     if plan.blobs_elsewhere > 0 {
-        let hosts = match &plan.survivors[..] {
-            [] => "on every other host whose disk is readable".to_owned(),
-            nodes => format!(
-                "on the hosts of nodes {}, and wherever else a disk is readable",
-                listed(nodes)
-            ),
-        };
-        println!("Start node {node}. Then run {hosts}:");
-        println!(
-            "    argosy salvage --config FILE --to {}",
-            plan.grpc_address
-        );
+        print_salvage(&plan);
     }
     Ok(())
+}
+
+fn print_salvage(plan: &Plan) {
+    println!("Start node {}.", plan.node);
+    let target = if plan.holds_blobs {
+        &plan.grpc_address
+    } else {
+        println!("It is a witness: add a node with a new data directory to receive the blobs.");
+        "NEW_NODE:PORT"
+    };
+    // Its own directory can hold copies that the log had not counted yet, or had trimmed.
+    let nodes = listed(&[&[plan.node], &plan.survivors[..]].concat());
+    println!("Then run on the hosts of nodes {nodes}, and wherever else a disk is readable:");
+    println!("    argosy salvage --config FILE --to {target}");
 }
 
 async fn count_outside(endpoints: &Endpoints, plan: &Plan) -> Option<u64> {
@@ -146,7 +151,9 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     let blobs = best.totals.map_or(0, |totals| totals.blobs);
     let others = replies.iter().map(|reply| reply.node_id);
     let survivors: BTreeSet<u64> = others.filter(|node| *node != best.node_id).collect();
+    let is_witness = |member: &Member| member.id == best.node_id && member.duty == "none";
     Ok(Plan {
+        holds_blobs: !best.members.iter().any(is_witness),
         survivors: survivors.into_iter().collect(),
         blobs_on_no_survivor: None,
         grpc_address: best.grpc_address.clone(),
@@ -200,6 +207,7 @@ mod tests {
             without: vec![1, 3, 4, 5],
             survivors: vec![1, 6],
             blobs_on_no_survivor: None,
+            holds_blobs: true,
             grpc_address: String::new(),
         };
         let replies = [reply(1, 1, 90), reply(2, 2, 50), reply(6, 2, 60)];

@@ -81,7 +81,8 @@ impl Standing {
         self.state.is_up() && self.holds()
     }
 
-    fn holds(&self) -> bool {
+    /// Whether it is neither an edge nor a witness.
+    pub fn holds(&self) -> bool {
         self.profile.blobs == BlobDuty::Hold
     }
 }

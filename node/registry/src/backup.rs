@@ -121,6 +121,9 @@ impl Registry {
             return Ok(false);
         }
         let me = self.log.node_id();
+        if topology.nodes.get(&me).is_some_and(|node| !node.holds()) {
+            return Err(GcError::NotAHolder);
+        }
         if !topology.may_store(&blob.rule_ids(), me) {
             return Err(GcError::Refused(Rejection::NodeOutsideRegions(me)));
         }

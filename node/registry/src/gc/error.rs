@@ -35,6 +35,9 @@ pub enum GcError {
     /// The bytes of a blob did not arrive.
     #[error("failed to fetch the blob: {0}")]
     Interrupted(String),
+    /// A blob was sent to a witness or an edge.
+    #[error("this node holds no blobs (`node.blobs`); use a node that does")]
+    NotAHolder,
     /// This node stops.
     #[error("shutting down")]
     Stopping,
