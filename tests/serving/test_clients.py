@@ -59,7 +59,9 @@ def test_locations_are_complete_urls_on_request(cluster):
     ):
         started = node.registry().request("POST", "/v2/a/b/blobs/uploads/", headers)
         assert started.header("Location").startswith(f"{origin}/v2/a/b/blobs/uploads/")
-        location = node.registry().blob("a/b", digest, headers=headers).header("Location")
+        response = node.registry().blob("a/b", digest, headers=headers)
+        location = response.header("Location")
+        assert ("Forwarded" in (response.header("Vary") or "")) == (node is cluster.nodes[1])
         assert location == (f"{origin}/v2/a/b/blobs/{digest}" if origin else None)
 
 

@@ -1,10 +1,14 @@
 //! Complete URLs in `Location`, for clients that cannot resolve a relative one.
 
-use http::header::{FORWARDED, HOST};
+use http::header::{FORWARDED, HOST, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 
 use super::headers;
+
+/// For `Vary`: a cache must not serve the `Location` that one client's headers chose to another.
+pub(super) const SOURCES: HeaderValue =
+    HeaderValue::from_static("Forwarded, X-Forwarded-Host, X-Forwarded-Proto");
 
 /// How `Location` names a resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

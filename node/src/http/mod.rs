@@ -180,6 +180,9 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     }
     if let Some((origin, path)) = origin.zip(headers::text(answered, LOCATION)) {
         answered.insert(LOCATION, headers::value(&format!("{origin}{path}")));
+        if front.options.locations == Locations::OfRequest {
+            answered.append(http::header::VARY, location::SOURCES);
+        }
     }
     let version = HeaderValue::from_static("registry/2.0");
     answered.insert(headers::DOCKER_API_VERSION, version);
