@@ -162,10 +162,13 @@ impl MemoryBudget {
         let reserved = reservation.small.as_ref();
         let reserved_bytes = reserved.map_or(0, |permit| permit.num_permits() * 1024);
         let more = size_bytes.saturating_sub(reserved_bytes);
-        let more = self.small.reserve(more, deadline).await?;
         match &mut reservation.small {
-            Some(permit) => permit.merge(more),
-            none => *none = Some(more),
+            // Partial bodies that waited for the rest of their memory would block each other.
+            Some(permit) => {
+                let more = self.small.try_reserve(more);
+                permit.merge(more.ok_or(RegistryError::Overloaded)?);
+            }
+            none => *none = Some(self.small.reserve(more, deadline).await?),
         }
         Ok(())
     }
@@ -228,9 +231,13 @@ impl MemoryBudget {
 
     /// Admits a streamed response of about `size_bytes`.
     pub(crate) async fn transfer(&self, size_bytes: usize, deadline: Instant) -> Result<Transfer> {
-        let base_bytes = size_bytes.min(SMALL_BODY_BYTES);
+        let base = if size_bytes <= SMALL_BODY_BYTES {
+            self.small_responses.reserve(size_bytes, deadline)
+        } else {
+            self.transfers.reserve(SMALL_BODY_BYTES, deadline)
+        };
         Ok(Transfer {
-            base: Arc::new(self.transfers.reserve(base_bytes, deadline).await?),
+            base: Arc::new(base.await?),
             turn: Arc::new(Semaphore::new(1)),
             pool: self.transfers.clone(),
         })
@@ -316,6 +323,16 @@ mod tests {
         }
         assert_eq!(admitted, 8);
         assert!(budget.hold(zeros(SMALL_BODY_BYTES)).is_ok());
+    }
+
+    #[tokio::test]
+    async fn large_transfers_cannot_starve_small_ones() {
+        let budget = MemoryBudget::new(16 * MIB);
+        let mut stalled = Vec::new();
+        while let Ok(transfer) = budget.transfer(MIB, Instant::now()).await {
+            stalled.push(transfer);
+        }
+        assert!(budget.transfer(1024, Instant::now()).await.is_ok());
     }
 
     #[tokio::test]
