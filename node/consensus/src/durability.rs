@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use metadata::command::{Command, SetReplication};
+use metadata::log::MetadataLog as _;
 use metadata::profile::BlobDuty;
 use metadata::record::ClusterRecord;
 use metadata::view::ViewError;
@@ -100,8 +101,14 @@ impl RaftNode {
         deadline: Instant,
     ) -> Result<bool, MembershipError> {
         let voters = self.count_voters()?;
-        let current = (cluster.copies, cluster.write_copies);
+        let mut current = (cluster.copies, cluster.write_copies);
         let own = voters.wanted(self.replication_settings());
+        if own != current {
+            // A new leader may not have applied the last change yet, and would take a cut for a raise.
+            self.barrier(deadline).await?;
+            let cluster = facts::cluster(&*self.state)?;
+            current = cluster.map_or(current, |now| (now.copies, now.write_copies));
+        }
         let mut agreed = own;
         if own.0 < current.0 || own.1 < current.1 {
             agreed = voters.agreed(current, own, &self.settings_of_other_voters().await);
