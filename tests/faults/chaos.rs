@@ -79,9 +79,9 @@ impl Sabotage {
             Sabotage::StrayFile => (&[Check::Settled], &[]),
             Sabotage::NoGrace => (&[Check::Rejections], &[]),
             Sabotage::LoseBlobs => (
-                &[Check::Durable],
+                &[Check::Whole],
                 &[
-                    Check::Whole,
+                    Check::Durable,
                     Check::Alive,
                     Check::Answers,
                     Check::Logs,
