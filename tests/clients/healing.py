@@ -139,7 +139,10 @@ def flipped_bits():
         for one in asked(cluster, "scrub", "status"):
             check(not one["unrecoverable"] and not one["damaged_manifests"], f"not repaired: {one}")
         kept = sum(one["quarantine_files"] for one in asked(cluster, "scrub", "status"))
-        check(kept == 2 * BLOBS, f"{kept} damaged copies are in quarantine, {2 * BLOBS} were damaged")
+        # Once the log has dropped a copy, the sweeper or repair may reach its file before the quarantine does.
+        files = [path for node in cluster.nodes for path in (node.directory / "data/blobs/quarantine").glob("*")]
+        check(0 < kept == len(files) <= 2 * BLOBS, f"{len(files)} files are in quarantine, the status says {kept}")
+        check(not any(sha256(path.read_bytes()) in blobs for path in files), "an intact copy is in quarantine")
         clusterctl(cluster, "scrub", "status")
         clusterctl(cluster, "repair", "status")
 
