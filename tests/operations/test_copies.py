@@ -35,7 +35,7 @@ def test_a_new_node_gets_its_share():
         assert admin(first, "status")["nodes"][3]["blobs"] == 0
 
         # At this rate it cannot finish before the restart, after which it goes on by itself.
-        new.environment["ARGOSY__REPAIR__REBALANCE_BYTES_PER_SECOND"] = "10kB"
+        new.environment["ARGOSY__REPAIR__REBALANCE_BYTES_PER_SECOND"] = "200kB"
         new.restart()
         new.wait_ready()
         assert admin(first, "rebalance", "start")["running"]
