@@ -26,7 +26,7 @@ impl Registry {
         if promise.level == ReadLevel::Available && self.log.has_quorum() {
             return false;
         }
-        let seen = self.look_with_lag(&promise, |_| Ok(()));
+        let seen = self.look_with_lag(&SeenState::default(), &promise, |_| Ok(()));
         let is_kept =
             |(seen, lag): (Seen<()>, Lag)| seen.revision > LogIndex(0) && promise.is_kept_by(&lag);
         self.log.may_answer_alone() && seen.is_ok_and(is_kept)
@@ -76,13 +76,11 @@ impl Registry {
             self.read_counts.count_asked(promise.level);
         }
         let mut is_current = self.ask_cluster(caller, offline).await?;
-        let (mut seen, mut lag) = self.look_with_lag(&promise, &query)?;
-        caller.seen.note(seen.revision);
+        let (mut seen, mut lag) = self.look_with_lag(&caller.seen, &promise, &query)?;
         if seen.value.is_err() && !is_current {
             self.barrier(caller.deadline).await?;
             is_current = true;
-            (seen, lag) = self.look_with_lag(&promise, &query)?;
-            caller.seen.note(seen.revision);
+            (seen, lag) = self.look_with_lag(&caller.seen, &promise, &query)?;
         }
         if promise.level != ReadLevel::Linearizable || !is_current {
             caller.seen.note_lag(lag);
@@ -121,8 +119,7 @@ impl Registry {
         if promise.level == ReadLevel::Linearizable || !self.log.may_answer_alone() {
             return Ok(None);
         }
-        let (seen, lag) = self.look_with_lag(promise, query)?;
-        caller.seen.note(seen.revision);
+        let (seen, lag) = self.look_with_lag(&caller.seen, promise, query)?;
         // A node that has applied nothing has no state, not an empty one.
         let has_state = seen.revision > LogIndex(0);
         if !has_state || seen.value.is_err() || !promise.is_kept_by(&lag) {
@@ -180,15 +177,17 @@ impl Registry {
         drop(self.shutdown.spawn("ask for bounded reads", question));
     }
 
-    /// A look, and how far behind what it saw may be.
+    /// A look, noted in `state`, and how far behind what it saw may be.
     fn look_with_lag<T>(
         &self,
+        state: &SeenState,
         promise: &Promise,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
     ) -> Result<(Seen<T>, Lag)> {
         // Before the look: what is confirmed later may not be in what it sees.
         let confirmed = self.confirmed.last();
         let seen = self.look(query)?;
+        state.note(seen.revision);
         let entries = self.log.committed();
         // `Bounded` is a guarantee, and so must not depend on the wall clock.
         let before_restart = || {

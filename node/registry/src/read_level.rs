@@ -26,11 +26,6 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    const NONE: Bounds = Bounds {
-        age: Duration::MAX,
-        entries: u64::MAX,
-    };
-
     fn narrowed(self, other: Bounds) -> Bounds {
         Bounds {
             age: self.age.min(other.age),
@@ -134,7 +129,7 @@ impl ReadOptions {
         match level {
             ReadLevel::Available => Bounds {
                 age: self.available_age.unwrap_or(Duration::MAX),
-                ..Bounds::NONE
+                entries: u64::MAX,
             },
             _ => self.bounds,
         }

@@ -203,12 +203,13 @@ fn candidates(
     })?;
     let next = page.last().copied().filter(|_| page.len() == PAGE);
     let topology = Topology::load(view)?;
+    let up = topology.up();
     let mut blobs = Vec::new();
     for digest in page {
         let Some(blob) = query::blob(view, &digest)? else {
             continue;
         };
-        let order = placement::order(&digest.to_key(), &topology, &topology.up());
+        let order = placement::order(&digest.to_key(), &topology, &up);
         let (rules, holders) = (blob.rule_ids(), [&blob.holders[..], &[me]].concat());
         // Otherwise trimming would drop the new copy again.
         let stays = !topology.surplus(&rules, &holders, &order).contains(&me);
