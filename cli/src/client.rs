@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use proto::admin::access_client::AccessClient;
 use proto::admin::admin_client::AdminClient;
+use proto::admin::audit_client::AuditClient;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
@@ -208,6 +210,16 @@ pub(crate) async fn connect(endpoints: &Endpoints) -> Result<AdminClient<Channel
 /// Garbage collection as the first endpoint that answers sees it.
 pub(crate) async fn gc(endpoints: &Endpoints) -> Result<GcClient<Channel>, CommandError> {
     endpoints.channel().await.map(GcClient::new)
+}
+
+/// Accounts and permissions, through the first endpoint that answers.
+pub(crate) async fn access(endpoints: &Endpoints) -> Result<AccessClient<Channel>, CommandError> {
+    endpoints.channel().await.map(AccessClient::new)
+}
+
+/// The audit log of the first endpoint that answers.
+pub(crate) async fn audit(endpoints: &Endpoints) -> Result<AuditClient<Channel>, CommandError> {
+    endpoints.channel().await.map(AuditClient::new)
 }
 
 /// Self-healing of the first endpoint that answers.

@@ -15,6 +15,7 @@ mod output;
 mod overview;
 mod placement_rules;
 mod reference;
+mod values;
 mod voters;
 
 use std::ffi::OsString;
@@ -24,9 +25,10 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 
 use access::Access;
 use client::CommandError;
+use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
-    backup, certs, check, gc, health, help, init, leader, manifest, member, placement, rebalance,
-    recover, repair, scrub, status, tag,
+    audit, backup, certs, check, gc, health, help, init, leader, manifest, member, placement,
+    rebalance, recover, repair, scrub, status, tag,
 };
 use output::Format;
 
@@ -67,6 +69,27 @@ enum Command {
     /// Plan recovery from a lost quorum: the node to recover from, the data loss and the command to run. Changes
     /// nothing.
     Recover,
+    /// Turn authentication on or off, and explain permissions.
+    #[command(subcommand)]
+    Auth(auth::Command),
+    /// Manage local users.
+    #[command(subcommand)]
+    User(user::Command),
+    /// Manage local groups.
+    #[command(subcommand)]
+    Group(group::Command),
+    /// Manage robot accounts for pipelines and Kubernetes.
+    #[command(subcommand)]
+    Robot(robot::Command),
+    /// Manage personal and robot tokens.
+    #[command(subcommand)]
+    Token(token::Command),
+    /// Manage roles on repositories.
+    #[command(subcommand)]
+    Grant(grant::Command),
+    /// List and verify the audit log.
+    #[command(subcommand)]
+    Audit(audit::Command),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
@@ -132,6 +155,13 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,
         Command::Recover => recover::run(&nodes()?, output).await,
+        Command::Auth(command) => auth::run(&nodes()?, output, command).await,
+        Command::User(command) => user::run(&nodes()?, output, command).await,
+        Command::Group(command) => group::run(&nodes()?, output, command).await,
+        Command::Robot(command) => robot::run(&nodes()?, output, command).await,
+        Command::Token(command) => token::run(&nodes()?, output, command).await,
+        Command::Grant(command) => grant::run(&nodes()?, output, command).await,
+        Command::Audit(command) => audit::run(&nodes()?, output, command).await,
         Command::Gc(command) => gc::run(&nodes()?, output, command).await,
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,

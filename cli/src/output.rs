@@ -1,7 +1,10 @@
 //! Tables for people, JSON for programs.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use serde_json::Value;
 
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -57,28 +60,44 @@ pub(crate) fn due(at_ms: u64, now_ms: u64) -> String {
 
 /// A moment on the clocks of people, in UTC: `2026-11-25 14:30:00`.
 pub(crate) fn moment(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1000;
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years begin in March here, so that the leap day is the last of its year; an era is 400 years.
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
+    // The end of the year 9999, beyond which formatting panics.
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(253_402_300_799_000));
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    text.replace('T', " ").replace('Z', "")
+}
+
+/// Somebody else's text, with the characters that would steer a terminal escaped.
+pub(crate) fn printable(text: &str) -> String {
+    let escaped = |c: char| {
+        if c.is_control() {
+            c.escape_default().to_string()
+        } else {
+            c.to_string()
+        }
     };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}",
-        second / 3600,
-        second / 60 % 60,
-        second % 60
-    )
+    text.chars().map(escaped).collect()
+}
+
+/// Prints a list: as a JSON array, or as a table with one row for each item.
+pub(crate) fn list<T, const N: usize>(
+    format: Format,
+    items: &[T],
+    columns: [&str; N],
+    row: impl Fn(&T) -> [String; N],
+    json: impl Fn(&T) -> Value,
+) {
+    match format {
+        Format::Json => println!("{:#}", Value::from_iter(items.iter().map(json))),
+        Format::Table => {
+            let mut table = table(&columns);
+            table.add_rows(
+                items
+                    .iter()
+                    .map(|item| row(item).map(|cell| printable(&cell))),
+            );
+            println!("{}", table.trim_fmt());
+        }
+    }
 }
 
 /// A size as people read it.

@@ -20,14 +20,14 @@ use storage::rocks::{RocksLog, RocksState, StorageOptions};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use trust::{Dialer, LiveCredentials, TrustError};
+use trust::{Dialer, TrustError};
 
 use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
 use crate::grpc;
-use crate::http::{self, Front, Metrics, Probes, Readiness};
 use crate::local_socket::LocalSocket;
-use crate::{credentials, descriptors, floors, fronts, metrics, readiness};
+use crate::security::Security;
+use crate::{credentials, descriptors, floors, fronts, probes};
 
 /// Time for tasks, consensus and the gRPC front to end, each.
 const STOP_TIME: Duration = Duration::from_secs(10);
@@ -55,6 +55,12 @@ pub enum StartupError {
     /// The secret of the cluster, or a certificate.
     #[error(transparent)]
     Trust(#[from] TrustError),
+    /// The certificate for clients.
+    #[error("TLS: {0}")]
+    Tls(#[from] tls::TlsError),
+    /// A login source.
+    #[error(transparent)]
+    Logins(#[from] access::SourceError),
     /// There is no secret.
     #[error(
         "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \
@@ -107,6 +113,8 @@ impl StartupError {
                 | StartError::MembersDiffer { .. } => false,
             },
             StartupError::Trust(_)
+            | StartupError::Tls(_)
+            | StartupError::Logins(_)
             | StartupError::NoSecret
             | StartupError::NotOurs(_)
             | StartupError::Join(_)
@@ -260,6 +268,7 @@ impl Node {
         let raft = RaftNode::open(options, stores.log, stores.state.clone()).await?;
         let work = Shutdown::new();
         tend_reserve(stores.reserve, &work);
+        let security = Security::start(config, &raft, &credentials, &work)?;
         let keeper = Keeper::new(config, &credentials);
         keeper.tend(&work);
         if let Some(socket) = socket {
@@ -269,30 +278,18 @@ impl Node {
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work);
         let grpc_stop = CancellationToken::new();
         let stopping = Arc::new(AtomicBool::new(false));
-        let readiness =
-            |purpose| readiness_of(&raft, &stores.blobs, &upper.registry, &stopping, purpose);
-        let probes = Probes {
-            ready: readiness(Purpose::All),
-            ready_for_pulls: readiness(Purpose::Pulls),
-            metrics: metrics_of(&raft, &upper.registry, &stores.blobs, &credentials),
-        };
         let parts = fronts::Parts {
+            security: &security,
             config,
             raft: &raft,
             registry: &upper.registry,
             blobs: &stores.blobs,
         };
+        let probes = probes::of(&parts, &stopping, &credentials);
         let services = fronts::services(&parts, upper.blob_server, &keeper, work.token());
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = CancellationToken::new();
-        let options = fronts::front_options(config);
-        let front = Front::with_probes(upper.registry.clone(), options, probes, clients);
-        let http = http::serve(
-            http_listener,
-            front.router(),
-            fronts::serve_options(config),
-            http_stop.clone(),
-        );
+        let http = fronts::serve_http(&parts, http_listener, probes, clients, http_stop.clone());
         say_started(config);
         Ok(Node {
             raft,
@@ -375,10 +372,10 @@ impl Node {
 
 fn say_started(config: &Config) {
     let raw = &config.raw;
-    http::warn_about_open_access(&raw.http.listen);
     tracing::info!(
         node_id = raw.node.id,
         http = raw.http.listen,
+        tls = config.tls.is_some(),
         grpc = raw.grpc.listen,
         data_dir = %raw.node.data_dir.display(),
         copies = config.copies,
@@ -418,51 +415,4 @@ fn tend_reserve(reserve: Reserve, work: &Shutdown) {
             }
         }
     }));
-}
-
-fn metrics_of(
-    raft: &Arc<RaftNode>,
-    registry: &Arc<Registry>,
-    blobs: &Arc<DirectoryBlobs>,
-    credentials: &LiveCredentials,
-) -> Metrics {
-    let (raft, registry, blobs) = (raft.clone(), registry.clone(), blobs.clone());
-    let credentials = credentials.clone();
-    Arc::new(move || {
-        let (raft, registry, blobs) = (raft.clone(), registry.clone(), blobs.clone());
-        let credentials = credentials.get();
-        Box::pin(async move { metrics::page(&raft, &registry, blobs.as_ref(), &credentials).await })
-    })
-}
-
-/// What a node is to be ready for.
-#[derive(Clone, Copy)]
-enum Purpose {
-    All,
-    Pulls,
-}
-
-fn readiness_of(
-    raft: &Arc<RaftNode>,
-    blobs: &Arc<DirectoryBlobs>,
-    registry: &Arc<Registry>,
-    stopping: &Arc<AtomicBool>,
-    purpose: Purpose,
-) -> Readiness {
-    let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
-    let stopping = stopping.clone();
-    Arc::new(move || {
-        let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
-        let is_stopping = stopping.load(Ordering::Relaxed);
-        Box::pin(async move {
-            if is_stopping {
-                return Err("stopping".to_owned());
-            }
-            let reason = match purpose {
-                Purpose::All => readiness::reason(&raft, &blobs).await,
-                Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),
-            };
-            reason.or_else(|| registry.alarm()).map_or(Ok(()), Err)
-        })
-    })
 }

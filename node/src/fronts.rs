@@ -1,4 +1,4 @@
-//! Assembles the gRPC services and the options of the HTTP server.
+//! Assembles the gRPC services and the HTTP server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,9 @@ use consensus::RaftNode;
 use metadata::ids::NodeId;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
+use runtime::Clients;
 use storage::blob::DirectoryBlobs;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use trust::Dialer;
 
@@ -17,7 +19,8 @@ use crate::descriptors;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
-use crate::http::{FrontOptions, Locations, ServeOptions};
+use crate::http::{self, Front, FrontOptions, Https, Locations, Probes, ServeOptions};
+use crate::security::Security;
 
 /// What the services stand on.
 pub(crate) struct Parts<'a> {
@@ -25,6 +28,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) raft: &'a Arc<RaftNode>,
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
+    pub(crate) security: &'a Security,
 }
 
 /// All services of this node. `stop` ends long reads.
@@ -49,6 +53,7 @@ pub(crate) fn services(
         stop,
     });
     Services {
+        administration: parts.security.admin.clone(),
         join: tokens,
         raft: raft.clone(),
         blobs: blob_server,
@@ -60,7 +65,31 @@ pub(crate) fn services(
     }
 }
 
-pub(crate) fn front_options(config: &Config) -> FrontOptions {
+/// The HTTP server, until `stop`.
+pub(crate) fn serve_http(
+    parts: &Parts<'_>,
+    listener: TcpListener,
+    probes: Probes,
+    clients: Clients,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (config, security) = (parts.config, parts.security);
+    let gate = Some(security.gate(config));
+    let front = Front::with_parts(
+        parts.registry.clone(),
+        front_options(config),
+        probes,
+        clients,
+        gate,
+    );
+    let https = security.tls.clone().map(|tls| Https {
+        plain: front.clone().plain_router(tls.clone()),
+        tls,
+    });
+    http::serve_either(listener, front.router(), https, serve_options(config), stop)
+}
+
+fn front_options(config: &Config) -> FrontOptions {
     let raw = &config.raw;
     let locations = match raw.http.external_url.trim_end_matches('/') {
         "" if raw.http.absolute_urls => Locations::OfRequest,
@@ -78,7 +107,7 @@ pub(crate) fn front_options(config: &Config) -> FrontOptions {
     }
 }
 
-pub(crate) fn serve_options(config: &Config) -> ServeOptions {
+fn serve_options(config: &Config) -> ServeOptions {
     let limits = &config.raw.limits;
     ServeOptions {
         connections_max: descriptors::connections_max(limits.connections_max, descriptors::limit()),

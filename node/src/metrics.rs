@@ -93,6 +93,7 @@ pub(crate) async fn page(
     registry: &Registry,
     blobs: &dyn BlobStore,
     credentials: &Credentials,
+    tls: Option<&tls::Tls>,
 ) -> Result<String, String> {
     let mut page = Page::default();
     consensus(&mut page, raft);
@@ -100,6 +101,15 @@ pub(crate) async fn page(
         let help =
             "Milliseconds until this node's certificate expires; absent if it does not expire.";
         page.gauge("argosy_trust_certificate_left_ms", help, left.as_millis());
+    }
+    if let Some(tls) = tls {
+        let help = "Unix time at which the HTTP port's certificate expires; 0 until ACME has delivered one.";
+        let expiry = tls.certificate().map_or(0, |leaf| leaf.not_after_ms / 1000);
+        page.gauge(
+            "argosy_tls_certificate_expiry_timestamp_seconds",
+            help,
+            expiry,
+        );
     }
     collection(&mut page, raft, registry)?;
     reads(&mut page, registry);

@@ -10,13 +10,14 @@ use metadata::ids::NodeId;
 
 use crate::assemble::StartupError;
 use crate::config::Config;
-use crate::credentials;
+use crate::{credentials, security};
 
 /// # Errors
 /// What `argosy serve` would refuse.
 pub fn check(config: &Config) -> Result<(), StartupError> {
     let raw = &config.raw;
     credentials::check_files(config)?;
+    security::check_files(config)?;
     storage::layout::check(&raw.node.data_dir, NodeId(raw.node.id))?;
     let http = bindable(&raw.http.listen).map_err(refused("http.listen", &raw.http.listen))?;
     let grpc = bindable(&raw.grpc.listen).map_err(refused("grpc.listen", &raw.grpc.listen))?;

@@ -42,6 +42,10 @@ schema! {
     record, "argosy.record.v1.rs"
 }
 schema! {
+    /// Bodies of replicated resources.
+    resource, "argosy.resource.v1.rs"
+}
+schema! {
     /// Messages of consensus between nodes.
     raft, "argosy.raft.v1.rs"
 }

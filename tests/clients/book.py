@@ -30,7 +30,7 @@ NETWORK, NODES, BALANCER = "10.0.0", (1, 2, 3, 4, 5), 10
 BLOCK_OR_TITLE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$|^##+ ([^\n]+)$", re.M | re.S)
 PLACE = re.compile(r"# (?:(?P<file>.+) )?on (?:every machine|the load balancer|machines? (?P<numbers>[\d, and]+))")
 # Commands that cannot be typed here, by their first line, and languages of what is only shown.
-LEFT_OUT = {"# in the source checkout": "a release build", "# where docker runs": "a docker daemon"}
+LEFT_OUT = {"# in the source checkout": "a release build"}
 SHOWN = ("cron", "json")
 # podman in a container needs nothing of the kernel so.
 PODMAN = {"storage.conf": '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n',

@@ -2,11 +2,13 @@
 
 import json
 import re
+import tempfile
 from collections.abc import Iterator
 from functools import cache
+from pathlib import Path
 
 from compat.content import UPLOAD, admin, populate, stopped_cluster
-from harness import interface
+from harness import interface, pki
 from harness.cluster import Cluster, Node, binary, wait_for
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.shell import run
@@ -132,6 +134,9 @@ class Tour:
             own_certificates(cluster, Authority(cluster.directory, "ca"))
             cluster.start()
             self.names.update(f"metric {name}" for name in interface.metrics(cluster.nodes[0]))
+        with tempfile.TemporaryDirectory() as home, Cluster(1, pki.tls_settings(pki.issue(Path(home), "a"))) as cluster:
+            page = run("curl", "--silent", "--insecure", f"https://{cluster.nodes[0].host}/metrics")
+            self.names.update(f"metric {name}" for name in re.findall(r"^# TYPE (.*)$", page, re.M))
 
 
 @cache

@@ -15,6 +15,11 @@ def admin(node: Node, *arguments: object) -> Any:
     return json.loads(run(binary("clusterctl"), "--endpoints", node.grpc, "--output", "json", *arguments))
 
 
+def attempt(node: Node, *arguments: object) -> Any:
+    """The completed process of a clusterctl command that may fail."""
+    return run(binary("clusterctl"), "--endpoints", node.grpc, *arguments, check=False, stdin="")
+
+
 def readyz(node: Node, query: str = "") -> int:
     return int(node.registry().request("GET", f"/readyz{query}").status)
 

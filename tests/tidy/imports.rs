@@ -53,6 +53,7 @@ const ROOMS: &[Room] = &[
     },
     Room {
         libraries: Some(&[
+            "aws-lc-rs",
             "base64",
             "hmac",
             "hyper-util",
@@ -66,6 +67,7 @@ const ROOMS: &[Room] = &[
             "tokio",
             "tokio-rustls",
             "tonic",
+            "x509-parser",
         ]),
         ..room("trust", &[])
     },
@@ -88,7 +90,9 @@ const ROOMS: &[Room] = &[
         "registry",
         &["oci", "metadata", "storage", "replication", "runtime"],
     ),
-    room("access", &["oci", "metadata", "runtime"]),
+    room("access", &["oci", "metadata", "runtime", "trust", "proto"]),
+    room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
+    room("admin", &["oci", "metadata", "runtime", "proto", "access"]),
     room("mirror", &["oci", "registry", "metadata", "runtime"]),
     Room {
         grpc: true,
@@ -106,11 +110,12 @@ const ROOMS: &[Room] = &[
         grpc: true,
         ..room("container-tests", &ALL)
     },
+    room("fuzz-tests", &ALL),
     // An abstraction of the protocols: it shares no code with what it judges.
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 11] = [
+const ALL_OF_THE_NODE: [&str; 13] = [
     "oci",
     "runtime",
     "trust",
@@ -121,9 +126,11 @@ const ALL_OF_THE_NODE: [&str; 11] = [
     "replication",
     "registry",
     "access",
+    "tls",
+    "admin",
     "mirror",
 ];
-const ALL: [&str; 13] = [
+const ALL: [&str; 15] = [
     "oci",
     "runtime",
     "trust",
@@ -134,13 +141,16 @@ const ALL: [&str; 13] = [
     "replication",
     "registry",
     "access",
+    "tls",
+    "admin",
     "mirror",
     "node",
     "cli",
 ];
 
 /// Packages that are nothing but tests: any library may be used there, and unfinished work is no product.
-pub(crate) const TEST_PACKAGES: [&str; 3] = ["tests", "container-tests", "model-tests"];
+pub(crate) const TEST_PACKAGES: [&str; 4] =
+    ["tests", "container-tests", "fuzz-tests", "model-tests"];
 
 /// Libraries that live in few rooms, so that replacing one changes few crates.
 const HOMES: &[(&str, &[&str])] = &[
@@ -151,9 +161,9 @@ const HOMES: &[(&str, &[&str])] = &[
         "tonic",
         &["proto", "trust", "consensus", "replication", "node", "cli"],
     ),
-    ("rcgen", &["trust"]),
+    ("rcgen", &["trust", "tls"]),
     ("rustls-webpki", &["trust"]),
-    ("tokio-rustls", &["trust"]),
+    ("tokio-rustls", &["trust", "tls"]),
     ("tonic-prost", &["proto"]),
     ("axum", &["node"]),
     (

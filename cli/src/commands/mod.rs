@@ -1,5 +1,7 @@
 //! One verb family in each file.
 
+pub(crate) mod access;
+pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod certs;
 pub(crate) mod check;

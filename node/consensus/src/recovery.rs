@@ -137,7 +137,9 @@ impl RaftNode {
             cluster_id: cluster_id.clone(),
             survivor: self.options.node,
         });
-        let index = self.decided(command, deadline).await?;
+        let index = self
+            .decided_for(metadata::entry::OPERATOR, command, deadline)
+            .await?;
         // A new node that replayed the log would take itself for one of the old cluster before it comes to the new name.
         // It gets a snapshot instead.
         self.compact(index.0, deadline).await?;

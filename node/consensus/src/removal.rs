@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use metadata::command::{Command, DropPlacement, NodeState, RemoveNode, ReportLost, SetNodeState};
+use metadata::entry::OPERATOR;
 use metadata::ids::{LogIndex, NodeId, RuleId};
 use metadata::log::{self, MetadataLog as _};
 use metadata::placement::Topology;
@@ -95,7 +96,7 @@ impl RaftNode {
                 self.check_room_without(node)?;
             }
             let change = SetNodeState::draining(node, is_draining);
-            self.decided(Command::SetNodeState(change), deadline)
+            self.decided_for(OPERATOR, Command::SetNodeState(change), deadline)
                 .await?;
         }
         let look = |view: &dyn MetadataView| {
@@ -317,7 +318,16 @@ impl RaftNode {
         command: Command,
         deadline: Instant,
     ) -> Result<LogIndex, MembershipError> {
-        let outcome = self.propose(command, "", deadline).await?;
+        self.decided_for("", command, deadline).await
+    }
+
+    pub(crate) async fn decided_for(
+        &self,
+        subject: &str,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<LogIndex, MembershipError> {
+        let outcome = self.propose(command, subject, deadline).await?;
         match outcome.response {
             Response::Rejected(rejection) => Err(MembershipError::Refused(rejection)),
             _ => Ok(outcome.index),

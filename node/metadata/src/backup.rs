@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use oci::Digest;
+use proto::record::Resource;
 
 use crate::codec::{CodecError, Record};
 use crate::ids::RuleId;
@@ -32,9 +33,12 @@ enum Carried {
 /// A new table does not compile until somebody says what a backup does with it.
 fn carried(table: Table) -> Carried {
     match table {
-        Table::Cluster | Table::Blob | Table::Link | Table::BlobGroup | Table::GroupedBlob => {
-            Carried::Changed
-        }
+        Table::Cluster
+        | Table::Blob
+        | Table::Link
+        | Table::BlobGroup
+        | Table::GroupedBlob
+        | Table::Resource => Carried::Changed,
         Table::Node
         | Table::RemovedNode
         | Table::PlacementRules
@@ -75,7 +79,10 @@ fn carried(table: Table) -> Carried {
         | Table::EmptyRepository
         | Table::ReferrerReview
         | Table::DeletedBlobAt
-        | Table::PurgedManifestAt => Carried::AsItIs,
+        | Table::PurgedManifestAt
+        | Table::ResourceRevision
+        | Table::Event
+        | Table::EventChain => Carried::AsItIs,
     }
 }
 
@@ -134,6 +141,13 @@ fn changed(
                 ..LinkRecord::decode(key, value)?
             };
             Ok(visitor(key, &link.encode()))
+        }),
+        Table::Resource => scan::visit(view, &key::table(table), None, &mut |key, value| {
+            Ok(if Resource::decode(key, value)?.in_backups {
+                visitor(key, value)
+            } else {
+                ControlFlow::Continue(())
+            })
         }),
         // In the order of the digests, both.
         _ => scan::visit(view, &key::table(Table::Blob), None, &mut |key, value| {

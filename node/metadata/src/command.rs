@@ -12,11 +12,13 @@ use crate::profile::NodeProfile;
 
 mod join;
 mod placement;
+mod resource;
 
 pub use join::RedeemToken;
 pub use placement::{
     AddPlacements, DropPlacement, Placement, RecountLinks, ReportLost, SetPlacementRules,
 };
+pub use resource::{DeleteResource, PutResource, RecordEvent};
 
 /// A change of the replicated state.
 // Commands are handled one at a time: a box around the largest would only add an allocation.
@@ -85,6 +87,12 @@ pub enum Command {
     RaiseFeatureLevel(RaiseFeatureLevel),
     /// Uses a join token.
     RedeemToken(RedeemToken),
+    /// Creates or replaces a resource.
+    PutResource(PutResource),
+    /// Deletes a resource.
+    DeleteResource(DeleteResource),
+    /// Adds an event and changes nothing else.
+    RecordEvent(RecordEvent),
 }
 
 /// Fixes what is true for the life of a cluster. Accepted once.
@@ -225,6 +233,8 @@ pub enum Precondition {
     Exists,
     /// `If-None-Match: *`: the tag does not exist.
     Absent,
+    /// The inner precondition holds, and no existing tag moves: the pusher may not overwrite.
+    CreateOnly(Box<Precondition>),
 }
 
 /// What a manifest says, parsed by the proposer so that `apply` need not.

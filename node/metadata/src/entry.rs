@@ -3,6 +3,9 @@
 use crate::command::Command;
 use crate::ids::{RequestId, Timestamp};
 
+/// The subject of what an operator does.
+pub const OPERATOR: &str = "clusterctl";
+
 /// A command with the circumstances of its proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

@@ -4,7 +4,7 @@
 //! force is that of the cluster: it rises when every member has registered with more, and never falls. What is new in
 //! commands and records gets the next level, until a release has gone out with it; whoever adds a command says so here.
 
-use crate::command::Command;
+use crate::command::{Command, Precondition};
 use crate::profile::NodeProfile;
 
 /// The level of the first programs, and of clusters that say nothing of one.
@@ -12,6 +12,9 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// From this level on every node can parse irregular manifests, and stores artifact types verbatim.
 pub const IRREGULAR_MANIFESTS_LEVEL: u32 = 3;
+
+/// From this level on there are resources and events, and every node enforces logins.
+pub const RESOURCES_LEVEL: u32 = 3;
 
 impl Command {
     /// The level that has to be in force before it is proposed.
@@ -22,6 +25,13 @@ impl Command {
             {
                 IRREGULAR_MANIFESTS_LEVEL
             }
+            Command::PutManifest(put)
+                if matches!(put.precondition, Precondition::CreateOnly(_)) =>
+            {
+                RESOURCES_LEVEL
+            }
+            Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
+            Command::DeleteResource(_) | Command::RecordEvent(_) => RESOURCES_LEVEL,
             Command::InitializeCluster(_)
             | Command::SetReplication(_)
             | Command::RegisterNode(_)

@@ -13,6 +13,7 @@ use crate::ids::{LogIndex, LogTime, NodeId, RepositoryId, TicketId};
 mod gc;
 mod group;
 mod reader;
+mod resource;
 
 pub use gc::{
     deleted_at, deleted_blob, deleted_blob_at, deleted_edge, deleted_edges_of, deleted_manifest,
@@ -21,6 +22,7 @@ pub use gc::{
 };
 pub use group::{blob_group, grouped_blob, read_group};
 pub use reader::Reader;
+pub use resource::{event, resource};
 
 /// The tables, by their first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,11 +122,19 @@ pub enum Table {
     Answer = 0x51,
     /// log time, node, boot -> nothing: when a session is due for review.
     SessionDue = 0x52,
+    /// length of kind, kind, name -> `Resource`.
+    Resource = 0x60,
+    /// The one `Revision` at which any resource last changed.
+    ResourceRevision = 0x61,
+    /// sequence -> `Event`.
+    Event = 0x62,
+    /// The one `EventChain` record.
+    EventChain = 0x63,
 }
 
 impl Table {
     /// Every table, for checks that must not miss one.
-    pub const ALL: [Table; 46] = [
+    pub const ALL: [Table; 50] = [
         Table::Cluster,
         Table::Time,
         Table::Totals,
@@ -171,6 +181,10 @@ impl Table {
         Table::Session,
         Table::Answer,
         Table::SessionDue,
+        Table::Resource,
+        Table::ResourceRevision,
+        Table::Event,
+        Table::EventChain,
     ];
 }
 

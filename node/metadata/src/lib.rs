@@ -11,6 +11,7 @@
 //! | what a node says of itself | [`profile`] |
 //! | where copies belong | [`placement`], [`pattern`] |
 //! | what members of several versions may use | [`feature_level`] |
+//! | users, grants and other settings; the audit log | [`resource`], [`event`] |
 //! | commands at work | [`apply`] |
 //! | questions services ask | [`query`] |
 //! | bytes on disk and on the wire | [`codec`] |
@@ -32,6 +33,7 @@ pub mod changes;
 pub mod codec;
 pub mod command;
 pub mod entry;
+pub mod event;
 pub mod feature_level;
 pub mod fingerprint;
 pub mod ids;
@@ -44,6 +46,7 @@ pub mod placement;
 pub mod profile;
 pub mod query;
 pub mod record;
+pub mod resource;
 pub mod response;
 mod scan;
 pub mod set_tags;

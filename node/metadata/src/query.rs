@@ -9,6 +9,7 @@ use oci::{Digest, MediaType, RepositoryName, Tag};
 use crate::codec;
 use crate::ids::{LogIndex, LogTime, NodeId, RepositoryId, TicketId};
 use crate::key::{self, Reader, Table};
+use crate::pattern::RepositoryPattern;
 use crate::record::{
     LinkRecord, RepositoryRecord, RepositoryStateRecord, RevisionRecord, TimeRecord,
 };
@@ -138,20 +139,54 @@ pub fn repositories(
     after: Option<&str>,
     limit: usize,
 ) -> Result<Vec<RepositoryName>, ViewError> {
-    let after = after.map(key::repository_text);
-    scan::page(
-        view,
-        &key::table(Table::Repository),
-        after.as_deref(),
-        limit,
-        |key, _| {
-            let name = Reader::new(Table::Repository, key)?.text()?;
-            let name = RepositoryName::parse(name).map_err(|_| codec::CodecError::Invalid {
-                field: "repository",
-            })?;
-            Ok(Some(name))
-        },
-    )
+    repositories_where(view, "", |_| true, after, limit)
+}
+
+/// [`repositories`] that match any of `patterns`.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn matching_repositories(
+    view: &dyn MetadataView,
+    patterns: &[RepositoryPattern],
+    after: Option<&str>,
+    limit: usize,
+) -> Result<Vec<RepositoryName>, ViewError> {
+    let mut names = Vec::new();
+    for pattern in patterns {
+        let matches = |name: &RepositoryName| pattern.matches(name);
+        names.extend(repositories_where(
+            view,
+            pattern.prefix(),
+            matches,
+            after,
+            limit,
+        )?);
+        names.sort();
+        names.dedup();
+        names.truncate(limit);
+    }
+    Ok(names)
+}
+
+fn repositories_where(
+    view: &dyn MetadataView,
+    prefix: &str,
+    is_wanted: impl Fn(&RepositoryName) -> bool,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<Vec<RepositoryName>, ViewError> {
+    let (prefix, after) = (
+        key::repository_text(prefix),
+        after.map(key::repository_text),
+    );
+    scan::page(view, &prefix, after.as_deref(), limit, |key, _| {
+        let name = Reader::new(Table::Repository, key)?.text()?;
+        let name = RepositoryName::parse(name).map_err(|_| codec::CodecError::Invalid {
+            field: "repository",
+        })?;
+        Ok(Some(name).filter(&is_wanted))
+    })
 }
 
 /// Where a tag points.

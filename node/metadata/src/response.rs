@@ -206,6 +206,18 @@ pub enum Rejection {
         /// The address it asked from.
         by: String,
     },
+    /// The resource does not have the expected revision.
+    #[error("the resource changed concurrently and is now at revision {current}")]
+    StaleResource {
+        /// Its revision; 0 if it does not exist.
+        current: LogIndex,
+    },
+    /// A write without a principal came after authentication was turned on.
+    #[error("authentication is required")]
+    LoginRequired,
+    /// The push would move a tag, and the pusher may only create tags.
+    #[error("tag {0} exists and may not be overwritten")]
+    OverwriteDenied(Tag),
 }
 
 /// A response and the log index that decided it: the revision clients see.

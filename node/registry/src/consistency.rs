@@ -62,14 +62,10 @@ impl Registry {
         self.catch_up(caller).await?;
         let promise = self.promise(caller);
         self.read_counts.count(promise.level);
-        if promise.level == ReadLevel::Available {
-            match self.barrier_while_quorum(caller.deadline).await {
-                Ok(()) => return found(self.look_for(caller, &query)?),
-                Err(RegistryError::Unavailable(LogError::NoLeader | LogError::QuorumLost)) => {}
-                Err(error) => return Err(error),
-            }
+        if promise.level == ReadLevel::Available && self.barrier_unless_lost(caller).await? {
+            return found(self.look_for(caller, &query)?);
         }
-        if let Some(found) = self.own_answer(caller, &promise, &query)? {
+        if let Some(found) = self.own_answer(&caller.seen, &promise, &query)? {
             return Ok(found);
         }
         if promise.level != ReadLevel::Linearizable {
@@ -110,16 +106,16 @@ impl Registry {
 
     /// What this node answers without asking, when that keeps the promise. The state is judged after the look at it: the
     /// process may have been stopped for long just before.
-    fn own_answer<T>(
+    pub(crate) fn own_answer<T>(
         &self,
-        caller: &Caller,
+        state: &SeenState,
         promise: &Promise,
         query: impl Fn(&dyn MetadataView) -> std::result::Result<Result<T>, ViewError>,
     ) -> Result<Option<Seen<T>>> {
         if promise.level == ReadLevel::Linearizable || !self.log.may_answer_alone() {
             return Ok(None);
         }
-        let (seen, lag) = self.look_with_lag(&caller.seen, promise, query)?;
+        let (seen, lag) = self.look_with_lag(state, promise, query)?;
         // A node that has applied nothing has no state, not an empty one.
         let has_state = seen.revision > LogIndex(0);
         if !has_state || seen.value.is_err() || !promise.is_kept_by(&lag) {
@@ -128,12 +124,12 @@ impl Registry {
         if promise.is_wearing_off(&lag) {
             self.ask_in_background(promise.bounds.age);
         }
-        caller.seen.note_lag(lag);
+        state.note_lag(lag);
         found(seen).map(Some)
     }
 
     /// A barrier that fails as soon as the quorum is known to be lost.
-    async fn barrier_while_quorum(&self, deadline: Instant) -> Result<()> {
+    pub(crate) async fn barrier_while_quorum(&self, deadline: Instant) -> Result<()> {
         tokio::select! {
             biased;
             () = self.log.quorum_lost(QuorumLoss::Noticed) => Err(no_answer(LogError::QuorumLost)),
@@ -142,7 +138,10 @@ impl Registry {
     }
 
     /// Asks the cluster. False when it did not answer, and this node was up to date within `offline`.
-    async fn ask_cluster(&self, caller: &Caller, offline: Duration) -> Result<bool> {
+    pub(crate) async fn ask_cluster(&self, caller: &Caller, offline: Duration) -> Result<bool> {
+        if caller.seen.is_current() {
+            return Ok(true);
+        }
         let is_recent = || {
             let last = self.confirmed.last();
             last.is_some_and(|moment| moment.elapsed() < offline) && self.log.may_answer_alone()

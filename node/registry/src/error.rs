@@ -4,7 +4,7 @@ use metadata::ids::NodeId;
 use metadata::log::LogError;
 use metadata::response::Rejection;
 use metadata::view::ViewError;
-use oci::{Digest, ParseError, Reference};
+use oci::{Digest, ParseError, Reference, Tag};
 use replication::error::ReplicationError;
 use storage::error::BlobError;
 
@@ -87,6 +87,12 @@ pub enum RegistryError {
         /// Where the tag points now.
         current: Option<Digest>,
     },
+    /// The push would move a tag, and the caller may only create tags.
+    #[error("tag {0} exists, and overwriting it needs the role push")]
+    OverwriteDenied(Tag),
+    /// Authentication was turned on while an anonymous write was under way.
+    #[error("authentication required")]
+    LoginRequired,
     /// Pushes and deletes are switched off.
     #[error("the registry is read-only")]
     ReadOnly,
@@ -167,6 +173,8 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         },
         Rejection::BlobReferenced { manifest } => RegistryError::BlobReferenced { manifest },
         Rejection::PreconditionFailed { current } => RegistryError::PreconditionFailed { current },
+        Rejection::OverwriteDenied(tag) => RegistryError::OverwriteDenied(tag),
+        Rejection::LoginRequired => RegistryError::LoginRequired,
         Rejection::TicketClosed(_) => RegistryError::UploadUnknown,
         Rejection::TooFewCopies { reached, wanted } => {
             RegistryError::TooFewCopies { reached, wanted }
@@ -192,6 +200,7 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         | Rejection::NotDeleted
         | Rejection::StaleRules { .. }
         | Rejection::NodeOutsideRegions(_)
+        | Rejection::StaleResource { .. }
         | Rejection::TokenExpired
         | Rejection::TokenUsed { .. } => unexpected(&rejection),
     }

@@ -48,6 +48,7 @@ pub mod error;
 mod facts;
 mod failpoints;
 mod finish;
+mod freshness;
 pub mod gc;
 pub mod heal;
 pub mod lists;
@@ -75,6 +76,7 @@ mod tests;
 pub use backup::{HOLD_TTL_MS, Located, is_hold_open};
 pub use blobs::BlobInfo;
 pub use error::RegistryError;
+pub use freshness::Freshness;
 pub use lists::PageOf;
 pub use manifests::{ManifestInfo, ManifestPut};
 pub use memory::{MemoryBudget, Reservation, SMALL_BODY_BYTES};
@@ -87,6 +89,7 @@ pub use referrers::Referrer;
 pub use seen_state::SeenState;
 pub use sessions::ticket_of_name;
 pub use uploads::{Chunk, UploadState};
+pub use whole_list::Listed;
 
 /// The outcome of a registry operation.
 pub type Result<T> = std::result::Result<T, RegistryError>;

@@ -1,6 +1,7 @@
 //! Lists: tags and repositories.
 
 use bytes::Bytes;
+use metadata::pattern::RepositoryPattern;
 use metadata::query::{self, ListRevision};
 use metadata::view::ViewError;
 use oci::{Page, RepositoryName, Tag};
@@ -68,15 +69,33 @@ impl Registry {
         self.read(caller, |view| {
             let render = |part: &Part| {
                 let names = query::repositories(view, part.after.as_deref(), part.limit + 1)?;
-                Ok(rendered(
-                    names,
-                    part.limit,
-                    RepositoryName::as_str,
-                    |names| json!({ "repositories": names }),
-                ))
+                Ok(catalog_page(names, part.limit))
             };
             let list = query::catalog(view)?;
             self.kept_or_rendered(list, part.clone(), render).map(Ok)
+        })
+        .await
+    }
+
+    /// [`Registry::catalog`] of the repositories that match any of `patterns`.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn matching_catalog(
+        &self,
+        caller: &Caller,
+        patterns: &[RepositoryPattern],
+        page: &Page,
+    ) -> Result<Seen<ListPage>> {
+        let part = self.part(page);
+        self.read(caller, |view| {
+            let names = query::matching_repositories(
+                view,
+                patterns,
+                part.after.as_deref(),
+                part.limit + 1,
+            )?;
+            Ok(Ok(catalog_page(names, part.limit)))
         })
         .await
     }
@@ -102,6 +121,15 @@ impl Registry {
         self.pages.put(list, part, page.clone());
         Ok(page)
     }
+}
+
+fn catalog_page(names: Vec<RepositoryName>, limit: usize) -> ListPage {
+    rendered(
+        names,
+        limit,
+        RepositoryName::as_str,
+        |names| json!({ "repositories": names }),
+    )
 }
 
 /// The JSON that `body` makes of the first `limit` of `items`.

@@ -259,6 +259,8 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         | RegistryError::ReferenceSizeInvalid { .. }
         | RegistryError::BlobReferenced { .. }
         | RegistryError::PreconditionFailed { .. }
+        | RegistryError::OverwriteDenied(_)
+        | RegistryError::LoginRequired
         | RegistryError::DeletesDisabled
         | RegistryError::Unwritable
         | RegistryError::TooFewCopies { .. }

@@ -1,6 +1,6 @@
 //! What one request has seen of the state, for answers that are refusals, too.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use metadata::ids::LogIndex;
@@ -15,6 +15,8 @@ pub struct SeenState(Arc<Noted>);
 struct Noted {
     revision: AtomicU64,
     lag: Mutex<Option<Lag>>,
+    /// A barrier passed after the request began.
+    is_current: AtomicBool,
 }
 
 impl SeenState {
@@ -33,6 +35,14 @@ impl SeenState {
 
     pub(crate) fn note(&self, revision: LogIndex) {
         self.0.revision.fetch_max(revision.0, Ordering::AcqRel);
+    }
+
+    pub(crate) fn note_current(&self) {
+        self.0.is_current.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.0.is_current.load(Ordering::Acquire)
     }
 
     pub(crate) fn note_lag(&self, lag: Lag) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
+use metadata::pattern::RepositoryPattern;
 use metadata::query;
 use oci::RepositoryName;
 
@@ -17,28 +18,37 @@ const END: &[u8] = b"]}";
 /// The longest name, with quotes and comma.
 const ENTRY_MAX_BYTES: usize = 258;
 
+/// Which list.
+#[derive(Clone, Debug)]
+pub enum Listed {
+    /// The tags of a repository.
+    Tags(RepositoryName),
+    /// The repositories that match any of the patterns; `None`: all.
+    Catalog(Option<Vec<RepositoryPattern>>),
+}
+
 impl Registry {
-    /// The JSON of `first`, continued to the end of the tags of `repository`, or else of the catalog.
+    /// The JSON of `first`, continued to the end of its list.
     ///
     /// # Errors
     /// `Overloaded`; in the stream `Internal`, when the state cannot be read.
     pub async fn whole_list(
         self: &Arc<Self>,
         caller: &Caller,
-        repository: Option<RepositoryName>,
+        listed: Listed,
         first: ListPage,
     ) -> Result<impl Stream<Item = Result<Bytes>> + Send + use<>> {
         let transfer = self.memory.transfer(usize::MAX, caller.deadline).await?;
         let start = first.body.slice(..first.body.len() - END.len());
         let start = self.memory.hold(start)?;
-        let list = Arc::new((self.clone(), repository, transfer));
+        let list = Arc::new((self.clone(), listed, transfer));
         let rest = stream::try_unfold(first.last, move |after| {
             let list = list.clone();
             async move {
-                let (registry, repository, transfer) = &*list;
+                let (registry, listed, transfer) = &*list;
                 let Some(after) = after else { return Ok(None) };
                 let allowance = transfer.next(SMALL_BODY_BYTES).await;
-                let mut names = registry.names_after(repository.as_ref(), &after)?;
+                let mut names = registry.names_after(listed, &after)?;
                 // The grammars of tags and repositories allow nothing that JSON escapes.
                 let entries = names.iter().flat_map(|name| [",\"", name, "\""]);
                 let batch = match entries.collect::<String>() {
@@ -51,16 +61,21 @@ impl Registry {
         Ok(stream::iter([Ok(start)]).chain(rest))
     }
 
-    fn names_after(&self, repository: Option<&RepositoryName>, after: &str) -> Result<Vec<String>> {
+    fn names_after(&self, listed: &Listed, after: &str) -> Result<Vec<String>> {
         let limit = SMALL_BODY_BYTES / ENTRY_MAX_BYTES;
         let names = self.look(|view| {
-            Ok(match repository {
-                Some(repository) => {
+            Ok(match listed {
+                Listed::Tags(repository) => {
                     let tags = query::tags(view, repository, Some(after), limit)?;
                     tags.iter().flatten().map(ToString::to_string).collect()
                 }
-                None => {
-                    let names = query::repositories(view, Some(after), limit)?;
+                Listed::Catalog(patterns) => {
+                    let names = match patterns {
+                        Some(patterns) => {
+                            query::matching_repositories(view, patterns, Some(after), limit)?
+                        }
+                        None => query::repositories(view, Some(after), limit)?,
+                    };
                     names.iter().map(ToString::to_string).collect()
                 }
             })

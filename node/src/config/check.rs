@@ -1,9 +1,10 @@
 //! What makes a configuration valid.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use metadata::profile::MAX_PLACE_BYTES;
 
 use super::{Config, RawConfig, edge, heal, log_filter};
@@ -88,6 +89,9 @@ impl TryFrom<RawConfig> for Config {
         let prefetch = edge::check(&raw)?;
         let (http_advertise, grpc_advertise) = advertised(&raw)?;
         Ok(Config {
+            tls: super::tls::check(&raw)?,
+            access: super::auth::check(&raw)?,
+            trusted_proxies: trusted_proxies(&raw.http.trusted_proxies)?,
             raw,
             gc,
             copies,
@@ -98,6 +102,22 @@ impl TryFrom<RawConfig> for Config {
             grpc_advertise,
         })
     }
+}
+
+fn trusted_proxies(texts: &[String]) -> Result<Vec<IpNet>, ConfigError> {
+    let network = |text: &String| {
+        let parsed = text
+            .parse()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        parsed.or_else(|_| {
+            invalid(
+                "http",
+                "trusted_proxies",
+                format!("{text:?} is not an address or a CIDR range"),
+            )
+        })
+    };
+    texts.iter().map(network).collect()
 }
 
 /// Regions and zones are compared with those that rules name, so they have one spelling.

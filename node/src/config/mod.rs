@@ -2,6 +2,7 @@
 //!
 //! Defaults < TOML file < environment (`ARGOSY__SECTION__KEY`) < flags. A [`Config`] that exists is valid.
 
+mod auth;
 mod check;
 mod edge;
 mod gc;
@@ -12,8 +13,11 @@ pub(crate) mod log_filter;
 mod sections;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod values;
 
+pub use self::tls::{AcmeChallenge, AcmeSection, TlsSection};
+pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
 pub use check::ConfigError;
 pub use edge::EdgeSection;
 pub use gc::{GcSection, Untagged};
@@ -21,7 +25,7 @@ pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
 pub use load::{Loaded, Source, load};
 pub use sections::{
-    BlobDuty, ClusterSection, GrpcSection, HttpSection, LogFormat, Member, NodeSection,
+    AccessLog, BlobDuty, ClusterSection, GrpcSection, HttpSection, LogFormat, Member, NodeSection,
     RaftSection, RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
     TelemetrySection,
 };
@@ -43,6 +47,12 @@ pub struct Config {
     pub heal: registry::HealOptions,
     /// `[edge]` as the registry wants it.
     pub prefetch: registry::PrefetchOptions,
+    /// `[tls]` and `[acme]`; `None`: plain HTTP.
+    pub tls: Option<::tls::TlsOptions>,
+    /// The login sources.
+    pub access: access::AccessOptions,
+    /// `http.trusted_proxies`.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// Address other nodes and clients are told for HTTP.
     pub http_advertise: String,
     /// Address other nodes are told for gRPC.

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::auth::{AuthSection, LdapSection, TokenServerSection};
 use super::edge::EdgeSection;
 use super::gc::GcSection;
 use super::heal::{RepairSection, ScrubSection};
 use super::limits::LimitsSection;
+use super::tls::{AcmeSection, TlsSection};
 use super::values;
 
 /// The file as written, defaults filled in.
@@ -18,6 +20,16 @@ pub struct RawConfig {
     pub node: NodeSection,
     /// The front that clients speak to.
     pub http: HttpSection,
+    /// TLS for clients.
+    pub tls: TlsSection,
+    /// Certificates from an ACME CA.
+    pub acme: AcmeSection,
+    /// Logins.
+    pub auth: AuthSection,
+    /// Users in a directory.
+    pub ldap: LdapSection,
+    /// Tokens from another server.
+    pub token_server: TokenServerSection,
     /// The services that other nodes and `clusterctl` speak to.
     pub grpc: GrpcSection,
     /// Who belongs to the cluster when it starts for the first time.
@@ -104,6 +116,9 @@ pub struct HttpSection {
     pub absolute_urls: bool,
     /// Send complete URLs under this scheme and host instead; empty: none.
     pub external_url: String,
+    /// Addresses or CIDR ranges of proxies whose `X-Forwarded-For` names the client.
+    #[serde(deserialize_with = "values::list")]
+    pub trusted_proxies: Vec<String>,
 }
 
 impl Default for HttpSection {
@@ -113,6 +128,7 @@ impl Default for HttpSection {
             advertise: String::new(),
             absolute_urls: false,
             external_url: String::new(),
+            trusted_proxies: Vec::new(),
         }
     }
 }
@@ -167,6 +183,8 @@ pub struct ClusterSection {
     /// A token from `clusterctl member token`, given back for the secret at the first start of a node that then waits to
     /// be added.
     pub join_token_file: PathBuf,
+    /// With an external CA: a file from `clusterctl certs new` that encrypts stored secrets, the same on every node.
+    pub encryption_key_file: PathBuf,
 }
 
 impl ClusterSection {
@@ -405,6 +423,9 @@ pub struct TelemetrySection {
     pub format: LogFormat,
     /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,consensus=debug`.
     pub level: String,
+    /// Which requests the access log shows.
+    #[serde(deserialize_with = "values::choice")]
+    pub access_log: AccessLog,
 }
 
 impl Default for TelemetrySection {
@@ -412,8 +433,21 @@ impl Default for TelemetrySection {
         TelemetrySection {
             format: LogFormat::Human,
             level: "info".into(),
+            access_log: AccessLog::Auto,
         }
     }
+}
+
+/// Which requests the access log shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessLog {
+    /// None.
+    Off,
+    /// While authentication is on: manifests, logins and refusals.
+    Auto,
+    /// Every request under `/v2/`.
+    All,
 }
 
 /// How log lines look.

@@ -1,5 +1,7 @@
 //! Reads values as people type them: with units, in any letter case, and as comma lists in variables.
 
+use std::path::{Path, PathBuf};
+
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use toml::Value;
@@ -70,6 +72,20 @@ pub(super) fn choice<'de, D: Deserializer<'de>, T: DeserializeOwned>(
 ) -> Result<T, D::Error> {
     let name = String::deserialize(deserializer)?.trim().to_lowercase();
     T::deserialize(serde::de::value::StringDeserializer::new(name))
+}
+
+/// An empty path means no file.
+pub(super) fn file(path: &Path) -> Option<PathBuf> {
+    (!path.as_os_str().is_empty()).then(|| path.to_owned())
+}
+
+/// Whether `text` is a URL with one of these schemes.
+pub(super) fn is_url(text: &str, schemes: &[&str]) -> bool {
+    let uri = text.parse::<http::Uri>();
+    uri.is_ok_and(|uri| {
+        uri.scheme_str()
+            .is_some_and(|scheme| schemes.contains(&scheme))
+    })
 }
 
 /// An address; `:5000` means all of the machine's.

@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use trust::{Bearer, ClusterSecret, Dialer};
 
+use super::audit::Auditor;
 use super::heal::state_name;
 use super::{AdminParts, check, overview, status};
 
@@ -89,6 +90,7 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::AddMemberRequest>,
     ) -> Result<Response<wire::AddMemberReply>, Status> {
+        let auditor = Auditor::of(&request);
         let passed_on = request.metadata().contains_key(PASSED_ON);
         let wanted = request.into_inner();
         let new = Member {
@@ -107,6 +109,12 @@ impl Admin for AdminFront {
         };
         match added {
             Ok(learner) => {
+                let detail = format!(
+                    "{} at {}",
+                    if learner { "learner" } else { "voter" },
+                    new.grpc_address
+                );
+                auditor.record("member.add", new.node, &detail).await;
                 // Of the leader, not of this node: what the new member must have before it may serve.
                 let committed = raft.barrier(deadline).await;
                 let log_index = committed
@@ -130,6 +138,7 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::IssueJoinTokenRequest>,
     ) -> Result<Response<wire::IssueJoinTokenReply>, Status> {
+        let auditor = Auditor::of(&request);
         let wanted = request.into_inner();
         let (node, valid) = (
             NodeId(wanted.node_id),
@@ -143,6 +152,7 @@ impl Admin for AdminFront {
             .parts
             .tokens
             .issue(node, valid, &self.parts.grpc_address)?;
+        auditor.record("member.token", node, "").await;
         Ok(Response::new(wire::IssueJoinTokenReply { token }))
     }
 
@@ -150,16 +160,27 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::ReplaceSecretRequest>,
     ) -> Result<Response<wire::ReplaceSecretReply>, Status> {
+        let auditor = Auditor::of(&request);
         let asked = request.into_inner();
         let read = |text: &str| ClusterSecret::parse(text).map_err(Status::invalid_argument);
         let (wanted, known) = (read(&asked.wanted)?, read(&asked.known)?);
         let keeper = self.parts.keeper.clone();
+        let current = keeper.credentials().get().secret.clone();
+        let drops_secret = current.is_some_and(|current| !wanted.has_all_of(&current));
+        if let Some(admin) = auditor.0.as_ref().filter(|_| drops_secret) {
+            admin.reseal_secrets().await.map_err(status::of_admin)?;
+        }
         // Goes on to its end when the operator leaves.
         let replacing = tokio::task::spawn_blocking(move || keeper.replace_secret(&wanted, &known));
         let replaced = replacing
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         replaced.map_err(|error| status::of_trust(&error))?;
+        if drops_secret {
+            auditor
+                .record("certs.rotate", self.parts.raft.node_id(), "")
+                .await;
+        }
         Ok(Response::new(wire::ReplaceSecretReply {}))
     }
 
@@ -167,6 +188,7 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::ChangeVoteRequest>,
     ) -> Result<Response<wire::ChangeVoteReply>, Status> {
+        let auditor = Auditor::of(&request);
         let passed_on = request.metadata().contains_key(PASSED_ON);
         let wanted = request.into_inner();
         let node = NodeId(wanted.node_id);
@@ -177,9 +199,17 @@ impl Admin for AdminFront {
             false => raft.demote(node, wanted.allow_few, deadline).await,
         };
         match changed {
-            Ok(()) => Ok(Response::new(wire::ChangeVoteReply {
-                voters: self.voters(),
-            })),
+            Ok(()) => {
+                let action = if wanted.vote {
+                    "member.promote"
+                } else {
+                    "member.demote"
+                };
+                auditor.record(action, node, "").await;
+                Ok(Response::new(wire::ChangeVoteReply {
+                    voters: self.voters(),
+                }))
+            }
             Err(error) => {
                 let asked = (wanted, passed_on, VOTE_TIME);
                 let (mut client, request) = self.to_leader(error, asked).await?;
@@ -219,10 +249,17 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::RemoveMemberRequest>,
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
+        let auditor = Auditor::of(&request);
         let passed_on = request.metadata().contains_key(PASSED_ON);
         let wanted = request.into_inner();
         match self.remove(&wanted).await {
-            Ok(given_up) => Ok(Response::new(removed(&given_up, self.voters()))),
+            Ok(given_up) => {
+                let detail = if wanted.force { "forced" } else { "" };
+                auditor
+                    .record("member.remove", wanted.node_id, detail)
+                    .await;
+                Ok(Response::new(removed(&given_up, self.voters())))
+            }
             Err(error) => {
                 let asked = (wanted, passed_on, REMOVE_TIME);
                 let (mut client, request) = self.to_leader(error, asked).await?;
@@ -235,15 +272,19 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
+        let auditor = Auditor::of(&request);
         let passed_on = request.metadata().contains_key(PASSED_ON);
         let wanted = request.into_inner();
         let time = Duration::from_millis(wanted.timeout_ms).min(LONGEST_TRANSFER);
         let raft = &self.parts.raft;
         let to = wanted.to.map(NodeId);
         match raft.transfer_leadership(to, Instant::now() + time).await {
-            Ok(leader) => Ok(Response::new(wire::TransferLeaderReply {
-                leader_id: leader.0,
-            })),
+            Ok(leader) => {
+                auditor.record("leader.transfer", leader, "").await;
+                Ok(Response::new(wire::TransferLeaderReply {
+                    leader_id: leader.0,
+                }))
+            }
             Err(error) => {
                 let asked = (wanted, passed_on, time);
                 let (mut client, request) = self.to_leader(error, asked).await?;

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::audit::Auditor;
 use super::status;
 
 /// How long the cut may wait for a quorum.
@@ -93,9 +94,10 @@ impl Backup for BackupFront {
 
     async fn open_hold(
         &self,
-        _request: Request<wire::OpenHoldRequest>,
+        request: Request<wire::OpenHoldRequest>,
     ) -> Result<Response<wire::OpenHoldReply>, Status> {
         let hold = self.registry.open_hold().await.map_err(failed)?;
+        Auditor::of(&request).record("backup.start", "", "").await;
         Ok(Response::new(wire::OpenHoldReply {
             hold: hold.as_u64(),
             ttl_ms: HOLD_TTL_MS,
@@ -182,6 +184,7 @@ impl Backup for BackupFront {
         &self,
         request: Request<Streaming<wire::RestoreStateRequest>>,
     ) -> Result<Response<wire::RestoreStateReply>, Status> {
+        let auditor = Auditor::of(&request);
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|request| request.part);
         let Some(RestorePart::BackupId(id)) = first else {
@@ -200,12 +203,14 @@ impl Backup for BackupFront {
         }
         let mut incoming = self.raft.receive_state().map_err(not_restored)?;
         receive_state(&mut incoming, &mut parts).await?;
+        let backup = id.clone();
         // A task of its own, because the caller may go away in the middle of it.
         let installing = tokio::spawn(async move { incoming.install(&id, LEAD_TIME).await });
         let installed = installing.await;
         let installed = installed.map_err(|error| Status::internal(error.to_string()))?;
         let (cluster_id, log_index) = installed.map_err(not_restored)?;
         tracing::info!(cluster = cluster_id, %log_index, "restored from a backup");
+        auditor.record("backup.restore", backup, "").await;
         Ok(Response::new(wire::RestoreStateReply {
             cluster_id,
             log_index: log_index.0,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::RaftNode;
+use metadata::entry::OPERATOR;
 use metadata::ids::{LogIndex, LogTime};
 use metadata::query::{DeletedManifest, Due, DueStep};
 use oci::{Digest, RepositoryName, Tag};
@@ -16,6 +17,7 @@ use tonic::{Request, Response, Status};
 use trust::Dialer;
 
 use super::admin::{self, PASSED_ON};
+use super::audit::Auditor;
 use super::explain::explain_reply;
 use super::status;
 
@@ -23,8 +25,6 @@ use super::status;
 const ROUND_TIME: Duration = Duration::from_secs(3600);
 /// Largest and usual page of a list.
 const PAGE: usize = 1_000;
-/// Who is written to the history of what an operator brings back.
-const OPERATOR: &str = "clusterctl";
 
 /// The service of this node.
 pub struct GcFront {
@@ -104,10 +104,13 @@ impl Gc for GcFront {
     ) -> Result<Response<wire::GcRunReply>, Status> {
         let was_passed_on = request.metadata().contains_key(PASSED_ON);
         match self.registry.gc_run().await {
-            Ok(round) => Ok(Response::new(wire::GcRunReply {
-                round: Some(round_reply(round)),
-                node_id: self.raft.status().node.0,
-            })),
+            Ok(round) => {
+                Auditor::of(&request).record("gc.run", "", "").await;
+                Ok(Response::new(wire::GcRunReply {
+                    round: Some(round_reply(round)),
+                    node_id: self.raft.status().node.0,
+                }))
+            }
             Err(GcError::NotLeader) if !was_passed_on => self.run_on_leader().await,
             Err(error) => Err(failed(error)),
         }

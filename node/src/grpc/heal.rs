@@ -13,6 +13,8 @@ use registry::heal::{HealCounts, LostBlob};
 use storage::blob::BlobHealth;
 use tonic::{Request, Response, Status};
 
+use super::audit::Auditor;
+
 /// The self-healing service of this node.
 pub struct HealFront {
     node: NodeId,
@@ -173,11 +175,17 @@ impl Heal for HealFront {
         request: Request<wire::RebalanceRequest>,
     ) -> Result<Response<wire::RebalanceReply>, Status> {
         let failed = |error: registry::RegistryError| Status::internal(error.to_string());
-        if let Some(is_running) = request.into_inner().running {
+        if let Some(is_running) = request.get_ref().running {
             self.registry
                 .set_rebalancing(is_running)
                 .await
                 .map_err(failed)?;
+            let action = if is_running {
+                "rebalance.start"
+            } else {
+                "rebalance.stop"
+            };
+            Auditor::of(&request).record(action, self.node, "").await;
         }
         let status = self.registry.rebalance_status().await.map_err(failed)?;
         Ok(Response::new(wire::RebalanceReply {
@@ -194,9 +202,12 @@ impl Heal for HealFront {
 
     async fn start_scrub(
         &self,
-        _request: Request<wire::StartScrubRequest>,
+        request: Request<wire::StartScrubRequest>,
     ) -> Result<Response<wire::StartScrubReply>, Status> {
         self.registry.start_scrub();
+        Auditor::of(&request)
+            .record("scrub.start", self.node, "")
+            .await;
         Ok(Response::new(wire::StartScrubReply {}))
     }
 }

@@ -1,7 +1,9 @@
 //! The gRPC front: what other nodes and `clusterctl` ask. Consensus, blobs and administration share one port; the
 //! clients keep a connection of their own for each.
 
+mod access;
 mod admin;
+mod audit;
 mod backup;
 mod check;
 mod explain;
@@ -12,6 +14,7 @@ mod guard;
 pub(crate) mod heal;
 mod join;
 mod overview;
+mod peers;
 mod placement;
 mod status;
 
@@ -28,11 +31,12 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use trust::{Dialer, LiveCredentials};
 
-pub use admin::AdminFront;
+pub use self::admin::AdminFront;
 pub use backup::BackupFront;
 pub use gc::GcFront;
 pub use heal::HealFront;
 pub use join::Tokens;
+pub(crate) use peers::GrpcPeers;
 pub use placement::PlacementFront;
 
 use crate::certificates::Keeper;
@@ -47,6 +51,8 @@ pub struct Services {
     pub join: Tokens,
     /// Administration.
     pub admin: AdminFront,
+    /// Accounts, permissions and the audit log.
+    pub administration: ::admin::Admin,
     /// Garbage collection.
     pub gc: GcFront,
     /// Self-healing.
@@ -95,7 +101,10 @@ pub fn serve(
     // the delayed acknowledgement of the one before it, 40 ms.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let guard = guard::Guard::new(services.raft.clone(), credentials.clone());
-    let router = Routes::new(consensus::service(services.raft))
+    let administration = services.administration;
+    let router = Routes::new(consensus::service(services.raft.clone()))
+        .add_service(access::service(administration.clone(), services.raft))
+        .add_service(audit::service(administration.clone()))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())
         .add_service(services.admin.into_service())
@@ -104,6 +113,7 @@ pub fn serve(
         .add_service(services.placement.into_service())
         .add_service(services.backup.into_service())
         .into_axum_router()
+        .layer(axum::Extension(administration))
         .layer(axum::middleware::from_fn(follow::follow))
         .layer(axum::middleware::from_fn_with_state(guard, guard::admit));
     tune(Server::builder())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use metadata::entry::OPERATOR;
 use metadata::ids::{LogIndex, NodeId, RuleId};
 use metadata::pattern::RepositoryPattern;
 use metadata::placement::{Acknowledgement, PlacementTerms, Topology};
@@ -15,9 +16,6 @@ use tonic::{Request, Response, Status};
 
 use super::heal::state_name;
 use super::status;
-
-/// Who is written to the log.
-const OPERATOR: &str = "clusterctl";
 
 /// The service of this node.
 pub struct PlacementFront(Arc<Registry>);

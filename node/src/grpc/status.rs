@@ -1,5 +1,6 @@
 //! THE mapping from what administration can end with to gRPC.
 
+use admin::AdminError;
 use consensus::{MembershipError, RestoreError};
 use metadata::log::LogError;
 use metadata::response::Rejection;
@@ -10,6 +11,20 @@ use registry::placement::PlacementError;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 use trust::TrustError;
+
+pub(super) fn of_admin(error: AdminError) -> Status {
+    let message = error.to_string();
+    match error {
+        AdminError::Denied(_) => Status::permission_denied(message),
+        AdminError::Invalid(_) => Status::invalid_argument(message),
+        AdminError::NotFound(_) => Status::not_found(message),
+        AdminError::Exists(_) => Status::already_exists(message),
+        AdminError::Precondition(_) => Status::failed_precondition(message),
+        AdminError::Conflict => Status::aborted(message),
+        AdminError::Unavailable(_) => Status::unavailable(message),
+        AdminError::Internal(_) => Status::internal(message),
+    }
+}
 
 /// Says why a change of membership was refused.
 pub(super) fn of_membership(error: &MembershipError) -> Status {
@@ -61,7 +76,9 @@ pub(super) fn of_trust(error: &TrustError) -> Status {
         | TrustError::Exposed { .. }
         | TrustError::Malformed { .. }
         | TrustError::Stranger(_) => Status::failed_precondition(message),
-        TrustError::Issue(_) | TrustError::Unusable(_) => Status::internal(message),
+        TrustError::Issue(_) | TrustError::Encrypt | TrustError::Unusable(_) => {
+            Status::internal(message)
+        }
     }
 }
 
@@ -153,14 +170,17 @@ pub(super) fn of_rejection(rejection: &Rejection, message: String) -> Status {
         | Rejection::NodeNotUp(_)
         | Rejection::NodeHoldsCopies(_)
         | Rejection::NotAHolder(_)
+        | Rejection::OverwriteDenied(_)
+        | Rejection::LoginRequired
         | Rejection::GcPaused
         | Rejection::BlobsHeld
         | Rejection::NodeOutsideRegions(_) => Status::failed_precondition(message),
         Rejection::NodeRemoved(_) => node_removed(message),
         Rejection::TokenExpired | Rejection::TokenUsed { .. } => Status::permission_denied(message),
-        Rejection::StaleEpoch { .. } | Rejection::StaleRules { .. } | Rejection::RequestTooOld => {
-            Status::aborted(message)
-        }
+        Rejection::StaleEpoch { .. }
+        | Rejection::StaleRules { .. }
+        | Rejection::StaleResource { .. }
+        | Rejection::RequestTooOld => Status::aborted(message),
     }
 }
 

@@ -1,20 +1,363 @@
-//! The one place that says who asks. Today everybody is anonymous and may do everything.
+//! Asks the `access` crate about every request under `/v2/`, and turns its refusals into challenges.
 
-use http::HeaderMap;
+use std::sync::Arc;
 
-/// Who asks, as the tag history and the audit will name them. Empty: anonymous.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Subject(pub(super) String);
+use access::{Access, AccessError, Credentials, Mode, Role, Scope, Session};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{AUTHORIZATION, CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use ipnet::IpNet;
+use oci::{ErrorCode, RepositoryName, Route};
+use registry::Freshness;
+use runtime::Clock;
 
-/// Finds the subject of a request. Credentials are ignored as long as there is nobody to check them against.
-pub(super) fn subject(_headers: &HeaderMap) -> Subject {
-    Subject::default()
+use super::error::HttpError;
+use super::location::Locations;
+use super::peer::Peer;
+use super::request::Head;
+use super::{Front, token};
+use crate::config::{AccessLog, Challenge};
+
+/// The `service` of this registry's own tokens.
+const SERVICE: &str = "argosy";
+
+/// Access control for a front.
+pub struct Gate {
+    /// Authenticates and decides.
+    pub access: Arc<Access>,
+    /// How clients are asked to log in.
+    pub challenge: Challenge,
+    /// Whose `X-Forwarded-For` counts.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Which requests are logged.
+    pub access_log: AccessLog,
 }
 
-/// Says at start what [`subject`] means for the operator.
+/// What a route requires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// Valid credentials, or an anonymous token.
+    Credentials,
+    Catalog,
+    Role(RepositoryName, Role),
+}
+
+impl Need {
+    /// No wildcard arm: a new route does not compile until it says what it needs.
+    pub(super) fn of(route: &Route) -> (Need, Freshness) {
+        let (repository, role, freshness) = match route {
+            Route::Base => return (Need::Credentials, Freshness::Blob),
+            Route::Catalog { .. } => return (Need::Catalog, Freshness::Configured),
+            Route::GetBlob { repository, .. } | Route::HeadBlob { repository, .. } => {
+                (repository, Role::Pull, Freshness::Blob)
+            }
+            Route::GetManifest { repository, .. }
+            | Route::HeadManifest { repository, .. }
+            | Route::ListTags { repository, .. }
+            | Route::ListReferrers { repository, .. } => {
+                (repository, Role::Pull, Freshness::Configured)
+            }
+            Route::StartUpload { repository, .. }
+            | Route::UploadStatus { repository, .. }
+            | Route::AppendUpload { repository, .. }
+            | Route::FinishUpload { repository, .. }
+            | Route::CancelUpload { repository, .. } => {
+                (repository, Role::Create, Freshness::Current)
+            }
+            // `admit_again` decides.
+            Route::PutManifest { repository, .. } => {
+                (repository, Role::Create, Freshness::Configured)
+            }
+            Route::DeleteBlob { repository, .. } | Route::DeleteManifest { repository, .. } => {
+                (repository, Role::Maintain, Freshness::Current)
+            }
+        };
+        (Need::Role(repository.clone(), role), freshness)
+    }
+
+    fn check(&self, session: &Session) -> Result<(), AccessError> {
+        match self {
+            Need::Credentials => Ok(()),
+            Need::Catalog => session.catalog().map(drop),
+            Need::Role(repository, role) => session.require(repository, *role),
+        }
+    }
+
+    fn scope(&self) -> Option<Scope> {
+        match self {
+            Need::Credentials => None,
+            Need::Catalog => Some(Scope::catalog()),
+            Need::Role(repository, role) => Some(Scope::for_role(repository, *role)),
+        }
+    }
+}
+
+impl Front {
+    /// Lets the request in or refuses it. On an open cluster `head` gets no session.
+    pub(super) async fn admit(
+        &self,
+        head: &mut Head,
+        need: &Need,
+        freshness: Freshness,
+    ) -> Result<(), HttpError> {
+        let Some(gate) = &self.gate else {
+            return Ok(());
+        };
+        // A header must not make a node that missed `auth enable` serve from its old state.
+        if head.caller.wish.is_some() && gate.is_open()? {
+            self.registry
+                .refresh(&head.caller, Freshness::SinceStart)
+                .await?;
+        }
+        if gate.is_open()? {
+            return Ok(());
+        }
+        let refuse = |error| self.refusal(error, &head.parts, need);
+        let credentials = credentials(&head.parts).map_err(refuse)?;
+        // Clients log in only after a challenge here, even where anonymous pulls are allowed.
+        if *need == Need::Credentials && !gate.is_presented(&credentials) {
+            return Err(refuse(AccessError::LoginRequired));
+        }
+        let session = self
+            .authenticate(gate, head, &credentials, need, freshness)
+            .await?;
+        let checked = need.check(&session);
+        head.caller.subject = session.principal().to_owned();
+        head.session = Some(session);
+        checked.map_err(|error| self.refusal(error, &head.parts, need))
+    }
+
+    /// Checks the credentials against a fresh state, and counts the request.
+    pub(super) async fn authenticate(
+        &self,
+        gate: &Gate,
+        head: &Head,
+        credentials: &Credentials,
+        need: &Need,
+        freshness: Freshness,
+    ) -> Result<Session, HttpError> {
+        self.registry.refresh(&head.caller, freshness).await?;
+        let client = Peer::client(&head.parts, &gate.trusted_proxies);
+        let refuse = |error| self.refusal(error, &head.parts, need);
+        let session = gate
+            .access
+            .authenticate(credentials, client)
+            .await
+            .map_err(refuse)?;
+        gate.access
+            .count_request(&session, client)
+            .map_err(refuse)?;
+        Ok(session)
+    }
+
+    /// Checks a manifest push again when its body is in: a slow body must not outlast a revocation.
+    pub(super) async fn admit_again(
+        &self,
+        head: &mut Head,
+        repository: &RepositoryName,
+    ) -> Result<(), HttpError> {
+        let (Some(gate), Some(_)) = (&self.gate, &head.session) else {
+            return Ok(());
+        };
+        self.registry
+            .refresh(&head.caller, Freshness::Current)
+            .await?;
+        let need = Need::Role(repository.clone(), Role::Create);
+        let checked = async {
+            let client = Peer::client(&head.parts, &gate.trusted_proxies);
+            let session = gate
+                .access
+                .authenticate(&credentials(&head.parts)?, client)
+                .await?;
+            need.check(&session).map(|()| session)
+        };
+        head.session = Some(
+            checked
+                .await
+                .map_err(|error| self.refusal(error, &head.parts, &need))?,
+        );
+        Ok(())
+    }
+
+    /// A request that was let in while the cluster was open may itself have brought `auth enable` to this node.
+    pub(super) fn recheck_open(
+        &self,
+        head: &Head,
+        need: &Need,
+        has_failed: bool,
+    ) -> Result<(), HttpError> {
+        // A write that succeeded came before it in the log.
+        let is_undecided = has_failed || matches!(head.parts.method, Method::GET | Method::HEAD);
+        match &self.gate {
+            Some(gate) if head.session.is_none() && is_undecided && !gate.is_open()? => {
+                Err(self.refusal(AccessError::LoginRequired, &head.parts, need))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the caller may see the names of all repositories.
+    pub(super) async fn may_see_everything(&self, parts: &Parts) -> bool {
+        let Some(gate) = self
+            .gate
+            .as_ref()
+            .filter(|gate| !gate.is_open().unwrap_or(false))
+        else {
+            return true;
+        };
+        let Ok(credentials) = credentials(parts) else {
+            return false;
+        };
+        let session = gate
+            .access
+            .authenticate(&credentials, Peer::client(parts, &gate.trusted_proxies));
+        session
+            .await
+            .is_ok_and(|session| session.has_global(Role::Pull))
+    }
+
+    pub(super) fn refusal(&self, error: AccessError, parts: &Parts, need: &Need) -> HttpError {
+        let problem = match error {
+            AccessError::BadCredentials(_) => ",error=\"invalid_token\"",
+            AccessError::InsufficientScope => ",error=\"insufficient_scope\"",
+            _ => "",
+        };
+        let refusal = HttpError::from(error);
+        let Some(gate) = self
+            .gate
+            .as_ref()
+            .filter(|_| refusal.status() == StatusCode::UNAUTHORIZED)
+        else {
+            return refusal;
+        };
+        let own_origin = || {
+            let origin = self.options.locations.origin(parts);
+            origin.or_else(|| Locations::OfRequest.origin(parts))
+        };
+        let target = match &gate.access.options().token_server {
+            _ if gate.challenge == Challenge::Basic || parts.uri.path() == token::PATH => None,
+            Some(server) => Some((server.realm.clone(), server.service.as_str())),
+            None => own_origin().map(|origin| (origin + token::PATH, SERVICE)),
+        };
+        let challenge = match target {
+            None => format!("Basic realm=\"{SERVICE}\""),
+            Some((realm, service)) => {
+                let scope = need.scope().map(|scope| format!(",scope=\"{scope}\""));
+                format!(
+                    "Bearer realm=\"{realm}\",service=\"{service}\"{}{problem}",
+                    scope.unwrap_or_default()
+                )
+            }
+        };
+        // The realm may come from the request's headers.
+        refusal
+            .header(WWW_AUTHENTICATE, &challenge)
+            .header(CACHE_CONTROL, "no-store")
+    }
+}
+
+impl Gate {
+    /// An error while a configured login source is not active on the whole cluster yet.
+    pub(super) fn is_open(&self) -> Result<bool, HttpError> {
+        match self.access.mode()? {
+            Mode::Open => Ok(true),
+            Mode::Enforced => Ok(false),
+            Mode::Pending => Err(AccessError::Unavailable(PENDING.to_owned()).into()),
+        }
+    }
+
+    fn is_presented(&self, credentials: &Credentials) -> bool {
+        match credentials {
+            Credentials::None => false,
+            Credentials::Certificate(_) => self.access.options().certificate_login,
+            Credentials::Basic { .. } | Credentials::Bearer(_) => true,
+        }
+    }
+}
+
+/// Why a node with a login source serves nothing.
+pub const PENDING: &str =
+    "authentication is not enabled yet; that needs a quorum, and every node upgraded";
+
+/// The `Authorization` header, or else the client certificate.
+pub(super) fn credentials(parts: &Parts) -> Result<Credentials, AccessError> {
+    let malformed = || AccessError::BadCredentials("malformed Authorization header".to_owned());
+    let certificate = || {
+        let peer = Peer::of(parts);
+        // A connection may outlive its certificate.
+        let valid = peer
+            .certificate
+            .filter(|client| Clock::system().unix_ms() < client.not_after_ms);
+        valid
+            .and_then(|client| client.common_name.clone())
+            .map_or(Credentials::None, Credentials::Certificate)
+    };
+    let mut values = parts.headers.get_all(AUTHORIZATION).iter();
+    let text = match (values.next(), values.next()) {
+        (None, _) => return Ok(certificate()),
+        (Some(value), None) => value.to_str().map_err(|_| malformed())?,
+        (Some(_), Some(_)) => return Err(malformed()),
+    };
+    let (scheme, value) = text.split_once(' ').ok_or_else(malformed)?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Ok(Credentials::Bearer(value.trim().to_owned()));
+    }
+    let decoded = STANDARD
+        .decode(value.trim())
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("basic"));
+    let decoded = decoded
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .ok_or_else(malformed)?;
+    match decoded.split_once(':').ok_or_else(malformed)? {
+        // What some clients send when they have no login.
+        ("", "") => Ok(certificate()),
+        (user, password) => Ok(Credentials::Basic {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        }),
+    }
+}
+
+impl From<AccessError> for HttpError {
+    fn from(error: AccessError) -> HttpError {
+        let reason = error.to_string();
+        let unauthorized = |message: &str| {
+            HttpError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
+        };
+        match error {
+            AccessError::LoginRequired | AccessError::InsufficientScope => unauthorized(&reason),
+            AccessError::BadCredentials(_) => {
+                unauthorized("invalid or expired credentials").with_refusal(reason)
+            }
+            AccessError::Denied { .. } => {
+                HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, &reason)
+                    .with_refusal(reason)
+            }
+            AccessError::Throttled { retry_after, .. } => HttpError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::TooManyRequests,
+                &reason,
+            )
+            .header(RETRY_AFTER, &(retry_after.as_secs() + 1).to_string())
+            .with_refusal(reason),
+            AccessError::Unavailable(_) => HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::Unavailable,
+                "logins cannot be checked now, try again",
+            )
+            .retry_later()
+            .with_internal(reason),
+        }
+    }
+}
+
+/// Says at start that the cluster is open.
 pub fn warn_about_open_access(address: &str) {
     tracing::warn!(
         address,
-        "anonymous access: anyone who can reach this address can push, pull and delete everything"
+        "anonymous access: anyone who can reach this address can push, pull and delete everything, until `clusterctl auth enable`"
     );
 }

@@ -22,6 +22,8 @@ pub(super) struct HttpError {
     headers: Vec<(http::HeaderName, http::HeaderValue)>,
     /// What only the log may know.
     internal: Option<String>,
+    /// Why access was refused, for the access log.
+    refusal: Option<String>,
 }
 
 impl HttpError {
@@ -36,6 +38,7 @@ impl HttpError {
             errors: vec![(code, message.into(), Value::Null)],
             headers: Vec::new(),
             internal: None,
+            refusal: None,
         }
     }
 
@@ -52,7 +55,21 @@ impl HttpError {
         self
     }
 
-    fn retry_later(self) -> HttpError {
+    pub(super) fn with_internal(mut self, reason: String) -> HttpError {
+        self.internal = Some(reason);
+        self
+    }
+
+    pub(super) fn with_refusal(mut self, reason: String) -> HttpError {
+        self.refusal = Some(reason);
+        self
+    }
+
+    pub(super) fn refusal(&self) -> Option<&str> {
+        self.refusal.as_deref()
+    }
+
+    pub(super) fn retry_later(self) -> HttpError {
         self.header(RETRY_AFTER, &RETRY_AFTER_SECONDS.to_string())
     }
 
@@ -190,6 +207,8 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         RegistryError::ReadOnly | RegistryError::DeletesDisabled => {
             (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported)
         }
+        RegistryError::OverwriteDenied(_) => (StatusCode::FORBIDDEN, ErrorCode::Denied),
+        RegistryError::LoginRequired => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
         RegistryError::Overloaded => (StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooManyRequests),
         RegistryError::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::Unavailable),
         RegistryError::Unwritable
@@ -280,5 +299,6 @@ fn references_unknown(digests: &[Digest]) -> HttpError {
             .collect(),
         headers: Vec::new(),
         internal: None,
+        refusal: None,
     }
 }

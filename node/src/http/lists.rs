@@ -5,7 +5,7 @@ use axum::response::Response;
 use http::header::{CONTENT_TYPE, LINK};
 use http::{HeaderValue, StatusCode, response};
 use oci::{Digest, ErrorCode, MediaType, Page, RepositoryName, link_next, media_type};
-use registry::{ListPage, Referrer, Seen};
+use registry::{ListPage, Listed, Referrer, Seen};
 use serde_json::{Value, json};
 
 use super::Front;
@@ -52,34 +52,45 @@ impl Front {
         page: &Page,
     ) -> Result<Response, HttpError> {
         let found = self.registry.tags(&head.caller, repository, page).await?;
-        self.list(head, Some(repository), page, found).await
+        self.list(head, Listed::Tags(repository.clone()), page, found)
+            .await
     }
 
     pub(super) async fn catalog(&self, head: &Head, page: &Page) -> Result<Response, HttpError> {
-        let found = self.registry.catalog(&head.caller, page).await?;
-        self.list(head, None, page, found).await
+        let patterns = head
+            .session
+            .as_ref()
+            .map_or(Ok(None), |session| session.catalog())?;
+        let found = match &patterns {
+            Some(patterns) => {
+                self.registry
+                    .matching_catalog(&head.caller, patterns, page)
+                    .await?
+            }
+            None => self.registry.catalog(&head.caller, page).await?,
+        };
+        self.list(head, Listed::Catalog(patterns), page, found)
+            .await
     }
 
-    /// A page of the tags of `repository` or of the catalog; without `n` the whole list.
+    /// A page of a list; without `n` the whole list.
     async fn list(
         &self,
         head: &Head,
-        repository: Option<&RepositoryName>,
+        listed: Listed,
         page: &Page,
         found: Seen<ListPage>,
     ) -> Result<Response, HttpError> {
         let builder = with_revision(http::Response::builder(), found.revision);
         if page.limit.is_none() && found.value.last.is_some() {
-            let whole = self
-                .registry
-                .whole_list(&head.caller, repository.cloned(), found.value);
+            let whole = self.registry.whole_list(&head.caller, listed, found.value);
             let body = Body::from_stream(whole.await?);
             return Ok(json_response(builder, "application/json", body));
         }
-        let path = repository.map_or_else(
-            || "/v2/_catalog".to_owned(),
-            |repository| format!("/v2/{repository}/tags/list"),
-        );
+        let path = match listed {
+            Listed::Catalog(_) => "/v2/_catalog".to_owned(),
+            Listed::Tags(repository) => format!("/v2/{repository}/tags/list"),
+        };
         let builder = with_link(builder, &path, page, found.value.last.as_deref(), None);
         let body = self.registry.memory().hold(found.value.body)?;
         Ok(json_response(builder, "application/json", body))

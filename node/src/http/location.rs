@@ -5,6 +5,7 @@ use http::request::Parts;
 use http::uri::Authority;
 
 use super::headers;
+use super::peer::Peer;
 
 /// For `Vary`: a cache must not serve the `Location` that one client's headers chose to another.
 pub(super) const SOURCES: HeaderValue =
@@ -46,7 +47,8 @@ fn origin_of(request: &Parts) -> Option<String> {
         Some(value.trim_matches('"'))
     };
     let proto = forwarded("proto").or_else(|| first("x-forwarded-proto"));
-    let is_tls = proto.is_some_and(|proto| proto.eq_ignore_ascii_case("https"));
+    let is_tls =
+        Peer::of(request).is_tls || proto.is_some_and(|proto| proto.eq_ignore_ascii_case("https"));
     let hosts = [
         forwarded("host"),
         first("x-forwarded-host"),

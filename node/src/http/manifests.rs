@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use access::Role;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use http_body_util::BodyExt as _;
 use metadata::command::Precondition;
 use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use registry::error::RegistryError;
-use registry::{Caller, ManifestInfo, Reservation, SMALL_BODY_BYTES, Seen};
+use registry::{ManifestInfo, Reservation, SMALL_BODY_BYTES, Seen};
 
 use super::Front;
 use super::blobs::{NOSNIFF, accepted, finish, not_modified};
@@ -116,13 +117,13 @@ impl Front {
 
     pub(super) async fn put_manifest(
         &self,
-        head: &Head,
+        head: &mut Head,
         repository: &RepositoryName,
         reference: &Reference,
         tags: Vec<Tag>,
         body: &mut Body,
     ) -> Result<Response, HttpError> {
-        let precondition = precondition(&head.parts.headers)?;
+        let mut precondition = precondition(&head.parts.headers)?;
         if precondition != Precondition::None && reference.tag().is_none() && tags.is_empty() {
             return unusable("If-Match and If-None-Match require a tag in the request");
         }
@@ -138,15 +139,16 @@ impl Front {
             return Err(RegistryError::ManifestTooLarge { limit_bytes }.into());
         }
         let bytes = self.collect_manifest(head, body).await?;
-        let caller = Caller {
-            // The client's time to send it is not the cluster's to store it.
-            deadline: Instant::now() + self.options.request_deadline,
-            ..head.caller.clone()
-        };
+        // The client's time to send it is not the cluster's to store it.
+        head.caller.deadline = Instant::now() + self.options.request_deadline;
+        self.admit_again(head, repository).await?;
+        if !head.may(Some(repository), Role::Push) {
+            precondition = Precondition::CreateOnly(Box::new(precondition));
+        }
         let put = self
             .registry
             .put_manifest(
-                &caller,
+                &head.caller,
                 repository,
                 reference,
                 tags,

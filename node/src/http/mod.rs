@@ -4,12 +4,15 @@
 //! headers. Bodies are streams in both directions.
 
 mod access;
+mod access_log;
 mod blobs;
 mod error;
 mod headers;
 mod lists;
 mod location;
 mod manifests;
+mod peer;
+mod probes;
 mod ranges;
 mod read_buffer;
 mod read_level;
@@ -17,6 +20,7 @@ mod refuse;
 mod request;
 mod send_file;
 mod serve;
+mod token;
 mod trace;
 mod uploads;
 
@@ -26,18 +30,19 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::get;
-use http::header::{CONTENT_TYPE, LOCATION};
+use http::header::LOCATION;
 use http::{HeaderValue, Method, Request, StatusCode};
 use oci::{ErrorCode, Route, RouteError};
-use registry::{Registry, SeenState};
+use registry::Registry;
 use runtime::Clients;
 
-pub use access::warn_about_open_access;
+pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use location::Locations;
-pub use serve::{ServeOptions, serve};
+pub use serve::{Https, ServeOptions, serve, serve_either};
 
+use self::access::Need;
 use crate::carried::carry;
 use error::HttpError;
 use request::Head;
@@ -75,6 +80,8 @@ pub struct Front {
     options: FrontOptions,
     probes: Probes,
     clients: Clients,
+    /// `None`: everybody may do everything.
+    gate: Option<Gate>,
 }
 
 /// What `/readyz` and `/metrics` report.
@@ -101,54 +108,33 @@ impl Front {
             ready,
             metrics,
         };
-        Front::with_probes(registry, options, probes, clients)
+        Front::with_parts(registry, options, probes, clients, None)
     }
 
-    /// The same for a node that may serve pulls while it is not ready.
-    pub fn with_probes(
+    /// The same with access control, for a node that may serve pulls while it is not ready.
+    pub fn with_parts(
         registry: Arc<Registry>,
         options: FrontOptions,
         probes: Probes,
         clients: Clients,
+        gate: Option<Gate>,
     ) -> Arc<Front> {
         Arc::new(Front {
             registry,
             options,
             probes,
             clients,
+            gate,
         })
     }
 
     /// Everything the front answers. Names with slashes are not the router's business: one fallback takes `/v2`.
     pub fn router(self: Arc<Front>) -> Router {
-        Router::new()
-            .route("/healthz", get(|| async { "ok\n" }))
-            .route("/readyz", get(readyz))
-            .route("/metrics", get(metrics))
+        probes::router()
+            .route("/metrics", get(probes::metrics))
             .fallback(distribution)
             .layer(axum::middleware::from_fn(trace::trace))
             .with_state(self)
-    }
-}
-
-async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
-    let mut parameters = uri.query().unwrap_or_default().split('&');
-    let ready = match parameters.find_map(|pair| pair.strip_prefix("for=")) {
-        None | Some("push") => &front.probes.ready,
-        Some("pull") => &front.probes.ready_for_pulls,
-        Some(_) => return (StatusCode::BAD_REQUEST, "for must be pull or push\n").into_response(),
-    };
-    match ready().await {
-        Ok(()) => "ready\n".into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
-    }
-}
-
-async fn metrics(State(front): State<Arc<Front>>) -> Response {
-    let kind = [(CONTENT_TYPE, "text/plain; version=0.0.4")];
-    match (front.probes.metrics)().await {
-        Ok(page) => (kind, page).into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
@@ -158,9 +144,14 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     let (parts, mut body) = request.into_parts();
     // A client that waits for `100 Continue` has not sent the body; asking for it only to drop it helps nobody.
     let waits_to_send = parts.headers.contains_key(http::header::EXPECT);
-    let seen = SeenState::default();
     let origin = front.options.locations.origin(&parts);
-    let outcome = front.answer(parts, &mut body, seen.clone()).await;
+    let mut head = Head::new(parts, front.options.request_deadline);
+    let outcome = front.answer(&mut head, &mut body).await;
+    let refusal = outcome
+        .as_ref()
+        .err()
+        .and_then(HttpError::refusal)
+        .map(str::to_owned);
     if outcome.is_err() && !waits_to_send && !http_body::Body::is_end_stream(&body) {
         request::drain(body);
     }
@@ -168,7 +159,10 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
         trace::log_error(&error);
         error.into_response(&trace::request_id())
     });
-    let answered = response.headers_mut();
+    if let Some(gate) = &front.gate {
+        gate.log(&head, &response, refusal.as_deref());
+    }
+    let (answered, seen) = (response.headers_mut(), &head.caller.seen);
     if let Some(revision) = seen.revision() {
         // An answer that names the very state it was read from knows better.
         answered
@@ -191,62 +185,73 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
 
 impl Front {
     /// Takes `body` when the operation has one; what is left in it afterwards was not wanted.
-    async fn answer(
+    async fn answer(&self, head: &mut Head, body: &mut Body) -> Result<Response, HttpError> {
+        request::check_headers(&head.parts.headers, self.options.header_max_bytes)?;
+        if head.parts.uri.path() == token::PATH {
+            return Box::pin(self.token(head, body)).await;
+        }
+        let route = route_of(&head.parts)?;
+        head.read_consistency()?;
+        let (need, freshness) = Need::of(&route);
+        self.admit(head, &need, freshness).await?;
+        let outcome = self.dispatch(head, route, body).await;
+        self.recheck_open(head, &need, outcome.is_err())?;
+        outcome
+    }
+
+    async fn dispatch(
         &self,
-        parts: http::request::Parts,
+        head: &mut Head,
+        route: Route,
         body: &mut Body,
-        seen: SeenState,
     ) -> Result<Response, HttpError> {
-        request::check_headers(&parts.headers, self.options.header_max_bytes)?;
-        let route = route_of(&parts)?;
-        let head = Head::new(parts, self.options.request_deadline, seen)?;
         match route {
             Route::Base => Ok(base()),
             Route::GetBlob { repository, digest } => {
-                self.get_blob(&head, &repository, &digest).await
+                self.get_blob(head, &repository, &digest).await
             }
             Route::HeadBlob { repository, digest } => {
-                self.head_blob(&head, &repository, &digest).await
+                self.head_blob(head, &repository, &digest).await
             }
             Route::DeleteBlob { repository, digest } => {
-                self.delete_blob(&head, &repository, &digest).await
+                self.delete_blob(head, &repository, &digest).await
             }
             route @ (Route::StartUpload { .. }
             | Route::UploadStatus { .. }
             | Route::AppendUpload { .. }
             | Route::FinishUpload { .. }
-            | Route::CancelUpload { .. }) => self.answer_upload(&head, route, body).await,
+            | Route::CancelUpload { .. }) => self.answer_upload(head, route, body).await,
             Route::GetManifest {
                 repository,
                 reference,
-            } => self.get_manifest(&head, &repository, &reference).await,
+            } => self.get_manifest(head, &repository, &reference).await,
             Route::HeadManifest {
                 repository,
                 reference,
-            } => self.head_manifest(&head, &repository, &reference).await,
+            } => self.head_manifest(head, &repository, &reference).await,
             Route::PutManifest {
                 repository,
                 reference,
                 tags,
             } => {
-                self.put_manifest(&head, &repository, &reference, tags, body)
+                self.put_manifest(head, &repository, &reference, tags, body)
                     .await
             }
             Route::DeleteManifest {
                 repository,
                 reference,
-            } => self.delete_manifest(&head, &repository, &reference).await,
-            Route::ListTags { repository, page } => self.list_tags(&head, &repository, &page).await,
+            } => self.delete_manifest(head, &repository, &reference).await,
+            Route::ListTags { repository, page } => self.list_tags(head, &repository, &page).await,
             Route::ListReferrers {
                 repository,
                 digest,
                 artifact_type,
                 page,
             } => {
-                self.list_referrers(&head, &repository, &digest, artifact_type, &page)
+                self.list_referrers(head, &repository, &digest, artifact_type, &page)
                     .await
             }
-            Route::Catalog { page } => self.catalog(&head, &page).await,
+            Route::Catalog { page } => self.catalog(head, &page).await,
         }
     }
 

@@ -59,6 +59,23 @@ impl ReadLimit {
     }
 }
 
+/// The reading half of a TLS connection under a limit.
+pub(super) struct LimitedReader<R> {
+    pub(super) reader: R,
+    pub(super) limit: ReadLimit,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let LimitedReader { reader, limit } = &mut *self;
+        limit.poll_read(Pin::new(reader), context, buffer)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::Waker;

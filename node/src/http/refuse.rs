@@ -7,7 +7,8 @@ use std::time::Duration;
 use http::StatusCode;
 use oci::ErrorCode;
 use runtime::RequestScope;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tls::Tls;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
@@ -39,13 +40,13 @@ impl Refusals {
     }
 
     /// Answers and closes in the background; waits only while too many are being refused.
-    pub(super) async fn refuse(&self, stream: TcpStream) {
+    pub(super) async fn refuse(&self, stream: TcpStream, tls: Option<Arc<Tls>>) {
         let Ok(place) = self.places.clone().acquire_owned().await else {
             return;
         };
         tokio::spawn(RequestScope::fresh().run(async move {
             tracing::debug!("connection limit reached; refusing a connection");
-            if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer(stream)).await {
+            if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer(stream, tls)).await {
                 tracing::debug!(%error, "a refused connection ended early");
             }
             drop(place);
@@ -68,7 +69,26 @@ fn refusal(request_id: &str) -> String {
     )
 }
 
-async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
+async fn answer(stream: TcpStream, tls: Option<Arc<Tls>>) -> std::io::Result<()> {
+    match tls {
+        Some(tls) if starts_tls(&stream).await? => {
+            match Box::pin(tls.accept_http1(stream)).await? {
+                Some(accepted) => Box::pin(answer_on(accepted.stream)).await,
+                None => Ok(()),
+            }
+        }
+        _ => answer_on(stream).await,
+    }
+}
+
+/// Whether the first byte is that of a TLS handshake record.
+pub(super) async fn starts_tls(stream: &TcpStream) -> std::io::Result<bool> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    Ok(first == [0x16])
+}
+
+async fn answer_on(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
     let mut discarded = [0; DISCARD_BYTES];
     let first = tokio::time::timeout(REQUEST_WAIT, stream.read(&mut discarded)).await;
     let read_bytes = first.unwrap_or(Ok(0))?;

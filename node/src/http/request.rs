@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use access::{Role, Session};
 use axum::body::Body;
 use bytes::Bytes;
 use futures::Stream;
@@ -13,10 +14,9 @@ use http::request::Parts;
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use metadata::ids::LogIndex;
-use oci::{ContentRange, ErrorCode};
+use oci::{ContentRange, ErrorCode, RepositoryName};
 use registry::{BodyError, BodyStream, Caller, Chunk, SeenState};
 
-use super::access;
 use super::error::HttpError;
 use super::headers::{self, ARGOSY_MIN_REVISION};
 use super::read_level;
@@ -42,36 +42,50 @@ pub(super) fn check_headers(headers: &http::HeaderMap, max_bytes: usize) -> Resu
 pub(super) struct Head {
     pub(super) parts: Parts,
     pub(super) caller: Caller,
+    /// `None` on an open cluster, and until the caller is authenticated.
+    pub(super) session: Option<Session>,
 }
 
 impl Head {
-    /// Reads who asks, what the answer must have seen, and how new it must be.
-    pub(super) fn new(
-        parts: Parts,
-        deadline: Duration,
-        seen: SeenState,
-    ) -> Result<Head, HttpError> {
-        let min_revision = match parts.headers.get(ARGOSY_MIN_REVISION) {
-            None => None,
-            Some(value) => {
-                let number = value.to_str().ok().and_then(|text| text.parse().ok());
-                Some(LogIndex(number.ok_or_else(|| {
-                    HttpError::new(
-                        StatusCode::BAD_REQUEST,
-                        ErrorCode::Unsupported,
-                        "Argosy-Min-Revision is not a log index",
-                    )
-                })?))
-            }
-        };
+    pub(super) fn new(parts: Parts, deadline: Duration) -> Head {
         let caller = Caller {
-            subject: access::subject(&parts.headers).0,
-            min_revision,
-            wish: read_level::wish(&parts.headers)?,
+            subject: String::new(),
+            min_revision: None,
+            wish: None,
             deadline: Instant::now() + deadline,
-            seen,
+            seen: SeenState::default(),
         };
-        Ok(Head { parts, caller })
+        Head {
+            parts,
+            caller,
+            session: None,
+        }
+    }
+
+    /// Reads what the answer must have seen, and how new it must be.
+    pub(super) fn read_consistency(&mut self) -> Result<(), HttpError> {
+        if let Some(value) = self.parts.headers.get(ARGOSY_MIN_REVISION) {
+            let number = value.to_str().ok().and_then(|text| text.parse().ok());
+            self.caller.min_revision = Some(LogIndex(number.ok_or_else(|| {
+                HttpError::new(
+                    StatusCode::BAD_REQUEST,
+                    ErrorCode::Unsupported,
+                    "Argosy-Min-Revision is not a log index",
+                )
+            })?));
+        }
+        self.caller.wish = read_level::wish(&self.parts.headers)?;
+        Ok(())
+    }
+
+    /// Whether the caller has `role` on `repository`, or on all repositories.
+    pub(super) fn may(&self, repository: Option<&RepositoryName>, role: Role) -> bool {
+        self.session
+            .as_ref()
+            .is_none_or(|session| match repository {
+                Some(repository) => session.require(repository, role).is_ok(),
+                None => session.has_global(role),
+            })
     }
 
     /// `Content-Length`, when the client says one.

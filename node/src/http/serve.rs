@@ -9,15 +9,18 @@ use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::{GracefulConnection, GracefulShutdown};
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
+use tls::Tls;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::read_buffer::{ReadBuffers, ReadLimit};
-use super::refuse::Refusals;
+use super::peer::Peer;
+use super::read_buffer::{LimitedReader, ReadBuffers};
+use super::refuse::{Refusals, starts_tls};
 use super::send_file::{FileQueue, FileStream};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -45,28 +48,56 @@ const READ_BUFFER_BYTES: usize = 512 * 1024;
 const STREAMS_MAX: u32 = 128;
 /// A client that takes nothing of its answer for this long is gone, though its machine may still say that it listens.
 const STALL_MS: u32 = 600_000;
+/// For the first byte, and again for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves until `stop`, then lets requests in flight finish within the drain time.
+/// TLS on the listener.
+#[derive(Clone)]
+pub struct Https {
+    /// Performs the handshakes.
+    pub tls: Arc<Tls>,
+    /// For connections that start without one.
+    pub plain: Router,
+}
+
+/// Serves plain HTTP until `stop`, then lets requests in flight finish within the drain time.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
     options: ServeOptions,
     stop: CancellationToken,
 ) {
-    let builder = Arc::new(connection_builder(options));
+    serve_either(listener, router, None, options, stop).await;
+}
+
+/// [`serve`], with or without TLS.
+pub async fn serve_either(
+    listener: TcpListener,
+    router: Router,
+    https: Option<Https>,
+    options: ServeOptions,
+    stop: CancellationToken,
+) {
     let graceful = GracefulShutdown::new();
     let places = Arc::new(Semaphore::new(options.connections_max));
     let refusals = Refusals::new();
-    let buffers = ReadBuffers::new(options.read_buffers_bytes);
+    let server = Arc::new(Server {
+        builder: connection_builder(options),
+        buffers: ReadBuffers::new(options.read_buffers_bytes),
+        header_timeout: options.header_timeout,
+        router,
+        https,
+        stop: stop.clone(),
+    });
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => break,
         };
-        let stream = match accepted {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -74,28 +105,17 @@ pub async fn serve(
             }
         };
         let Ok(place) = places.clone().try_acquire_owned() else {
-            refusals.refuse(stream).await;
+            let tls = server.https.as_ref().map(|https| https.tls.clone());
+            refusals.refuse(stream, tls).await;
             continue;
         };
-        let asked = CancellationToken::new();
-        let connection = connection(
-            &builder,
-            stream,
-            buffers.limit(),
-            router.clone(),
-            asked.clone(),
-        );
-        let connection = graceful.watch(connection);
+        let (server, watcher) = (server.clone(), graceful.watcher());
         tokio::spawn(async move {
-            tokio::select! {
-                ended = connection => {
-                    if let Err(error) = ended {
-                        tracing::debug!(error = %error, "connection ended early");
-                    }
-                }
-                () = silence(asked, options.header_timeout) => {
-                    tracing::debug!("connection timed out waiting for a request");
-                }
+            if let Err(error) = server
+                .connection(stream, Peer::plain(address.ip()), watcher)
+                .await
+            {
+                tracing::debug!(error = %error, "connection ended early");
             }
             drop(place);
         });
@@ -135,33 +155,104 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
     builder
 }
 
-/// One connection; `into_owned`, so that it can be watched and spawned. Cancels `asked` when a request has come.
-fn connection(
-    builder: &Builder<TokioExecutor>,
-    stream: TcpStream,
-    reads: ReadLimit,
+/// What all connections share.
+struct Server {
+    builder: Builder<TokioExecutor>,
+    buffers: ReadBuffers,
+    header_timeout: Duration,
     router: Router,
-    asked: CancellationToken,
-) -> impl GracefulConnection<Error = BoxError> + Send + 'static {
-    // Small answers must not wait for a full segment.
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "failed to set TCP_NODELAY");
+    https: Option<Https>,
+    stop: CancellationToken,
+}
+
+impl Server {
+    async fn connection(
+        &self,
+        stream: TcpStream,
+        peer: Peer,
+        watcher: Watcher,
+    ) -> Result<(), BoxError> {
+        // Small answers must not wait for a full segment.
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "failed to set TCP_NODELAY");
+        }
+        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS) {
+            tracing::debug!(%error, "failed to set TCP_USER_TIMEOUT");
+        }
+        let router = match &self.https {
+            None => &self.router,
+            Some(https) if self.in_handshake(starts_tls(&stream)).await? => {
+                return Box::pin(self.secure(&https.tls, stream, peer, watcher)).await;
+            }
+            Some(https) => &https.plain,
+        };
+        let queue = FileQueue::default();
+        let stream = FileStream::new(stream, queue.clone(), self.buffers.limit());
+        self.speak(stream, router, peer, Some(queue), watcher).await
     }
-    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS) {
-        tracing::debug!(%error, "failed to set TCP_USER_TIMEOUT");
+
+    async fn secure(
+        &self,
+        tls: &Tls,
+        stream: TcpStream,
+        peer: Peer,
+        watcher: Watcher,
+    ) -> Result<(), BoxError> {
+        let Some(accepted) = self.in_handshake(Box::pin(tls.accept(stream))).await? else {
+            return Ok(());
+        };
+        let peer = Peer {
+            is_tls: true,
+            certificate: accepted.client.map(Arc::new),
+            ..peer
+        };
+        let (reader, writer) = tokio::io::split(accepted.stream);
+        let limit = self.buffers.limit();
+        let stream = tokio::io::join(LimitedReader { reader, limit }, writer);
+        self.speak(stream, &self.router, peer, None, watcher).await
     }
-    let queue = FileQueue::default();
-    let stream = FileStream::new(stream, queue.clone(), reads);
-    let service =
-        TowerToHyperService::new(router.map_request(move |request: Request<Incoming>| {
-            asked.cancel();
-            let mut request = request.map(Body::new);
-            request.extensions_mut().insert(queue.clone());
-            request
-        }));
-    builder
-        .serve_connection(TokioIo::new(stream), service)
-        .into_owned()
+
+    async fn in_handshake<T>(
+        &self,
+        step: impl Future<Output = std::io::Result<T>>,
+    ) -> Result<T, BoxError> {
+        let step = tokio::time::timeout(HANDSHAKE_TIMEOUT.min(self.header_timeout), step);
+        Ok(self
+            .stop
+            .run_until_cancelled(step)
+            .await
+            .ok_or("shutting down")???)
+    }
+
+    async fn speak(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        router: &Router,
+        peer: Peer,
+        queue: Option<FileQueue>,
+        watcher: Watcher,
+    ) -> Result<(), BoxError> {
+        let asked = CancellationToken::new();
+        let silent = silence(asked.clone(), self.header_timeout);
+        let service = router
+            .clone()
+            .map_request(move |request: Request<Incoming>| {
+                asked.cancel();
+                let mut request = request.map(Body::new);
+                request.extensions_mut().insert(peer.clone());
+                if let Some(queue) = &queue {
+                    request.extensions_mut().insert(queue.clone());
+                }
+                request
+            });
+        let connection = self
+            .builder
+            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
+        tokio::select! {
+            ended = watcher.watch(connection.into_owned()) => ended,
+            () = silent => Err("timed out waiting for a request".into()),
+        }
+    }
 }
 
 #[cfg(test)]

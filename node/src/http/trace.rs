@@ -35,7 +35,7 @@ pub(super) async fn trace(request: Request<Body>, next: Next) -> Response {
 
 /// A path without the secret part of an upload's id. Otherwise it names repositories, tags and digests. The query is
 /// never logged.
-fn loggable(path: &str) -> String {
+pub(super) fn loggable(path: &str) -> String {
     const UPLOADS: &str = "/blobs/uploads/";
     let Some((before, rest)) = path.rsplit_once(UPLOADS) else {
         return path.to_owned();

@@ -1,5 +1,6 @@
 //! Uploads: start, append, ask, finish, cancel, mount (spec end-4 to end-6, end-11, end-13, end-14).
 
+use access::Role;
 use axum::body::Body;
 use axum::response::Response;
 use http::header::{CONTENT_LENGTH, LOCATION, RANGE};
@@ -31,7 +32,12 @@ impl Front {
         start: Start,
         body: &mut Body,
     ) -> Result<Response, HttpError> {
-        if let Some(mount) = &start.mount {
+        // A source that the caller may not pull looks like one without the blob.
+        if let Some(mount) = start
+            .mount
+            .as_ref()
+            .filter(|mount| head.may(mount.from.as_ref(), Role::Pull))
+        {
             let mounted = self.registry.mount_blob(
                 &head.caller,
                 mount.from.as_ref(),

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use crate::bearer::Bearer;
 use crate::error::TrustError;
 use crate::secret::{ClusterSecret, derive, read_private, write_private};
-use crate::validity;
+use crate::x509;
 
 /// What comes before 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [
@@ -129,7 +129,7 @@ impl Credentials {
     /// for one made from a secret, which does not expire.
     pub fn not_after_ms(&self) -> Option<u64> {
         let chain = CertificateDer::pem_slice_iter(self.certificate_pem.as_bytes()).flatten();
-        let ends = chain.filter_map(|certificate| validity::not_after_ms(&certificate));
+        let ends = chain.filter_map(|certificate| x509::not_after_ms(&certificate));
         ends.min().filter(|end_ms| *end_ms < NEVER_MS)
     }
 

@@ -48,6 +48,9 @@ pub enum TrustError {
     /// Certificate and key are no pair, or of a kind that is not supported.
     #[error("the certificates cannot be used: {0}")]
     Unusable(String),
+    /// The cryptographic library failed.
+    #[error("failed to encrypt a secret")]
+    Encrypt,
 }
 
 /// Why a join token is refused.

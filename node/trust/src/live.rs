@@ -19,7 +19,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::credentials::Credentials;
 use crate::error::TrustError;
-use crate::validity;
+use crate::x509;
 
 /// A peer that says nothing must not hold a place for ever (CVE-2026-73500).
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl LiveCredentials {
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
-            let ends = chain.iter().map(|one| validity::not_after_ms(one));
+            let ends = chain.iter().map(|one| x509::not_after_ms(one));
             known.insert(own.clone(), ends.min().flatten().unwrap_or_default());
         }
         verified.is_ok()

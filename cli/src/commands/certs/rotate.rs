@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use proto::admin::{ReplaceSecretRequest, StatusReply};
+use proto::admin::{GetAuthRequest, ReplaceSecretRequest, StatusReply};
 use serde_json::json;
 use tokio::time::Instant;
 use trust::{Bearer, ClusterSecret, Credentials, TrustError};
@@ -194,6 +194,20 @@ struct Node {
     step: usize,
 }
 
+/// Revoking them unasked would fail the pushes that are under way.
+async fn advise_on_tokens(endpoints: &Endpoints) {
+    let Ok(mut access) = client::access(endpoints).await else {
+        return;
+    };
+    let status = access.get_auth(client::request(GetAuthRequest {})).await;
+    if status.is_ok_and(|status| status.get_ref().enabled) {
+        let revoke = endpoints.command("auth rotate-key --revoke");
+        eprintln!(
+            "clusterctl: if the old secret leaked, so may have the token keys in backups; then run: {revoke}"
+        );
+    }
+}
+
 /// Replaces the secret of all nodes, and then the one in `file`.
 pub(super) async fn run(
     endpoints: &Endpoints,
@@ -220,6 +234,7 @@ pub(super) async fn run(
     std::fs::remove_file(&rotation.unfinished).map_err(|error| {
         CommandError::Refused(format!("{}: {error}", rotation.unfinished.display()))
     })?;
+    advise_on_tokens(&endpoints.with(&rotation.steps[3])).await;
     match format {
         Format::Json => println!("{:#}", json!({ "replaced": nodes })),
         Format::Table => println!(

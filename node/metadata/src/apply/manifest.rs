@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use oci::{Digest, Tag};
 
 use super::{ApplyError, Refusal, Scope, index, restore, review, rules, tag};
-use crate::command::{DeleteManifest, ManifestReference, PutManifest};
+use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifest};
 use crate::ids::RepositoryId;
 use crate::key::{self, Reader, Table};
 use crate::placement::{Tally, Topology};
@@ -128,6 +128,10 @@ fn check_tags<'c>(
             Some(repository) => tag::load(scope, repository, tag)?,
             None => None,
         };
+        let moves = before.is_some_and(|before| before.digest != command.digest);
+        if moves && matches!(command.precondition, Precondition::CreateOnly(_)) {
+            return Err(Rejection::OverwriteDenied(tag.clone()).into());
+        }
         tag::check(&command.precondition, before.map(|before| before.digest))?;
         tags.insert(tag, before);
     }

@@ -7,12 +7,14 @@
 mod blob;
 mod cluster;
 mod collect;
+mod event;
 mod index;
 mod join;
 mod manifest;
 mod node;
 mod placement;
 mod remember;
+mod resource;
 mod restore;
 mod review;
 mod rules;
@@ -107,6 +109,7 @@ pub fn apply_outcome(
         Err(Refusal::Fatal(error)) => return Err(error),
     };
     scope.save_totals();
+    event::record(&mut scope, &response)?;
     let outcome = Outcome {
         index: at,
         response,
@@ -118,6 +121,7 @@ pub fn apply_outcome(
 }
 
 fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal> {
+    resource::check_principal(scope)?;
     match command {
         Command::InitializeCluster(command) => cluster::initialize(scope, command),
         Command::SetReplication(command) => cluster::set_replication(scope, command),
@@ -150,6 +154,9 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::RecountLinks(command) => rules::recount(scope, *command),
         Command::RaiseFeatureLevel(command) => cluster::raise_feature_level(scope, *command),
         Command::RedeemToken(command) => join::redeem(scope, command),
+        Command::PutResource(command) => resource::put(scope, command),
+        Command::DeleteResource(command) => resource::delete(scope, command),
+        Command::RecordEvent(_) => Ok(Response::Done),
     }
 }
 

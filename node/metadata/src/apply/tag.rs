@@ -32,6 +32,8 @@ pub(super) fn check(precondition: &Precondition, current: Option<Digest>) -> Res
         Precondition::Matches(digests) => current.is_some_and(|current| digests.contains(&current)),
         Precondition::Exists => current.is_some(),
         Precondition::Absent => current.is_none(),
+        // Whether a push moves the tag depends on its manifest, and is checked there.
+        Precondition::CreateOnly(inner) => return check(inner, current),
     };
     if holds {
         Ok(())

@@ -10,6 +10,7 @@ mod node_states;
 mod placements;
 mod random;
 mod remember;
+mod resources;
 mod restore;
 mod rules;
 mod sessions;

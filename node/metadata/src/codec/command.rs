@@ -7,8 +7,8 @@ use proto::log::entry::Command as Message;
 
 use super::{
     CodecError, digest, digest_bytes, digests, gc, join, media_type, optional_digest,
-    optional_digest_bytes, optional_media_type, optional_text, placement, profile, repository, tag,
-    tags, tags_text,
+    optional_digest_bytes, optional_media_type, optional_text, placement, profile, repository,
+    resource, tag, tags, tags_text,
 };
 use crate::command::{
     CloseTickets, Command, CommitBlob, DeleteManifest, DeleteTag, DropPlacement, InitializeCluster,
@@ -80,6 +80,9 @@ pub(super) fn encode(command: &Command) -> Message {
         Command::RecountLinks(c) => Message::RecountLinks(placement::encode_recount(*c)),
         Command::RaiseFeatureLevel(c) => Message::RaiseFeatureLevel(encode_raise(*c)),
         Command::RedeemToken(c) => Message::RedeemToken(join::encode_redeem(c)),
+        Command::PutResource(c) => Message::PutResource(resource::encode_put(c)),
+        Command::DeleteResource(c) => Message::DeleteResource(resource::encode_delete(c)),
+        Command::RecordEvent(c) => Message::RecordEvent(resource::encode_record(c)),
     }
 }
 
@@ -145,6 +148,9 @@ pub(super) fn decode(message: Message) -> Result<Command, CodecError> {
         Message::RecountLinks(m) => Command::RecountLinks(placement::decode_recount(m)),
         Message::RaiseFeatureLevel(m) => Command::RaiseFeatureLevel(decode_raise(m)),
         Message::RedeemToken(m) => Command::RedeemToken(join::decode_redeem(m)),
+        Message::PutResource(m) => Command::PutResource(resource::decode_put(m)),
+        Message::DeleteResource(m) => Command::DeleteResource(resource::decode_delete(m)),
+        Message::RecordEvent(m) => Command::RecordEvent(resource::decode_record(m)),
     })
 }
 
@@ -317,10 +323,17 @@ fn encode_precondition(precondition: &Precondition) -> pb::Precondition {
         ),
         Precondition::Exists => (pb::PreconditionKind::Exists, Vec::new()),
         Precondition::Absent => (pb::PreconditionKind::Absent, Vec::new()),
+        Precondition::CreateOnly(inner) => {
+            return pb::Precondition {
+                create_only: true,
+                ..encode_precondition(inner)
+            };
+        }
     };
     pb::Precondition {
         kind: kind.into(),
         digests,
+        create_only: false,
     }
 }
 
@@ -329,6 +342,13 @@ fn decode_precondition(message: Option<pb::Precondition>) -> Result<Precondition
     let message = message.ok_or(CodecError::Missing {
         field: "precondition",
     })?;
+    if message.create_only {
+        let inner = decode_precondition(Some(pb::Precondition {
+            create_only: false,
+            ..message
+        }))?;
+        return Ok(Precondition::CreateOnly(Box::new(inner)));
+    }
     match pb::PreconditionKind::try_from(message.kind) {
         Ok(pb::PreconditionKind::None) => Ok(Precondition::None),
         Ok(pb::PreconditionKind::Matches) => Ok(Precondition::Matches(digests(

@@ -10,6 +10,7 @@ mod join;
 mod placement;
 mod profile;
 mod record;
+mod resource;
 mod response;
 
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use proto::log::outcome::Response as Message;
 use proto::log::rejection::{Digests, Nothing, Reason, SizeMismatch, TooFewCopies};
 
 use super::{
-    CodecError, digest, digest_bytes, digests, optional_digest, optional_digest_bytes, tags,
+    CodecError, digest, digest_bytes, digests, optional_digest, optional_digest_bytes, tag, tags,
     tags_text,
 };
 use crate::ids::{LogIndex, NodeId, RepositoryId, TicketId};
@@ -204,6 +204,9 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
         Rejection::NodeOutsideRegions(node) => Reason::NodeOutsideRegions(node.0),
         Rejection::TokenExpired => Reason::TokenExpired(Nothing {}),
         Rejection::TokenUsed { by } => Reason::TokenUsed(by.clone()),
+        Rejection::StaleResource { current } => Reason::StaleResource(current.0),
+        Rejection::LoginRequired => Reason::LoginRequired(Nothing {}),
+        Rejection::OverwriteDenied(tag) => Reason::OverwriteDenied(tag.to_string()),
     }
 }
 
@@ -253,5 +256,10 @@ fn decode_rejection(reason: Reason) -> Result<Rejection, CodecError> {
         Reason::NodeOutsideRegions(node) => Rejection::NodeOutsideRegions(NodeId(node)),
         Reason::TokenExpired(_) => Rejection::TokenExpired,
         Reason::TokenUsed(by) => Rejection::TokenUsed { by },
+        Reason::StaleResource(current) => Rejection::StaleResource {
+            current: LogIndex(current),
+        },
+        Reason::LoginRequired(_) => Rejection::LoginRequired,
+        Reason::OverwriteDenied(text) => Rejection::OverwriteDenied(tag(&text)?),
     })
 }

@@ -133,7 +133,7 @@ fn a_precondition_is_never_guessed() {
         None,
         Some(pb::Precondition {
             kind: 9,
-            digests: Vec::new(),
+            ..pb::Precondition::default()
         }),
     ] {
         let (repository, tag) = ("a".to_owned(), "v1".to_owned());

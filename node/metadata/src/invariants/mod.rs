@@ -13,7 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
 
+use proto::record::Resource;
+
 use crate::codec::Record;
+use crate::event::{self, ChainFault};
 use crate::feature_level::FIRST_LEVEL;
 use crate::ids::{LogIndex, NodeId, RepositoryId};
 use crate::key::{self, Reader, Table};
@@ -22,8 +25,8 @@ use crate::record::{
     BlobGroupRecord, ClusterRecord, GcRecord, NodeRecord, RepositoryRecord, RepositoryStateRecord,
     RevisionRecord, TimeRecord, TotalsRecord,
 };
-use crate::scan;
 use crate::view::{MetadataView, ViewError};
+use crate::{resource, scan};
 
 /// A law that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +73,7 @@ pub fn check(view: &dyn MetadataView) -> Result<Vec<Violation>, ViewError> {
     blobs::check(&mut checker)?;
     tickets::check(&mut checker)?;
     checker.totals()?;
+    checker.resources_and_events()?;
     Ok(checker.violations)
 }
 
@@ -197,6 +201,19 @@ impl Checker<'_> {
         let holds = changed_at >= newest && changed_at <= Some(self.view.applied());
         let law = "the catalog changed when its newest repository came, or later when one went";
         self.expect(holds, law, &key);
+        Ok(())
+    }
+
+    fn resources_and_events(&mut self) -> Result<(), ViewError> {
+        let newest = resource::revision(self.view)?.0;
+        self.each_record::<Resource>(Table::Resource, |checker, key, _, record| {
+            let holds = record.created <= record.revision && record.revision <= newest;
+            checker.expect(holds, "no resource is newer than the last change", key);
+            Ok(())
+        })?;
+        if let Some(ChainFault::Missing(at) | ChainFault::Altered(at)) = event::verify(self.view)? {
+            self.expect(false, "the event chain is intact", &key::event(at));
+        }
         Ok(())
     }
 

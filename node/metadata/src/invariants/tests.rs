@@ -11,6 +11,10 @@ use crate::query;
 use crate::testing::{World, digest, manifest, only_in, place, register, repository, tag};
 use crate::view::MetadataView;
 
+use crate::event::{self, EventRetention};
+use crate::resource;
+use crate::testing::upgraded;
+
 /// A state with something in every table that commands of today can fill.
 fn world() -> World {
     let mut world = World::new();
@@ -48,8 +52,16 @@ fn world() -> World {
             boot: 1,
             sequence: 1,
         }),
-        command: register(1, "disk-1"),
+        command: upgraded(1, 3),
     });
+    [2, 3]
+        .into_iter()
+        .for_each(|node| world.done(upgraded(node, 3)));
+    world.done(Command::RaiseFeatureLevel(
+        crate::command::RaiseFeatureLevel { level: 3 },
+    ));
+    let retention = resource::put::<EventRetention>("a", event::DEFAULT_RETENTION, None);
+    world.done(retention.unwrap());
     world
 }
 
@@ -134,6 +146,7 @@ fn every_key_that_disappears_is_missed() {
         Table::Gc,
         Table::RemovedNode,
         Table::RedeemedToken,
+        Table::Resource,
     ]
     .map(|table| table as u8);
     for (key, _) in pairs(&world.view) {
@@ -163,6 +176,7 @@ fn every_key_that_should_not_be_there_is_seen() {
             Table::RemovedNode,
             Table::ReferrerReview,
             Table::RedeemedToken,
+            Table::Resource,
         ]
         .iter()
         .any(|table| *table as u8 == key[0]);

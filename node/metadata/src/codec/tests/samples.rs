@@ -3,6 +3,7 @@
 mod gc;
 mod join;
 mod placement;
+mod resource;
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         gc::commands(),
         placement::commands(),
         join::commands(),
+        resource::commands(),
     ]
     .concat()
 }
@@ -198,6 +200,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         .chain(gc::responses())
         .chain(placement::responses())
         .chain(join::responses())
+        .chain(resource::responses())
         .collect()
 }
 
@@ -268,6 +271,7 @@ pub(super) fn records() -> Vec<(&'static str, Vec<u8>)> {
         gc::records(),
         placement::records(),
         join::records(),
+        resource::records(),
     ]
     .concat()
 }

@@ -1,0 +1,140 @@
+//! `clusterctl auth`.
+
+use clap::Subcommand;
+use proto::admin::{
+    AuthStatus, CanIReply, CanIRequest, GetAuthRequest, RotateTokenKeyRequest, SetAuthRequest,
+};
+use serde_json::json;
+
+use super::report;
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::Format;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Require a grant for every request, on every node. Exits with 1 while a node has not confirmed it.
+    Enable,
+    /// Let everybody pull, push and delete again. Accounts and grants are kept.
+    Disable,
+    /// Show whether authentication is on, and the contacted node's login sources.
+    Status,
+    /// Show whether a subject may do an action, and why. Exits with 1 if not.
+    CanI {
+        /// user:NAME, robot:NAME, group:NAME or anonymous.
+        subject: String,
+        /// pull, create, push, overwrite, delete or admin.
+        action: String,
+        /// Repository name.
+        repository: String,
+        /// Assume that LDAP reports this group. May be repeated.
+        #[arg(long = "group", value_name = "NAME")]
+        groups: Vec<String>,
+    },
+    /// Replace the key that signs bearer tokens. This also happens daily.
+    RotateKey {
+        /// Invalidate all bearer tokens now. Clients get new ones with their passwords.
+        #[arg(long)]
+        revoke: bool,
+    },
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let mut access = client::access(endpoints).await?;
+    match command {
+        Command::Enable => {
+            let change = access
+                .set_auth(request(SetAuthRequest { enabled: true }))
+                .await?;
+            let is_everywhere = change.get_ref().unconfirmed_nodes.is_empty();
+            report(format, change, "authentication is on");
+            if !is_everywhere {
+                return Err(CommandError::Unavailable(
+                    "an unconfirmed node may serve pulls without a login to whoever reaches it; stop, reconnect or \
+                     remove it, and run this command again"
+                        .to_owned(),
+                ));
+            }
+        }
+        Command::Disable => {
+            let change = access
+                .set_auth(request(SetAuthRequest { enabled: false }))
+                .await?;
+            report(
+                format,
+                change,
+                "authentication is off: everybody can pull, push and delete",
+            );
+        }
+        Command::RotateKey { revoke } => {
+            let change = access
+                .rotate_token_key(request(RotateTokenKeyRequest { revoke }))
+                .await?;
+            report(format, change, "rotated the token key");
+        }
+        Command::Status => {
+            print_status(
+                format,
+                access.get_auth(request(GetAuthRequest {})).await?.get_ref(),
+            );
+        }
+        Command::CanI {
+            subject,
+            action,
+            repository,
+            groups,
+        } => {
+            let asked = CanIRequest {
+                subject,
+                action,
+                repository,
+                groups,
+            };
+            print_decision(format, access.can_i(request(asked)).await?.get_ref())?;
+        }
+    }
+    Ok(())
+}
+
+fn print_status(format: Format, status: &AuthStatus) {
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({ "enabled": status.enabled, "sources": status.sources })
+        ),
+        Format::Table => {
+            println!(
+                "authentication is {}",
+                if status.enabled { "on" } else { "off" }
+            );
+            let more: String = status
+                .sources
+                .iter()
+                .map(|source| format!(", {source}"))
+                .collect();
+            println!("login sources: local users, robots{more}");
+        }
+    }
+}
+
+fn print_decision(format: Format, reply: &CanIReply) -> Result<(), CommandError> {
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({ "allowed": reply.allowed, "reason": reply.reason })
+        ),
+        Format::Table => println!(
+            "{}: {}",
+            if reply.allowed { "yes" } else { "no" },
+            reply.reason
+        ),
+    }
+    if reply.allowed {
+        Ok(())
+    } else {
+        Err(CommandError::Refused("not allowed".to_owned()))
+    }
+}

@@ -1,0 +1,95 @@
+//! `clusterctl grant`.
+
+use clap::{Args, Subcommand};
+use proto::admin::GrantRequest;
+use proto::resource::Grant;
+use serde_json::json;
+
+use super::{all, report};
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Give a subject a role on repositories.
+    Add(Grants),
+    /// Remove a grant, named as it was added.
+    Remove(Grants),
+    /// List grants.
+    List {
+        /// Only those given to this subject.
+        subject: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Grants {
+    /// user:NAME, robot:NAME, group:NAME, authenticated or anonymous.
+    subject: String,
+    /// pull, create (new tags only), push, maintain (also deletes) or admin.
+    role: String,
+    /// Repository patterns, in quotes; * matches any characters, including /.
+    #[arg(required = true, value_name = "PATTERN")]
+    repositories: Vec<String>,
+}
+
+impl Grants {
+    fn described(&self) -> String {
+        format!("{} on {}", self.role, self.repositories.join(", "))
+    }
+
+    fn request(self) -> tonic::Request<GrantRequest> {
+        request(GrantRequest {
+            subject: self.subject,
+            role: self.role,
+            repositories: self.repositories,
+        })
+    }
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::Add(grants) => {
+            let done = format!("granted {} to {}", grants.described(), grants.subject);
+            report(
+                format,
+                client::access(endpoints)
+                    .await?
+                    .add_grants(grants.request())
+                    .await?,
+                &done,
+            );
+        }
+        Command::Remove(grants) => {
+            let done = format!("revoked {} from {}", grants.described(), grants.subject);
+            report(
+                format,
+                client::access(endpoints)
+                    .await?
+                    .remove_grants(grants.request())
+                    .await?,
+                &done,
+            );
+        }
+        Command::List { subject } => {
+            let mut grants = all::<Grant>(endpoints, "grant").await?;
+            grants.retain(|(_, grant)| {
+                subject
+                    .as_ref()
+                    .is_none_or(|subject| subject.to_lowercase() == grant.subject)
+            });
+            output::list(
+                format,
+                &grants,
+                ["SUBJECT", "ROLE", "REPOSITORIES"],
+                |(_, grant)| [&grant.subject, &grant.role, &grant.repositories].map(String::clone),
+                |(_, grant)| json!({ "subject": grant.subject, "role": grant.role, "repositories": grant.repositories }),
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! `clusterctl group`.
+
+use std::collections::BTreeMap;
+
+use clap::Subcommand;
+use proto::admin::GroupRequest;
+use proto::resource::Membership;
+use serde_json::json;
+
+use super::{all, report, subject};
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add members to a group, which exists while it has any.
+    Add {
+        /// Group name.
+        group: String,
+        /// NAME, user:NAME or robot:NAME.
+        #[arg(required = true)]
+        members: Vec<String>,
+    },
+    /// Remove members from a group; without members, remove the group and its grants.
+    Remove {
+        /// Group name.
+        group: String,
+        /// NAME, user:NAME or robot:NAME.
+        members: Vec<String>,
+    },
+    /// List local groups and their members.
+    List,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::Add { group, members } => {
+            let done = format!(
+                "added {} to {}",
+                members.join(", "),
+                subject("group", &group)
+            );
+            let mut access = client::access(endpoints).await?;
+            report(
+                format,
+                access
+                    .add_members(request(GroupRequest { group, members }))
+                    .await?,
+                &done,
+            );
+        }
+        Command::Remove { group, members } => {
+            let done = match members.as_slice() {
+                [] => format!("removed {}", subject("group", &group)),
+                members => format!(
+                    "removed {} from {}",
+                    members.join(", "),
+                    subject("group", &group)
+                ),
+            };
+            let mut access = client::access(endpoints).await?;
+            report(
+                format,
+                access
+                    .remove_members(request(GroupRequest { group, members }))
+                    .await?,
+                &done,
+            );
+        }
+        Command::List => {
+            let mut groups = BTreeMap::<String, Vec<String>>::new();
+            for (_, membership) in all::<Membership>(endpoints, "membership").await? {
+                groups
+                    .entry(membership.group)
+                    .or_default()
+                    .push(membership.member);
+            }
+            output::list(
+                format,
+                &Vec::from_iter(groups),
+                ["NAME", "MEMBERS"],
+                |(name, members)| [name.clone(), members.join(", ")],
+                |(name, members)| json!({ "name": name, "members": members }),
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Commands for accounts and permissions.
+
+pub(crate) mod auth;
+pub(crate) mod grant;
+pub(crate) mod group;
+pub(crate) mod robot;
+pub(crate) mod token;
+pub(crate) mod user;
+
+use std::io::Read as _;
+use std::path::Path;
+
+use proto::admin::{AccessChange, ListAccessRequest};
+use serde_json::json;
+use tonic::Response;
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format};
+
+/// Prints `done`, or the change as JSON. Warnings go to standard error.
+fn report(format: Format, change: Response<AccessChange>, done: &str) {
+    let change = change.into_inner();
+    warn(&change);
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({
+                "revision": change.revision,
+                "changed": change.changed,
+                "unconfirmed_nodes": change.unconfirmed_nodes,
+                "warnings": change.warnings,
+            })
+        ),
+        Format::Table if change.changed == 0 => println!("nothing to change"),
+        Format::Table => println!("{done}"),
+    }
+}
+
+fn warn(change: &AccessChange) {
+    for warning in &change.warnings {
+        eprintln!("clusterctl: warning: {}", output::printable(warning));
+    }
+    for node in &change.unconfirmed_nodes {
+        eprintln!(
+            "clusterctl: warning: node {node} did not confirm the change; until it reconnects, it may serve pulls by \
+             the old permissions as far as its read level allows"
+        );
+    }
+}
+
+/// Every resource of a kind, with its name.
+async fn all<M: prost::Message + Default>(
+    endpoints: &Endpoints,
+    kind: &str,
+) -> Result<Vec<(String, M)>, CommandError> {
+    let mut access = client::access(endpoints).await?;
+    let mut found: Vec<(String, M)> = Vec::new();
+    loop {
+        let request = client::request(ListAccessRequest {
+            kind: kind.to_owned(),
+            after: found
+                .last()
+                .map(|(name, _)| name.clone())
+                .unwrap_or_default(),
+        });
+        let page = access.list(request).await?.into_inner().resources;
+        if page.is_empty() {
+            return Ok(found);
+        }
+        for resource in page {
+            let body = M::decode(resource.body)
+                .map_err(|error| CommandError::Refused(error.to_string()))?;
+            found.push((resource.name, body));
+        }
+    }
+}
+
+/// `kind:name`, whether or not `name` has the prefix already.
+fn subject(kind: &str, name: &str) -> String {
+    format!("{kind}:{}", bare(kind, name))
+}
+
+fn bare<'n>(kind: &str, name: &'n str) -> &'n str {
+    name.strip_prefix(kind)
+        .and_then(|rest| rest.strip_prefix(':'))
+        .unwrap_or(name)
+}
+
+/// A file, or standard input for `-`.
+fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, CommandError> {
+    let mut bytes = Vec::new();
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(max_bytes + 1).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes))
+    };
+    match read {
+        Ok(length) if length as u64 <= max_bytes => Ok(bytes),
+        Ok(_) => Err(CommandError::Usage(format!(
+            "{}: larger than {max_bytes} bytes",
+            path.display()
+        ))),
+        Err(error) => Err(CommandError::Usage(format!("{}: {error}", path.display()))),
+    }
+}

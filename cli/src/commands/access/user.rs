@@ -1,0 +1,156 @@
+//! `clusterctl user`.
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
+use proto::resource::{Membership, User};
+use serde_json::json;
+
+use super::{all, bare, read_input, report, subject};
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
+const PASSWORD_INPUT_MAX_BYTES: u64 = 4096;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add a user, who has no rights until `grant add`.
+    Add(WithPassword),
+    /// Change a user's password.
+    Passwd(WithPassword),
+    /// Remove a user with their grants, memberships and tokens.
+    Remove {
+        /// User name.
+        name: String,
+    },
+    /// List local users.
+    List,
+    /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords.
+    Import {
+        /// The file, or - for standard input.
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WithPassword {
+    /// User name; letter case is ignored.
+    name: String,
+    /// Read the password from standard input instead of prompting.
+    #[arg(long)]
+    password_stdin: bool,
+}
+
+impl WithPassword {
+    fn request(&self, exists: bool) -> Result<PutUserRequest, CommandError> {
+        Ok(PutUserRequest {
+            name: bare("user", &self.name).to_owned(),
+            password: self.password()?,
+            exists,
+        })
+    }
+
+    fn password(&self) -> Result<String, CommandError> {
+        let usage = |message: &str| CommandError::Usage(message.to_owned());
+        if self.password_stdin {
+            let bytes = read_input(Path::new("-"), PASSWORD_INPUT_MAX_BYTES)?;
+            let text = String::from_utf8(bytes).map_err(|_| usage("the password is not UTF-8"))?;
+            return Ok(text
+                .trim_start_matches('\u{feff}')
+                .trim_end_matches(['\r', '\n'])
+                .to_owned());
+        }
+        if !std::io::stdin().is_terminal() {
+            return Err(usage(
+                "there is no terminal to prompt on; use --password-stdin",
+            ));
+        }
+        let prompt =
+            |text| rpassword::prompt_password(text).map_err(|error| usage(&error.to_string()));
+        let password = prompt("Password: ")?;
+        if prompt("Repeat it: ")? != password {
+            return Err(usage("the passwords differ"));
+        }
+        Ok(password)
+    }
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let access = async || client::access(endpoints).await;
+    match command {
+        Command::Add(user) => {
+            let wanted = user.request(false)?;
+            let change = access().await?.put_user(request(wanted)).await?;
+            report(
+                format,
+                change,
+                &format!("added {}", subject("user", &user.name.to_lowercase())),
+            );
+        }
+        Command::Passwd(user) => {
+            let wanted = user.request(true)?;
+            report(
+                format,
+                access().await?.put_user(request(wanted)).await?,
+                "changed the password",
+            );
+        }
+        Command::Remove { name } => {
+            let subject = subject("user", &name);
+            let done = format!("removed {subject}");
+            report(
+                format,
+                access()
+                    .await?
+                    .remove_account(request(RemoveAccountRequest { subject }))
+                    .await?,
+                &done,
+            );
+        }
+        Command::Import { file } => {
+            let htpasswd = read_input(&file, HTPASSWD_MAX_BYTES)?.into();
+            let change = access()
+                .await?
+                .import_users(ImportUsersRequest { htpasswd })
+                .await?;
+            let done = format!("imported {} users", change.get_ref().changed);
+            report(format, change, &done);
+        }
+        Command::List => list(endpoints, format).await?,
+    }
+    Ok(())
+}
+
+async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let mut groups = std::collections::BTreeMap::<String, Vec<String>>::new();
+    for (_, membership) in all::<Membership>(endpoints, "membership").await? {
+        groups
+            .entry(membership.member)
+            .or_default()
+            .push(membership.group);
+    }
+    let users = all::<User>(endpoints, "user").await?.into_iter();
+    let users: Vec<_> = users
+        .map(|(name, _)| {
+            (
+                groups.remove(&subject("user", &name)).unwrap_or_default(),
+                name,
+            )
+        })
+        .collect();
+    output::list(
+        format,
+        &users,
+        ["NAME", "GROUPS"],
+        |(groups, name)| [name.clone(), groups.join(", ")],
+        |(groups, name)| json!({ "name": name, "groups": groups }),
+    );
+    Ok(())
+}

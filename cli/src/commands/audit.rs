@@ -1,0 +1,232 @@
+//! `clusterctl audit`.
+
+use std::time::UNIX_EPOCH;
+
+use clap::{Args, Subcommand};
+use proto::admin::{ListEventsRequest, RetentionRequest, VerifyEventsReply, VerifyEventsRequest};
+use proto::record::Event;
+use serde_json::{Value, json};
+
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+use crate::values::duration_ms;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List changes, newest first.
+    List(Filter),
+    /// Verify the hash chain on every node. Exits with 1 if it is broken or a node is unreachable.
+    Verify {
+        /// The head that an earlier run printed. It exposes a log that was rewritten as a whole.
+        #[arg(long, value_name = "SEQUENCE:HASH", value_parser = anchor)]
+        anchor: Option<VerifyEventsRequest>,
+    },
+    /// Show or set how many events are kept, and for how long.
+    Retention {
+        /// Keep at most this many.
+        #[arg(long, value_name = "COUNT")]
+        max_events: Option<u64>,
+        /// Keep them at most this long, such as 400d.
+        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        max_age: Option<u64>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Filter {
+    /// Maximum number of events to list.
+    #[arg(long, default_value_t = 100)]
+    limit: u32,
+    /// Only changes by this principal, such as user:ann or 'robot:*'.
+    #[arg(long, value_name = "PATTERN")]
+    principal: Option<String>,
+    /// Only these actions, such as manifest.push or '*.delete'.
+    #[arg(long, value_name = "PATTERN")]
+    action: Option<String>,
+    /// Only changes to this repository, resource or node.
+    #[arg(long, value_name = "PATTERN")]
+    target: Option<String>,
+    /// Only changes within this time, such as 24h.
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    since: Option<u64>,
+}
+
+fn anchor(text: &str) -> Result<VerifyEventsRequest, &'static str> {
+    let parsed = text.split_once(':').and_then(|(sequence, hash)| {
+        Some(VerifyEventsRequest {
+            anchor_sequence: sequence.parse().ok()?,
+            anchor_hash: hex::decode(hash).ok()?.into(),
+        })
+    });
+    parsed.ok_or("expected SEQUENCE:HASH, as `audit verify` prints it")
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::List(filter) => {
+            let columns = [
+                "SEQUENCE",
+                "WHEN (UTC)",
+                "WHO",
+                "ACTION",
+                "TARGET",
+                "DETAIL",
+            ];
+            output::list(
+                format,
+                &list(endpoints, filter).await?,
+                columns,
+                row,
+                as_json,
+            );
+        }
+        Command::Verify { anchor } => verify(endpoints, format, anchor.unwrap_or_default()).await?,
+        Command::Retention {
+            max_events,
+            max_age,
+        } => {
+            let wanted = RetentionRequest {
+                max_events,
+                max_age_ms: max_age,
+            };
+            let kept = client::audit(endpoints)
+                .await?
+                .retention(request(wanted))
+                .await?
+                .into_inner();
+            match format {
+                Format::Json => println!(
+                    "{:#}",
+                    json!({ "max_events": kept.max_events, "max_age_ms": kept.max_age_ms })
+                ),
+                Format::Table => println!(
+                    "keeping at most {} events, for at most {}",
+                    kept.max_events,
+                    output::duration(kept.max_age_ms)
+                ),
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, CommandError> {
+    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
+    let mut wanted = ListEventsRequest {
+        before: 0,
+        limit: filter.limit,
+        principal: filter.principal.unwrap_or_default(),
+        action: filter.action.unwrap_or_default(),
+        target: filter.target.unwrap_or_default(),
+        since_unix_ms: filter.since.map_or(0, |ms| now_ms.saturating_sub(ms)),
+    };
+    let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());
+    while wanted.limit > 0 {
+        let page = audit.list(request(wanted.clone())).await?.into_inner();
+        wanted.limit = wanted
+            .limit
+            .saturating_sub(u32::try_from(page.events.len()).unwrap_or(u32::MAX));
+        wanted.before = page.next;
+        events.extend(page.events);
+        if page.next == 0 {
+            break;
+        }
+    }
+    Ok(events)
+}
+
+fn row(event: &Event) -> [String; 6] {
+    let short_digest = event.digest.get(..19).unwrap_or_default();
+    let detail = [event.tags.join(",").as_str(), short_digest, &event.detail].join(" ");
+    [
+        event.sequence.to_string(),
+        output::moment(event.unix_ms),
+        if event.principal.is_empty() {
+            "-".to_owned()
+        } else {
+            event.principal.clone()
+        },
+        event.action.clone(),
+        event.target.clone(),
+        detail.trim().to_owned(),
+    ]
+}
+
+fn as_json(event: &Event) -> Value {
+    json!({
+        "sequence": event.sequence,
+        "revision": event.revision,
+        "unix_ms": event.unix_ms,
+        "principal": event.principal,
+        "node": event.node,
+        "action": event.action,
+        "target": event.target,
+        "digest": Some(&event.digest).filter(|digest| !digest.is_empty()),
+        "tags": event.tags,
+        "detail": event.detail,
+        "hash": hex::encode(&event.hash),
+    })
+}
+
+/// What one node reports.
+struct Verdict {
+    node: u64,
+    events: u64,
+    head: String,
+    fault: Option<String>,
+}
+
+async fn verify(
+    endpoints: &Endpoints,
+    format: Format,
+    mut anchor: VerifyEventsRequest,
+) -> Result<(), CommandError> {
+    let mut members = client::status(endpoints).await?.members;
+    members.sort_by_key(|member| member.id);
+    let (mut verdicts, has_anchor) = (Vec::new(), anchor.anchor_sequence > 0);
+    for member in members {
+        let asked = async {
+            let mut audit = client::audit(&endpoints.at(&member.grpc_address)).await?;
+            Ok::<_, CommandError>(audit.verify(anchor.clone()).await?.into_inner())
+        };
+        let reply = asked.await.unwrap_or_else(|error| VerifyEventsReply {
+            chain: None,
+            fault: error.to_string(),
+        });
+        let chain = reply.chain.unwrap_or_default();
+        verdicts.push(Verdict {
+            node: member.id,
+            events: chain.last - chain.removed,
+            head: format!("{}:{}", chain.last, hex::encode(&chain.last_hash)),
+            fault: Some(reply.fault.clone()).filter(|fault| !fault.is_empty()),
+        });
+        // Each node must have the head of the one before: a chain rewritten on one node is intact by itself.
+        if !has_anchor && reply.fault.is_empty() {
+            (anchor.anchor_sequence, anchor.anchor_hash) = (chain.last, chain.last_hash);
+        }
+    }
+    output::list(
+        format,
+        &verdicts,
+        ["NODE", "EVENTS", "HEAD", "RESULT"],
+        |one| {
+            [
+                one.node.to_string(),
+                one.events.to_string(),
+                one.head.clone(),
+                one.fault.clone().unwrap_or("intact".to_owned()),
+            ]
+        },
+        |one| json!({ "node": one.node, "events": one.events, "head": one.head, "fault": one.fault }),
+    );
+    if verdicts.is_empty() || verdicts.iter().any(|one| one.fault.is_some()) {
+        return Err(CommandError::Refused(
+            "the audit log is not verified on every node".to_owned(),
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,10 @@
+//! Parsers for arguments that several commands share.
+
+/// A positive duration such as `12h` or `30d`, in milliseconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
+    // humantime reads a capital M as months.
+    let parsed = humantime::parse_duration(&text.to_lowercase()).ok();
+    let ms = parsed.and_then(|duration| u64::try_from(duration.as_millis()).ok());
+    ms.filter(|ms| *ms > 0)
+        .ok_or_else(|| "expected a duration such as 12h or 30d".to_owned())
+}

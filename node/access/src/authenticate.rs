@@ -1,0 +1,445 @@
+//! From credentials to a session.
+
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use metadata::ids::LogIndex;
+use metadata::log::{self, MetadataLog};
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Invalid};
+use quick_cache::sync::Cache;
+use runtime::Clock;
+use sha2::{Digest as _, Sha256};
+
+use crate::cache::{self, ByteCache, Weighed};
+use crate::error::{AccessError, SourceError};
+use crate::login::{Login, Proof};
+use crate::options::AccessOptions;
+use crate::policy::{Permissions, Role, Rule};
+use crate::scope::Scope;
+use crate::session::{Identity, Session};
+use crate::sources::Sources;
+use crate::subject::{Name, Subject};
+use crate::throttle::{self, FailedLogins, Limiter, Pool};
+use crate::vault::Vault;
+use crate::{jwt, password, personal};
+
+const IDENTITIES_BYTES: u64 = 16 << 20;
+const PERMISSIONS_BYTES: u64 = 32 << 20;
+const ACCEPTED_MAX: usize = 20_000;
+/// Each Argon2 hash takes 19 MiB.
+const HASHERS_MAX: usize = 4;
+const LDAP_CONNECTIONS: usize = 16;
+
+/// What a request presents.
+pub enum Credentials {
+    /// Nothing.
+    None,
+    /// A user name, with a password, a personal or robot token, or an ID token.
+    Basic {
+        /// Ignored with a personal or robot token.
+        user: String,
+        /// The secret.
+        password: String,
+    },
+    /// A token of this cluster or of the token server.
+    Bearer(String),
+    /// The CN of a verified client certificate.
+    Certificate(String),
+}
+
+/// Whether requests are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Everybody may do everything.
+    Open,
+    /// This node has a login source, but the cluster has not turned authentication on yet. Nothing is served.
+    Pending,
+    /// Every node checks every request.
+    Enforced,
+}
+
+#[derive(Clone)]
+struct CachedIdentity {
+    identity: Arc<Identity>,
+    /// Of the resources, when it was last checked against them.
+    revision: LogIndex,
+    sources: u64,
+    until_ms: u64,
+}
+
+impl Weighed for CachedIdentity {
+    fn weight(&self) -> usize {
+        let groups = self
+            .identity
+            .login
+            .as_ref()
+            .map_or(0, |login| login.groups.len());
+        let scopes = self.identity.scopes.iter().flatten().map(Scope::weight);
+        1024 + 160 * groups + scopes.sum::<usize>()
+    }
+}
+
+#[derive(Clone)]
+struct CachedPermissions {
+    permissions: Arc<Permissions>,
+    /// What they were loaded for, besides the principal.
+    groups: Vec<Name>,
+    revision: LogIndex,
+}
+
+impl Weighed for CachedPermissions {
+    fn weight(&self) -> usize {
+        let rules = self
+            .permissions
+            .rules()
+            .map(|rule| 384 + 2 * rule.repositories.as_str().len());
+        512 + 160 * self.groups.len() + rules.sum::<usize>()
+    }
+}
+
+/// One node's authenticator.
+pub struct Access {
+    pub(crate) log: Arc<dyn MetadataLog>,
+    pub(crate) vault: Vault,
+    pub(crate) options: AccessOptions,
+    pub(crate) clock: Clock,
+    has_sources: bool,
+    sources: RwLock<Arc<Sources>>,
+    /// By a salted hash of the credentials.
+    identities: ByteCache<[u8; 32], CachedIdentity>,
+    /// By principal, and whether it is from the htpasswd file; all tokens of a caller share them.
+    permissions: ByteCache<(String, bool), CachedPermissions>,
+    /// Passwords that were right the last time. They are not throttled: behind a proxy, an attacker has their address.
+    pub(crate) accepted: Cache<[u8; 32], ()>,
+    salt: [u8; 32],
+    pub(crate) hashers: Pool,
+    pub(crate) ldap_connections: Pool,
+    pub(crate) failed_logins: FailedLogins,
+    requests: Option<Limiter<String>>,
+}
+
+impl Access {
+    /// Reads the files of the login sources, and so blocks.
+    pub fn new(
+        log: Arc<dyn MetadataLog>,
+        vault: Vault,
+        options: AccessOptions,
+        clock: Clock,
+    ) -> Result<Access, SourceError> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let rate = options.requests_per_second;
+        Ok(Access {
+            log,
+            vault,
+            clock,
+            has_sources: !options.sources().is_empty(),
+            sources: RwLock::new(Arc::new(Sources::load(&options)?)),
+            identities: cache::of_bytes(IDENTITIES_BYTES),
+            permissions: cache::of_bytes(PERMISSIONS_BYTES),
+            accepted: Cache::new(ACCEPTED_MAX),
+            salt: rand::random(),
+            // Half the cores, so that a flood of logins leaves the rest to pulls.
+            hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
+            ldap_connections: Pool::new(LDAP_CONNECTIONS),
+            failed_logins: FailedLogins::new(),
+            requests: (rate > 0)
+                .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
+            options,
+        })
+    }
+
+    /// This node's configuration.
+    pub fn options(&self) -> &AccessOptions {
+        &self.options
+    }
+
+    /// The cluster's stored secrets.
+    pub fn vault(&self) -> &Vault {
+        &self.vault
+    }
+
+    /// Reads the files again, and so blocks. After an error the previous content stays in use.
+    pub fn reload(&self) -> Result<(), SourceError> {
+        let sources = Arc::new(Sources::load(&self.options)?);
+        *self.sources.write().unwrap_or_else(PoisonError::into_inner) = sources;
+        Ok(())
+    }
+
+    /// By this node's state.
+    pub fn mode(&self) -> Result<Mode, AccessError> {
+        Ok(if log::read(&*self.log, resource::is_login_required)? {
+            Mode::Enforced
+        } else if self.has_sources {
+            Mode::Pending
+        } else {
+            Mode::Open
+        })
+    }
+
+    /// Hashes a new password in the pool.
+    pub async fn hash_password(&self, password: String) -> Result<String, AccessError> {
+        let (hash, _) = throttle::blocking(self.hashers.enter().await?, move || {
+            password::hash(&password)
+        })
+        .await?;
+        hash.map_err(|error| AccessError::Unavailable(error.to_string()))
+    }
+
+    /// Refuses what cannot be a local user's password.
+    pub fn check_password(password: &str) -> Result<(), Invalid> {
+        if password.is_empty()
+            || password.len() > password::MAX_BYTES
+            || password.chars().any(char::is_control)
+        {
+            return Err(Invalid(format!(
+                "a password is one line of 1 to {} bytes",
+                password::MAX_BYTES
+            )));
+        }
+        if personal::id_of(password).is_some() {
+            return Err(Invalid("a token cannot be used as a password".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Counts a request against the rate limit of its principal; anonymous callers count by address.
+    pub fn count_request(&self, session: &Session, client: IpAddr) -> Result<(), AccessError> {
+        let Some(requests) = &self.requests else {
+            return Ok(());
+        };
+        let key = if session.is_anonymous() {
+            throttle::network(client).to_string()
+        } else {
+            session.principal().to_owned()
+        };
+        requests
+            .take(&key)
+            .map_err(|retry_after| AccessError::Throttled {
+                reason: "request rate limit exceeded",
+                retry_after,
+            })
+    }
+
+    /// Finds out who presents `credentials`, and what they may do by this node's state.
+    pub async fn authenticate(
+        &self,
+        credentials: &Credentials,
+        client: IpAddr,
+    ) -> Result<Session, AccessError> {
+        let key = self.key_of(credentials);
+        let sources = self.sources();
+        if let Some(session) = self.cached(&key, &sources)? {
+            return Ok(session);
+        }
+        let login = match credentials {
+            Credentials::Basic { user, password } => {
+                return Box::pin(self.basic(key, &sources, client, user, password)).await;
+            }
+            Credentials::Bearer(token) => return self.bearer(key, &sources, token),
+            Credentials::Certificate(name) if self.options.certificate_login => {
+                let name = Name::account(name).map_err(AccessError::bad)?;
+                Login::new(Subject::User(name), Proof::Certificate)
+            }
+            Credentials::Certificate(_) | Credentials::None => {
+                Login::new(Subject::Anonymous, Proof::None)
+            }
+        };
+        self.admit(key, &sources, login, u64::MAX)
+    }
+
+    /// What the configuration allows a user of this node's htpasswd file everywhere.
+    pub fn htpasswd_role(&self, name: &Name) -> Option<Role> {
+        let is_listed = self.sources().htpasswd.as_ref()?.users.contains_key(name);
+        self.options.htpasswd_role.filter(|_| is_listed)
+    }
+
+    fn sources(&self) -> Arc<Sources> {
+        self.sources
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn key_of(&self, credentials: &Credentials) -> [u8; 32] {
+        let (kind, name, secret) = match credentials {
+            Credentials::None => (0, "", ""),
+            Credentials::Basic { user, password } => (1, user.as_str(), password.as_str()),
+            Credentials::Bearer(token) => (2, "", token.as_str()),
+            Credentials::Certificate(name) => (3, name.as_str(), ""),
+        };
+        let hasher = Sha256::new_with_prefix(self.salt).chain_update([kind]);
+        let hasher = hasher
+            .chain_update(name.len().to_be_bytes())
+            .chain_update(name);
+        hasher.chain_update(secret).finalize().into()
+    }
+
+    /// After a change of resources a remembered login is checked against the state, but not hashed again.
+    pub(crate) fn cached(
+        &self,
+        key: &[u8; 32],
+        sources: &Sources,
+    ) -> Result<Option<Session>, AccessError> {
+        let Some(cached) = self.identities.get(key) else {
+            return Ok(None);
+        };
+        if cached.sources != sources.generation || cached.until_ms <= self.clock.unix_ms() {
+            return Ok(None);
+        }
+        let revision = self.revision()?;
+        if cached.revision == revision {
+            return self.session(cached.identity, revision).map(Some);
+        }
+        // A bearer token is verified again: its key may be gone.
+        if cached.identity.scopes.is_some() {
+            return Ok(None);
+        }
+        match self.remember(*key, sources, cached.identity, revision, cached.until_ms) {
+            Err(AccessError::BadCredentials(_)) => Ok(None),
+            admitted => admitted.map(Some),
+        }
+    }
+
+    /// Makes a session of a login that still holds, and remembers it until `until_ms` at most.
+    pub(crate) fn admit(
+        &self,
+        key: [u8; 32],
+        sources: &Sources,
+        login: Login,
+        until_ms: u64,
+    ) -> Result<Session, AccessError> {
+        self.remember(
+            key,
+            sources,
+            Identity::of(login, None),
+            self.revision()?,
+            until_ms,
+        )
+    }
+
+    fn revision(&self) -> Result<LogIndex, AccessError> {
+        Ok(log::read(&*self.log, resource::revision)?)
+    }
+
+    /// `revision` was read before any check, so that a revocation in between is not cached as seen.
+    fn remember(
+        &self,
+        key: [u8; 32],
+        sources: &Sources,
+        identity: Arc<Identity>,
+        revision: LogIndex,
+        mut until_ms: u64,
+    ) -> Result<Session, AccessError> {
+        if let Some(login) = &identity.login {
+            if login.expires_ms <= self.clock.unix_ms() {
+                return Err(AccessError::bad(format!(
+                    "the token of {} has expired",
+                    login.subject
+                )));
+            }
+            if !log::read(&*self.log, |view| {
+                login.holds(view, sources.htpasswd.as_ref())
+            })? {
+                return Err(AccessError::bad(format!(
+                    "the login of {} was revoked",
+                    login.subject
+                )));
+            }
+            until_ms = until_ms.min(login.expires_ms);
+        }
+        let cached = CachedIdentity {
+            identity: identity.clone(),
+            revision,
+            sources: sources.generation,
+            until_ms,
+        };
+        self.identities.insert(key, cached);
+        self.session(identity, revision)
+    }
+
+    fn session(&self, identity: Arc<Identity>, revision: LogIndex) -> Result<Session, AccessError> {
+        let permissions = identity.login.as_ref().map(|login| {
+            let key = (identity.principal.clone(), login.proof == Proof::Htpasswd);
+            let cached = self.permissions.get(&key);
+            if let Some(cached) =
+                cached.filter(|cached| cached.revision == revision && cached.groups == login.groups)
+            {
+                return Ok(cached.permissions);
+            }
+            let permissions = Arc::new(self.load_permissions(login)?);
+            let cached = CachedPermissions {
+                permissions: permissions.clone(),
+                groups: login.groups.clone(),
+                revision,
+            };
+            self.permissions.insert(key, cached);
+            Ok::<_, AccessError>(permissions)
+        });
+        Ok(Session {
+            permissions: permissions.transpose()?,
+            identity,
+        })
+    }
+
+    fn load_permissions(&self, login: &Login) -> Result<Permissions, AccessError> {
+        let mut permissions = log::read(&*self.log, |view| {
+            Permissions::load(view, &login.subject, &login.groups)
+        })?;
+        let role = self
+            .options
+            .htpasswd_role
+            .filter(|_| login.proof == Proof::Htpasswd);
+        if let Some((role, repositories)) = role.zip(RepositoryPattern::parse("*")) {
+            let subject = login.subject.clone();
+            permissions.add(Rule {
+                subject,
+                role,
+                repositories,
+            });
+        }
+        Ok(permissions)
+    }
+
+    fn bearer(
+        &self,
+        key: [u8; 32],
+        sources: &Sources,
+        token: &str,
+    ) -> Result<Session, AccessError> {
+        let revision = self.revision()?;
+        let Some(server) = sources
+            .token_server
+            .as_ref()
+            .filter(|_| jwt::header(token).is_ok())
+        else {
+            let (login, scopes) = self.verify_token(token)?;
+            return self.remember(
+                key,
+                sources,
+                Identity::of(login, Some(scopes)),
+                revision,
+                u64::MAX,
+            );
+        };
+        let claims = server.verify(token)?;
+        let name: String = claims.sub.escape_debug().take(256).collect();
+        let identity = Identity {
+            principal: if name.is_empty() {
+                Subject::Anonymous.to_string()
+            } else {
+                format!("external:{name}")
+            },
+            login: None,
+            scopes: Some(claims.access),
+        };
+        self.remember(
+            key,
+            sources,
+            Arc::new(identity),
+            revision,
+            claims.exp.saturating_mul(1000),
+        )
+    }
+}

@@ -1,0 +1,144 @@
+//! A user name with a password, a personal or robot token, or an ID token.
+
+use std::net::IpAddr;
+
+use metadata::{log, resource};
+
+use crate::authenticate::Access;
+use crate::error::AccessError;
+use crate::kinds::{Robots, Tokens, Users};
+use crate::login::{Login, Proof};
+use crate::session::Session;
+use crate::sources::Sources;
+use crate::subject::{Name, Subject};
+use crate::{jwt, password, personal, throttle};
+
+impl Access {
+    pub(crate) async fn basic(
+        &self,
+        key: [u8; 32],
+        sources: &Sources,
+        client: IpAddr,
+        user: &str,
+        password: &str,
+    ) -> Result<Session, AccessError> {
+        if let Some(id) = personal::id_of(password) {
+            return self.admit(key, sources, self.personal_token(id, password)?, u64::MAX);
+        }
+        let name = Name::account(user).map_err(AccessError::bad)?;
+        let robot = log::read(&*self.log, |view| {
+            resource::get::<Robots>(view, name.as_str())
+        })?;
+        let trust = robot.and_then(|robot| Some((robot.revision, robot.body.oidc?)));
+        if let Some((revision, trust)) = trust.filter(|_| jwt::header(password).is_ok()) {
+            let login = Login {
+                expires_ms: sources.oidc.verify(&trust, password).await?,
+                ..Login::new(Subject::Robot(name), Proof::Account(revision.0))
+            };
+            return self.admit(key, sources, login, u64::MAX);
+        }
+        if password.len() > password::MAX_BYTES {
+            return Err(AccessError::bad("the password is too long"));
+        }
+        self.password(key, sources, client, name, password).await
+    }
+
+    fn personal_token(&self, id: &str, token: &str) -> Result<Login, AccessError> {
+        let stored = log::read(&*self.log, |view| resource::get::<Tokens>(view, id))?;
+        let stored = stored.filter(|stored| stored.body.sha256 == personal::hash(token));
+        let token = stored
+            .ok_or_else(|| AccessError::bad("unknown or revoked token"))?
+            .body;
+        let owner = Subject::parse(&token.owner).map_err(AccessError::bad)?;
+        Ok(Login {
+            expires_ms: Some(token.expires_unix_ms)
+                .filter(|ms| *ms > 0)
+                .unwrap_or(u64::MAX),
+            ..Login::new(owner, Proof::Token(id.to_owned()))
+        })
+    }
+
+    /// The first source that has the name decides: local users, the htpasswd file, LDAP.
+    async fn password(
+        &self,
+        key: [u8; 32],
+        sources: &Sources,
+        client: IpAddr,
+        name: Name,
+        password: &str,
+    ) -> Result<Session, AccessError> {
+        let local = log::read(&*self.log, |view| {
+            resource::get::<Users>(view, name.as_str())
+        })?;
+        let local = local.map(|user| (user.body.password_hash, Proof::Account(user.revision.0)));
+        let file = sources.htpasswd.as_ref();
+        let known = local.or_else(|| Some((file?.users.get(&name)?.clone(), Proof::Htpasswd)));
+        let ldap = sources.ldap.as_ref().filter(|_| known.is_none());
+        let pool = if ldap.is_some() {
+            &self.ldap_connections
+        } else {
+            &self.hashers
+        };
+        let is_counted = self.accepted.get(&key).is_none();
+        if is_counted {
+            self.failed_logins.check(client, &name)?;
+        }
+        let permit = pool.enter().await?;
+        // A client's parallel requests wait for the first one's result.
+        if let Some(session) = self.cached(&key, sources)? {
+            return Ok(session);
+        }
+        if is_counted {
+            self.failed_logins.charge(client, &name)?;
+        }
+        let subject = Subject::User(name.clone());
+        let (outcome, _permit) = match ldap {
+            Some(ldap) => {
+                let groups = ldap.login(&name, password).await;
+                let groups = groups.and_then(|groups| self.groups_with_grants(&groups));
+                (
+                    groups.map(|groups| Login {
+                        groups,
+                        ..Login::new(subject, Proof::Ldap)
+                    }),
+                    permit,
+                )
+            }
+            None => {
+                let (decoy, password) = (
+                    file.and_then(|file| file.slowest.clone()),
+                    password.to_owned(),
+                );
+                throttle::blocking(permit, move || verify(subject, &password, known, decoy)).await?
+            }
+        };
+        if matches!(outcome, Err(AccessError::BadCredentials(_))) {
+            self.accepted.remove(&key);
+        } else if is_counted {
+            self.failed_logins.refund(client, &name);
+        }
+        let login = outcome?;
+        self.accepted.insert(key, ());
+        let cache_ms =
+            ldap.and_then(|ldap| u64::try_from(ldap.options.cache_time.as_millis()).ok());
+        let lifetime_ms = cache_ms.unwrap_or(u64::MAX);
+        let until_ms = self.clock.unix_ms().saturating_add(lifetime_ms);
+        self.admit(key, sources, login, until_ms)
+    }
+}
+
+/// Blocks. `known` is the user's hash and where it is from.
+fn verify(
+    subject: Subject,
+    password: &str,
+    known: Option<(String, Proof)>,
+    decoy: Option<String>,
+) -> Result<Login, AccessError> {
+    let (hash, proof) = known.unzip();
+    match (password::verify(password, hash.or(decoy).as_deref()), proof) {
+        (true, Some(proof)) => Ok(Login::new(subject, proof)),
+        (false, Some(_)) => Err(AccessError::bad(format!("wrong password for {subject}"))),
+        // Without the name: it may be a password in the wrong field.
+        (_, None) => Err(AccessError::bad("unknown user")),
+    }
+}

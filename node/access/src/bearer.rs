@@ -1,0 +1,199 @@
+//! The bearer tokens that nodes issue: HS256 JWTs under replicated keys, so that every node accepts them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use metadata::ids::{LogIndex, LogTime};
+use metadata::{log, query, resource};
+use prost::Message as _;
+use proto::resource::TokenKeys;
+use serde::{Deserialize, Serialize};
+
+use crate::authenticate::Access;
+use crate::error::AccessError;
+use crate::kinds::Grants;
+use crate::login::{Login, Proof};
+use crate::scope::Scope;
+use crate::session::Session;
+use crate::subject::{Name, Subject};
+use crate::vault::VaultError;
+
+const KEYS: &str = "token-keys";
+/// The keys are next, current and previous: a node that lags behind a rotation already knows the key that signs.
+const SIGNING: usize = 1;
+/// In log time. Longer than any token lives.
+const ROTATE_AFTER_MS: u64 = 24 * 3_600_000;
+const ISSUER: &str = "argosy";
+
+#[derive(Serialize, Deserialize)]
+struct Claims {
+    iss: String,
+    /// The cluster ID: a cluster restored from a backup has the same keys.
+    aud: String,
+    sub: String,
+    iat: u64,
+    exp: u64,
+    access: Vec<Scope>,
+    proof: Proof,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
+}
+
+/// The result of the token endpoint.
+pub struct IssuedToken {
+    /// The JWT.
+    pub token: String,
+    /// When it was issued, in Unix seconds.
+    pub issued_at: u64,
+    /// How long it is valid.
+    pub lifetime: Duration,
+    /// The allowed part of the requested scopes.
+    pub scopes: Vec<Scope>,
+}
+
+impl Access {
+    /// Issues a token for the part of `requested` that the caller may do. Requests with it are still checked against
+    /// the grants of their moment.
+    pub fn issue_token(
+        &self,
+        session: &Session,
+        requested: &[Scope],
+    ) -> Result<IssuedToken, AccessError> {
+        // A token that could renew itself would outlive an LDAP account.
+        let identity = &session.identity;
+        let (Some(login), Some(permissions), None) =
+            (&identity.login, &session.permissions, &identity.scopes)
+        else {
+            return Err(AccessError::bad(
+                "a bearer token cannot be exchanged for another",
+            ));
+        };
+        let allowed = requested
+            .iter()
+            .filter_map(|scope| match scope.repository() {
+                Some(repository) => Some(scope.limited_to(permissions.role(&repository)?)),
+                None => scope.is_catalog().then(Scope::catalog),
+            });
+        let now = self.clock.unix_ms() / 1000;
+        let expires = (now + self.options.token_lifetime.as_secs()).min(login.expires_ms / 1000);
+        let claims = Claims {
+            iss: ISSUER.to_owned(),
+            aud: self.cluster_id()?,
+            sub: login.subject.to_string(),
+            iat: now,
+            exp: expires,
+            access: allowed.collect(),
+            proof: login.proof.clone(),
+            groups: login.groups.iter().map(Name::to_string).collect(),
+        };
+        let keys = self.token_keys()?;
+        let key = keys
+            .get(SIGNING)
+            .and_then(|key| EncodingKey::from_secret(key).ok());
+        let token =
+            key.and_then(|key| jsonwebtoken::encode(&Header::default(), &claims, &key).ok());
+        Ok(IssuedToken {
+            token: token
+                .ok_or_else(|| AccessError::Unavailable("failed to sign a token".to_owned()))?,
+            issued_at: now,
+            lifetime: Duration::from_secs(expires.saturating_sub(now)),
+            scopes: claims.access,
+        })
+    }
+
+    /// A directory may list hundreds of groups, and proxies limit a header to 8 KiB.
+    pub(crate) fn groups_with_grants(&self, groups: &[Name]) -> Result<Vec<Name>, AccessError> {
+        Ok(log::read(&*self.log, |view| {
+            let mut kept = Vec::new();
+            for group in groups {
+                let prefix = Subject::Group(group.clone()).prefix();
+                if !resource::list::<Grants>(view, &prefix, None, 1)?.is_empty() {
+                    kept.push(group.clone());
+                }
+            }
+            Ok(kept)
+        })?)
+    }
+
+    pub(crate) fn verify_token(&self, token: &str) -> Result<(Login, Vec<Scope>), AccessError> {
+        let mut validation = Validation::new(Algorithm::HS256);
+        validation.set_issuer(&[ISSUER]);
+        validation.set_audience(&[self.cluster_id()?]);
+        // The caller checks it, for cached tokens too.
+        validation.validate_exp = false;
+        let verified = self.token_keys()?.iter().find_map(|key| {
+            let key = DecodingKey::from_secret(key).ok()?;
+            jsonwebtoken::decode::<Claims>(token, &key, &validation).ok()
+        });
+        let claims = verified
+            .ok_or_else(|| AccessError::bad("invalid bearer token"))?
+            .claims;
+        let login = Login {
+            subject: Subject::parse(&claims.sub).map_err(AccessError::bad)?,
+            groups: claims
+                .groups
+                .iter()
+                .flat_map(|group| Name::group(group))
+                .collect(),
+            proof: claims.proof,
+            expires_ms: claims.exp.saturating_mul(1000),
+        };
+        Ok((login, claims.access))
+    }
+
+    fn cluster_id(&self) -> Result<String, AccessError> {
+        let cluster = log::read(&*self.log, query::cluster)?;
+        Ok(cluster
+            .map(|cluster| cluster.cluster_id)
+            .unwrap_or_default())
+    }
+
+    fn token_keys(&self) -> Result<Vec<Bytes>, VaultError> {
+        let (_, keys) = self.stored_keys()?;
+        keys.map(|keys| keys.keys)
+            .ok_or_else(|| VaultError::Unreadable(KEYS.to_owned()))
+    }
+
+    fn stored_keys(&self) -> Result<(LogIndex, Option<TokenKeys>), VaultError> {
+        let slot = self.vault.get(KEYS)?;
+        let keys = slot
+            .value
+            .and_then(|value| TokenKeys::decode(value.as_slice()).ok());
+        Ok((slot.revision, keys))
+    }
+
+    /// Creates the signing keys if this node cannot read any, and rotates them when they are due.
+    pub async fn maintain_token_keys(&self) -> Result<(), VaultError> {
+        let (now, _) = log::read(&*self.log, query::time)?;
+        let is_fresh = |keys: TokenKeys| now < LogTime(keys.rotated_at_ms).plus_ms(ROTATE_AFTER_MS);
+        if !self.stored_keys()?.1.is_some_and(is_fresh) {
+            self.rotate_token_keys(false, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Signs with the next key from now on. Issued tokens stay valid unless `revoke` is set. Returns the revision.
+    pub async fn rotate_token_keys(
+        &self,
+        revoke: bool,
+        principal: &str,
+    ) -> Result<LogIndex, VaultError> {
+        let (revision, stored) = self.stored_keys()?;
+        let random = || Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+        let kept = stored
+            .filter(|_| !revoke)
+            .map_or_else(|| vec![random()], |stored| stored.keys);
+        let keys = TokenKeys {
+            keys: [random()]
+                .into_iter()
+                .chain(kept)
+                .take(SIGNING + 2)
+                .collect(),
+            rotated_at_ms: log::read(&*self.log, query::time)?.0.0,
+        };
+        self.vault
+            .put(KEYS, &keys.encode_to_vec(), revision, principal)
+            .await
+    }
+}

@@ -1,0 +1,38 @@
+//! Caches that are bounded in bytes.
+
+use std::hash::Hash;
+
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+
+/// Roughly a value's bytes in memory, its key included.
+pub(crate) trait Weighed {
+    fn weight(&self) -> usize;
+}
+
+#[derive(Clone)]
+pub(crate) struct ByBytes;
+
+impl<K, V: Weighed> Weighter<K, V> for ByBytes {
+    fn weight(&self, _key: &K, value: &V) -> u64 {
+        value.weight() as u64
+    }
+}
+
+pub(crate) type ByteCache<K, V> = Cache<K, V, ByBytes>;
+
+/// One shard, because a value must fit into its shard; hits take only a read lock.
+pub(crate) fn of_bytes<K: Eq + Hash, V: Weighed + Clone>(bytes: u64) -> ByteCache<K, V> {
+    let mut options = OptionsBuilder::new();
+    options
+        .shards(1)
+        .estimated_items_capacity(16_000)
+        .weight_capacity(bytes);
+    let options = options.build().expect("both capacities are set");
+    Cache::with_options(
+        options,
+        ByBytes,
+        DefaultHashBuilder::default(),
+        DefaultLifecycle::default(),
+    )
+}

@@ -1,0 +1,133 @@
+//! The resource kinds of accounts and permissions.
+
+use bytes::Bytes;
+use metadata::resource::{Invalid, Kind};
+use proto::resource as pb;
+
+use crate::policy::Rule;
+use crate::subject::{Name, Subject};
+use crate::{oidc, password};
+
+const DESCRIPTION_MAX_BYTES: usize = 256;
+
+/// Local users, by name.
+pub struct Users;
+/// Robots, by name.
+pub struct Robots;
+/// Personal and robot tokens, by ID.
+pub struct Tokens;
+/// Grants, by [`Rule::name`].
+pub struct Grants;
+/// Members of local groups, by [`Memberships::name`].
+pub struct Memberships;
+
+impl Kind for Users {
+    type Body = pb::User;
+    const NAME: &'static str = "user";
+
+    fn validate(name: &str, body: &pb::User) -> Result<(), Invalid> {
+        is_named(name, Name::account(name)?.as_str())?;
+        password::check_hash(&body.password_hash)
+    }
+
+    fn redact(_: pb::User) -> pb::User {
+        pb::User::default()
+    }
+}
+
+impl Kind for Robots {
+    type Body = pb::Robot;
+    const NAME: &'static str = "robot";
+
+    fn validate(name: &str, body: &pb::Robot) -> Result<(), Invalid> {
+        is_named(name, Name::account(name)?.as_str())?;
+        check_description(&body.description)?;
+        body.oidc.iter().try_for_each(oidc::validate)
+    }
+
+    fn redact(body: pb::Robot) -> pb::Robot {
+        body
+    }
+
+    fn summary(body: &pb::Robot) -> String {
+        let trusted = body.oidc.iter().map(|trust| {
+            let claims = trust.claims.iter();
+            let claims = claims.map(|claim| format!(" {}={}", claim.name, claim.pattern));
+            let claims: String = claims.collect();
+            format!("trusts {} for {}:{claims}", trust.issuer, trust.audience)
+        });
+        trusted.collect()
+    }
+}
+
+impl Kind for Tokens {
+    type Body = pb::AccessToken;
+    const NAME: &'static str = "token";
+
+    fn validate(_name: &str, body: &pb::AccessToken) -> Result<(), Invalid> {
+        Subject::account(&body.owner)?;
+        check_description(&body.description)
+    }
+
+    fn redact(body: pb::AccessToken) -> pb::AccessToken {
+        pb::AccessToken {
+            sha256: Bytes::new(),
+            ..body
+        }
+    }
+
+    fn summary(body: &pb::AccessToken) -> String {
+        format!("for {}", body.owner)
+    }
+}
+
+impl Kind for Grants {
+    type Body = pb::Grant;
+    const NAME: &'static str = "grant";
+
+    fn validate(name: &str, body: &pb::Grant) -> Result<(), Invalid> {
+        is_named(name, &Rule::of(body)?.name())
+    }
+
+    fn redact(body: pb::Grant) -> pb::Grant {
+        body
+    }
+}
+
+impl Memberships {
+    /// Starts with the member, so that one scan finds a caller's groups.
+    pub fn name(member: &Subject, group: &Name) -> String {
+        format!("{}{group}", member.prefix())
+    }
+}
+
+impl Kind for Memberships {
+    type Body = pb::Membership;
+    const NAME: &'static str = "membership";
+
+    fn validate(name: &str, body: &pb::Membership) -> Result<(), Invalid> {
+        let (member, group) = (Subject::account(&body.member)?, Name::group(&body.group)?);
+        is_named(name, &Memberships::name(&member, &group))
+    }
+
+    fn redact(body: pb::Membership) -> pb::Membership {
+        body
+    }
+}
+
+fn is_named(name: &str, expected: &str) -> Result<(), Invalid> {
+    if name == expected {
+        Ok(())
+    } else {
+        Err(Invalid(format!("the name must be {expected:?}")))
+    }
+}
+
+fn check_description(text: &str) -> Result<(), Invalid> {
+    if text.len() > DESCRIPTION_MAX_BYTES || text.chars().any(char::is_control) {
+        return Err(Invalid(format!(
+            "a description is one line of at most {DESCRIPTION_MAX_BYTES} bytes"
+        )));
+    }
+    Ok(())
+}

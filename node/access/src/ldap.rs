@@ -1,0 +1,147 @@
+//! Logins against an LDAP directory: search for the user and their groups, then bind as the user.
+
+use std::sync::Arc;
+
+use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::error::{AccessError, SourceError};
+use crate::options::LdapOptions;
+use crate::subject::Name;
+
+/// Result codes of RFC 4511 that refuse an account: constraintViolation (locked), inappropriateAuthentication,
+/// invalidCredentials, insufficientAccessRights and unwillingToPerform (disabled).
+const REFUSED: [u32; 5] = [19, 48, 49, 50, 53];
+
+pub(crate) struct Ldap {
+    pub(crate) options: LdapOptions,
+    tls: Arc<ClientConfig>,
+    bind: Option<(String, String)>,
+}
+
+impl Ldap {
+    pub(crate) fn new(options: &LdapOptions) -> Result<Ldap, SourceError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &options.ca_file {
+            Some(path) => trust::pem::read_certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| SourceError::Tls(error.to_string()))?;
+        let bind = options.bind.as_ref().map(|(dn, path)| {
+            let text = String::from_utf8_lossy(&trust::pem::read(path)?).into_owned();
+            match text
+                .trim_start_matches('\u{feff}')
+                .trim_end_matches(['\r', '\n'])
+            {
+                "" => Err(SourceError::malformed(path, "the password is empty")),
+                password => Ok((dn.clone(), password.to_owned())),
+            }
+        });
+        Ok(Ldap {
+            options: options.clone(),
+            tls: Arc::new(tls.with_root_certificates(roots).with_no_client_auth()),
+            bind: bind.transpose()?,
+        })
+    }
+
+    /// Returns the user's groups.
+    pub(crate) async fn login(
+        &self,
+        name: &Name,
+        password: &str,
+    ) -> Result<Vec<Name>, AccessError> {
+        // An empty password is an unauthenticated bind, which succeeds.
+        if password.is_empty() {
+            return Err(AccessError::bad("empty password"));
+        }
+        // Directories normalise Unicode, which would give one account several principals.
+        if !name.as_str().is_ascii() {
+            return Err(AccessError::bad("LDAP user names must be ASCII"));
+        }
+        let failed =
+            |reason: String| AccessError::Unavailable(format!("failed to query LDAP: {reason}"));
+        match tokio::time::timeout(self.options.timeout, self.connect_and_check(name, password))
+            .await
+        {
+            Ok(Ok(outcome)) => outcome.map_err(AccessError::bad),
+            Ok(Err(error)) => Err(failed(error.to_string())),
+            Err(_) => Err(failed("timed out".to_owned())),
+        }
+    }
+
+    async fn connect_and_check(&self, name: &Name, password: &str) -> Result<Outcome, LdapError> {
+        let settings = LdapConnSettings::new()
+            .set_config(self.tls.clone())
+            .set_starttls(self.options.starttls);
+        let (connection, mut ldap) =
+            LdapConnAsync::with_settings(settings, &self.options.url).await?;
+        // Driven here, not in a task, so that a timeout closes the connection.
+        let check = async move {
+            let outcome = self.check(&mut ldap, name, password).await;
+            let _ = ldap.unbind().await;
+            outcome
+        };
+        tokio::join!(connection.drive(), check).1
+    }
+
+    async fn check(
+        &self,
+        ldap: &mut ldap3::Ldap,
+        name: &Name,
+        password: &str,
+    ) -> Result<Outcome, LdapError> {
+        if let Some((dn, password)) = &self.bind {
+            ldap.simple_bind(dn, password).await?.success()?;
+        }
+        let filter = fill(&self.options.user_filter, name, "");
+        let users = search(ldap, &self.options.user_base, &filter).await?;
+        let [user] = users.as_slice() else {
+            return Ok(Err("LDAP has no such user, or several"));
+        };
+        let mut groups = Vec::new();
+        if let Some(base) = &self.options.group_base {
+            let filter = fill(&self.options.group_filter, name, &user.dn);
+            for group in search(ldap, base, &filter).await? {
+                let names = group.attrs.into_values().flatten();
+                groups.extend(names.flat_map(|name| Name::group(&name)));
+            }
+        }
+        let bound = ldap.simple_bind(&user.dn, password).await?;
+        if REFUSED.contains(&bound.rc) {
+            return Ok(Err("LDAP refused the password or the account"));
+        }
+        bound.success()?;
+        Ok(Ok(groups))
+    }
+}
+
+/// The groups, or why the login is refused.
+type Outcome = Result<Vec<Name>, &'static str>;
+
+async fn search(
+    ldap: &mut ldap3::Ldap,
+    base: &str,
+    filter: &str,
+) -> Result<Vec<SearchEntry>, LdapError> {
+    let (entries, _) = ldap
+        .search(base, Scope::Subtree, filter, ["cn"])
+        .await?
+        .success()?;
+    Ok(entries.into_iter().map(SearchEntry::construct).collect())
+}
+
+/// The name goes first: it has no braces, while a DN may contain `{user}`.
+fn fill(filter: &str, name: &Name, dn: &str) -> String {
+    let filter = filter.replace("{user}", &ldap_escape(name.as_str()));
+    filter.replace("{dn}", &ldap_escape(dn))
+}
+
+impl LdapOptions {
+    /// Whether `filter` is an LDAP filter once its placeholders are filled.
+    pub fn is_filter(filter: &str) -> bool {
+        ldap3::parse_filter(filter.replace("{user}", "x").replace("{dn}", "x")).is_ok()
+    }
+}

@@ -1,0 +1,38 @@
+//! Authentication and authorization: who a caller is, and what they may do.
+//!
+//! [`Access::authenticate`] turns [`Credentials`] into a [`Session`], which decides. Both follow the state that this
+//! node has applied; the caller makes that state fresh enough first. A login source that fails is an error, never a pass.
+//!
+//! This crate must not know HTTP servers, gRPC, Raft or the registry. See `node/docs/security.md`.
+
+mod authenticate;
+mod basic;
+mod bearer;
+mod cache;
+mod error;
+pub mod htpasswd;
+mod jwt;
+pub mod kinds;
+mod ldap;
+mod login;
+mod oidc;
+mod options;
+mod password;
+pub mod personal;
+mod policy;
+mod scope;
+mod session;
+mod sources;
+mod subject;
+mod throttle;
+mod token_server;
+pub mod vault;
+
+pub use authenticate::{Access, Credentials, Mode};
+pub use bearer::IssuedToken;
+pub use error::{AccessError, SourceError};
+pub use options::{AccessOptions, LdapOptions, TokenServerOptions};
+pub use policy::{Permissions, Role, Rule};
+pub use scope::Scope;
+pub use session::Session;
+pub use subject::{Name, Subject};

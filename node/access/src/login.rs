@@ -1,0 +1,91 @@
+//! A successful login, and whether the state still backs it.
+
+use metadata::ids::LogIndex;
+use metadata::resource;
+use metadata::view::{MetadataView, ViewError};
+use proto::resource::AccessToken;
+use serde::{Deserialize, Serialize};
+
+use crate::htpasswd::Htpasswd;
+use crate::kinds::{Robots, Tokens, Users};
+use crate::subject::{Name, Subject};
+
+/// What a login rests on. Bearer tokens carry it, so that they end with it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Proof {
+    None,
+    /// A local user or a robot's OIDC trust, at this revision.
+    Account(u64),
+    /// A personal or robot token.
+    Token(String),
+    Htpasswd,
+    Ldap,
+    Certificate,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub(crate) subject: Subject,
+    /// From the login source, besides local groups.
+    pub(crate) groups: Vec<Name>,
+    pub(crate) proof: Proof,
+    /// When the credential expires, in Unix milliseconds.
+    pub(crate) expires_ms: u64,
+}
+
+impl Login {
+    pub(crate) fn new(subject: Subject, proof: Proof) -> Login {
+        Login {
+            subject,
+            groups: Vec::new(),
+            proof,
+            expires_ms: u64::MAX,
+        }
+    }
+
+    /// False once the account or token was removed or changed.
+    pub(crate) fn holds(
+        &self,
+        view: &dyn MetadataView,
+        htpasswd: Option<&Htpasswd>,
+    ) -> Result<bool, ViewError> {
+        let account = account(view, &self.subject)?;
+        Ok(match (&self.proof, &self.subject) {
+            (Proof::None, subject) => *subject == Subject::Anonymous,
+            (Proof::Account(revision), _) => account.is_some_and(|(_, now)| now.0 == *revision),
+            (Proof::Token(id), _) => resource::get::<Tokens>(view, id)?.is_some_and(|token| {
+                let AccessToken { owner_created, .. } = token.body;
+                account.is_some_and(|(created, _)| created.0 == owner_created)
+            }),
+            // A local user hides those of the same name in other sources.
+            (Proof::Htpasswd, Subject::User(name)) => {
+                account.is_none() && htpasswd.is_none_or(|file| file.users.contains_key(name))
+            }
+            (Proof::Htpasswd | Proof::Ldap, _) => account.is_none(),
+            (Proof::Certificate, _) => true,
+        })
+    }
+}
+
+/// When a local user or robot was created and last changed.
+pub(crate) fn account(
+    view: &dyn MetadataView,
+    subject: &Subject,
+) -> Result<Option<(LogIndex, LogIndex)>, ViewError> {
+    Ok(match subject {
+        Subject::User(name) => {
+            resource::get::<Users>(view, name.as_str())?.map(|user| (user.created, user.revision))
+        }
+        Subject::Robot(name) => resource::get::<Robots>(view, name.as_str())?
+            .map(|robot| (robot.created, robot.revision)),
+        Subject::Anonymous | Subject::Authenticated | Subject::Group(_) => None,
+    })
+}
+
+impl Subject {
+    /// The revision that created this local user or robot; `None` if there is none.
+    pub fn created(&self, view: &dyn MetadataView) -> Result<Option<LogIndex>, ViewError> {
+        Ok(account(view, self)?.map(|(created, _)| created))
+    }
+}

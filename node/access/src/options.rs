@@ -1,0 +1,96 @@
+//! What a node's configuration says about logins.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::policy::Role;
+
+/// Login sources and limits.
+#[derive(Clone, Debug)]
+pub struct AccessOptions {
+    /// How long a bearer token is valid.
+    pub token_lifetime: Duration,
+    /// Requests a second for each principal; 0: unlimited.
+    pub requests_per_second: u32,
+    /// Users in a file.
+    pub htpasswd_file: Option<PathBuf>,
+    /// What they may do in every repository, besides their grants.
+    pub htpasswd_role: Option<Role>,
+    /// Further CAs for OIDC issuers.
+    pub oidc_ca_file: Option<PathBuf>,
+    /// Whether a verified client certificate logs in as the user that its CN names.
+    pub certificate_login: bool,
+    /// Users in a directory.
+    pub ldap: Option<LdapOptions>,
+    /// Another server that issues tokens.
+    pub token_server: Option<TokenServerOptions>,
+}
+
+impl Default for AccessOptions {
+    fn default() -> AccessOptions {
+        AccessOptions {
+            token_lifetime: Duration::from_secs(300),
+            requests_per_second: 0,
+            htpasswd_file: None,
+            htpasswd_role: None,
+            oidc_ca_file: None,
+            certificate_login: false,
+            ldap: None,
+            token_server: None,
+        }
+    }
+}
+
+impl AccessOptions {
+    /// The configured login sources. Any of them turns authentication on for the cluster.
+    pub fn sources(&self) -> Vec<&'static str> {
+        let sources = [
+            ("htpasswd", self.htpasswd_file.is_some()),
+            ("ldap", self.ldap.is_some()),
+            ("token server", self.token_server.is_some()),
+            ("client certificates", self.certificate_login),
+        ];
+        let configured = sources.into_iter().filter(|(_, is_set)| *is_set);
+        configured.map(|(name, _)| name).collect()
+    }
+}
+
+/// An LDAP directory.
+#[derive(Clone, Debug)]
+pub struct LdapOptions {
+    /// `ldap://` or `ldaps://`.
+    pub url: String,
+    /// Upgrade an `ldap://` connection.
+    pub starttls: bool,
+    /// CAs instead of the system's.
+    pub ca_file: Option<PathBuf>,
+    /// The account that searches, and the file with its password; `None`: anonymous.
+    pub bind: Option<(String, PathBuf)>,
+    /// Where users are.
+    pub user_base: String,
+    /// Finds one user; contains `{user}`.
+    pub user_filter: String,
+    /// Where groups are; `None`: no groups.
+    pub group_base: Option<String>,
+    /// Finds a user's groups by `{dn}` or `{user}`.
+    pub group_filter: String,
+    /// For one whole login.
+    pub timeout: Duration,
+    /// How long a successful login is remembered.
+    pub cache_time: Duration,
+}
+
+/// An external token server.
+#[derive(Clone, Debug)]
+pub struct TokenServerOptions {
+    /// Where clients get tokens.
+    pub realm: String,
+    /// The tokens' audience.
+    pub service: String,
+    /// The tokens' issuer.
+    pub issuer: String,
+    /// Certificates that sign tokens, or issue the certificates that do.
+    pub certificates_file: Option<PathBuf>,
+    /// Keys that sign tokens.
+    pub jwks_file: Option<PathBuf>,
+}

@@ -1,0 +1,55 @@
+//! Password hashes: Argon2id for new ones, bcrypt from htpasswd files. These functions block.
+
+use std::sync::LazyLock;
+
+use argon2::Argon2;
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
+use metadata::resource::Invalid;
+
+pub(crate) const MAX_BYTES: usize = 1024;
+/// bcrypt ignores what follows, so a longer password would match many others.
+const BCRYPT_MAX_BYTES: usize = 72;
+/// The highest that `htpasswd -C` takes: seconds for each login.
+const BCRYPT_MAX_COST: u32 = 17;
+
+pub(crate) fn hash(password: &str) -> Result<String, argon2::password_hash::Error> {
+    Ok(Argon2::default()
+        .hash_password(password.as_bytes())?
+        .to_string())
+}
+
+/// Without a hash it fails as slowly as with one, so that timing does not tell which users exist.
+pub(crate) fn verify(password: &str, stored: Option<&str>) -> bool {
+    static DECOY: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_default());
+    let hash = stored.unwrap_or_else(|| &DECOY);
+    let matches = if bcrypt_cost(hash).is_some() {
+        bcrypt::verify(password, hash).unwrap_or(false) && password.len() <= BCRYPT_MAX_BYTES
+    } else {
+        PasswordHash::new(hash).is_ok_and(|hash| {
+            Argon2::default()
+                .verify_password(password.as_bytes(), &hash)
+                .is_ok()
+        })
+    };
+    matches && stored.is_some()
+}
+
+/// `None` unless `hash` is a usable bcrypt hash.
+pub(crate) fn bcrypt_cost(hash: &str) -> Option<u32> {
+    let is_bcrypt = ["$2a$", "$2b$", "$2y$"]
+        .iter()
+        .any(|start| hash.starts_with(start));
+    let parts: bcrypt::HashParts = hash.parse().ok().filter(|_| is_bcrypt)?;
+    Some(parts.get_cost()).filter(|cost| (4..=BCRYPT_MAX_COST).contains(cost))
+}
+
+pub(crate) fn check_hash(hash: &str) -> Result<(), Invalid> {
+    if bcrypt_cost(hash).is_some() || PasswordHash::new(hash).is_ok() {
+        Ok(())
+    } else {
+        Err(Invalid(
+            "the password hash is neither Argon2 nor bcrypt".to_owned(),
+        ))
+    }
+}

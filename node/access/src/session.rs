@@ -1,0 +1,103 @@
+//! An authenticated caller, and the decisions about them.
+
+use std::sync::Arc;
+
+use metadata::pattern::RepositoryPattern;
+use oci::RepositoryName;
+
+use crate::error::AccessError;
+use crate::login::Login;
+use crate::policy::{Permissions, Role};
+use crate::scope::Scope;
+use crate::subject::Subject;
+
+/// What credentials prove.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    pub(crate) principal: String,
+    /// `None` for a token of an external token server: its scopes alone decide.
+    pub(crate) login: Option<Login>,
+    /// What the bearer token is limited to; `None` for other credentials.
+    pub(crate) scopes: Option<Vec<Scope>>,
+}
+
+impl Identity {
+    pub(crate) fn of(login: Login, scopes: Option<Vec<Scope>>) -> Arc<Identity> {
+        Arc::new(Identity {
+            principal: login.subject.to_string(),
+            login: Some(login),
+            scopes,
+        })
+    }
+}
+
+/// A caller with their permissions at one revision of the state.
+#[derive(Clone, Debug)]
+pub struct Session {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) permissions: Option<Arc<Permissions>>,
+}
+
+impl Session {
+    /// The name in the audit and access logs, such as `user:ann` or `anonymous`.
+    pub fn principal(&self) -> &str {
+        &self.identity.principal
+    }
+
+    /// Whether nobody logged in.
+    pub fn is_anonymous(&self) -> bool {
+        self.principal() == Subject::Anonymous.to_string()
+    }
+
+    /// Refuses unless the caller has `role` on `repository`, and their token covers it.
+    pub fn require(&self, repository: &RepositoryName, role: Role) -> Result<(), AccessError> {
+        if self
+            .permissions
+            .as_ref()
+            .is_some_and(|held| held.role(repository) < Some(role))
+        {
+            if self.is_anonymous() {
+                return Err(AccessError::LoginRequired);
+            }
+            return Err(AccessError::Denied {
+                principal: self.principal().to_owned(),
+                role,
+                repository: repository.clone(),
+            });
+        }
+        self.require_scope(|scope| scope.covers(repository, role))
+    }
+
+    /// Whether the caller has `role` on every repository. No bearer token does.
+    pub fn has_global(&self, role: Role) -> bool {
+        let held = self
+            .permissions
+            .as_ref()
+            .and_then(|held| held.global_role());
+        self.identity.scopes.is_none() && held >= Some(role)
+    }
+
+    /// The patterns of the repositories that the catalog shows; `None`: all.
+    pub fn catalog(&self) -> Result<Option<Vec<RepositoryPattern>>, AccessError> {
+        self.require_scope(Scope::is_catalog)?;
+        let Some(held) = self
+            .permissions
+            .as_ref()
+            .filter(|held| held.global_role().is_none())
+        else {
+            return Ok(None);
+        };
+        let patterns: Vec<_> = held.rules().map(|rule| rule.repositories.clone()).collect();
+        if patterns.is_empty() && self.is_anonymous() {
+            return Err(AccessError::LoginRequired);
+        }
+        Ok(Some(patterns))
+    }
+
+    fn require_scope(&self, covers: impl Fn(&Scope) -> bool) -> Result<(), AccessError> {
+        match &self.identity.scopes {
+            Some(scopes) if !scopes.iter().any(covers) => Err(AccessError::InsufficientScope),
+            _ => Ok(()),
+        }
+    }
+}

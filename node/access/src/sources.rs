@@ -1,0 +1,80 @@
+//! The login sources of a node's configuration, reloaded when their files change.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use crate::error::SourceError;
+use crate::htpasswd::{self, Htpasswd};
+use crate::ldap::Ldap;
+use crate::oidc::Oidc;
+use crate::options::AccessOptions;
+use crate::token_server::TokenServer;
+
+pub(crate) struct Sources {
+    /// New with each load: logins that were cached under another one are checked again.
+    pub(crate) generation: u64,
+    pub(crate) htpasswd: Option<Htpasswd>,
+    pub(crate) ldap: Option<Ldap>,
+    pub(crate) oidc: Oidc,
+    pub(crate) token_server: Option<TokenServer>,
+}
+
+impl Sources {
+    /// Blocks.
+    pub(crate) fn load(options: &AccessOptions) -> Result<Sources, SourceError> {
+        let load_htpasswd = |path: &Path| {
+            let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
+            let file =
+                Htpasswd::parse(&bytes).map_err(|error| SourceError::malformed(path, error))?;
+            for warning in &file.warnings {
+                tracing::warn!("{}: {warning}", path.display());
+            }
+            Ok::<_, SourceError>(file)
+        };
+        Ok(Sources {
+            generation: rand::random(),
+            htpasswd: options
+                .htpasswd_file
+                .as_deref()
+                .map(load_htpasswd)
+                .transpose()?,
+            ldap: options.ldap.as_ref().map(Ldap::new).transpose()?,
+            oidc: Oidc::new(options.oidc_ca_file.as_deref())?,
+            token_server: options
+                .token_server
+                .as_ref()
+                .map(TokenServer::new)
+                .transpose()?,
+        })
+    }
+}
+
+impl AccessOptions {
+    /// Reads the files that a start would read.
+    pub fn check_files(&self) -> Result<(), SourceError> {
+        Sources::load(self).map(drop)
+    }
+
+    /// The files to watch.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let (ldap, server) = (self.ldap.as_ref(), self.token_server.as_ref());
+        let files = [
+            self.htpasswd_file.as_ref(),
+            self.oidc_ca_file.as_ref(),
+            ldap.and_then(|ldap| ldap.ca_file.as_ref()),
+            ldap.and_then(|ldap| ldap.bind.as_ref().map(|(_, path)| path)),
+            server.and_then(|server| server.certificates_file.as_ref()),
+            server.and_then(|server| server.jwks_file.as_ref()),
+        ];
+        files.into_iter().flatten().cloned().collect()
+    }
+}
+
+fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let limit = htpasswd::MAX_BYTES as u64 + 1;
+    std::fs::File::open(path)?
+        .take(limit)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

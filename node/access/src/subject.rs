@@ -1,0 +1,117 @@
+//! Names of users, robots and groups.
+
+use std::fmt;
+
+use metadata::resource::Invalid;
+
+use crate::personal;
+
+const NAME_MAX_BYTES: usize = 128;
+
+/// A name in lower case: directories ignore case, and a second spelling must not be a second account.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Name(String);
+
+impl Name {
+    /// The name of a user or robot.
+    pub fn account(text: &str) -> Result<Name, Invalid> {
+        Name::parse(text, "._-@+$", "letters, digits and ._-@+$")
+    }
+
+    /// The name of a group, which in a directory often has spaces.
+    pub fn group(text: &str) -> Result<Name, Invalid> {
+        Name::parse(
+            text,
+            "._-@+$/&() ",
+            "letters, digits, spaces and ._-@+$/&()",
+        )
+    }
+
+    // The error omits the text: it may be a password in the wrong field.
+    fn parse(text: &str, punctuation: &str, described: &str) -> Result<Name, Invalid> {
+        let name = text.to_lowercase();
+        let is_valid = (1..=NAME_MAX_BYTES).contains(&name.len())
+            && name
+                .chars()
+                .all(|c| c.is_alphanumeric() || punctuation.contains(c))
+            && name.trim() == name
+            && !name.starts_with(personal::PREFIX);
+        is_valid.then_some(Name(name)).ok_or_else(|| {
+            Invalid(format!(
+                "invalid name: use 1 to {NAME_MAX_BYTES} {described}, not starting with {}",
+                personal::PREFIX
+            ))
+        })
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Whom a grant is for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Subject {
+    /// Everybody, logged in or not.
+    Anonymous,
+    /// Every user and robot.
+    Authenticated,
+    /// A person, from any login source.
+    User(Name),
+    /// A machine.
+    Robot(Name),
+    /// A local or LDAP group.
+    Group(Name),
+}
+
+impl Subject {
+    /// The inverse of `Display`.
+    pub fn parse(text: &str) -> Result<Subject, Invalid> {
+        let (kind, name) = text.split_once(':').unzip();
+        match (kind.unwrap_or(text).to_lowercase().as_str(), name) {
+            ("anonymous", None) => Ok(Subject::Anonymous),
+            ("authenticated", None) => Ok(Subject::Authenticated),
+            ("user", Some(name)) => Name::account(name).map(Subject::User),
+            ("robot", Some(name)) => Name::account(name).map(Subject::Robot),
+            ("group", Some(name)) => Name::group(name).map(Subject::Group),
+            _ => Err(Invalid(format!(
+                "invalid subject {text:?}: use user:NAME, robot:NAME, group:NAME, authenticated or anonymous"
+            ))),
+        }
+    }
+
+    /// A user or robot. A bare name is a user.
+    pub fn account(text: &str) -> Result<Subject, Invalid> {
+        if !text.contains(':') {
+            return Name::account(text).map(Subject::User);
+        }
+        match Subject::parse(text)? {
+            account @ (Subject::User(_) | Subject::Robot(_)) => Ok(account),
+            other => Err(Invalid(format!("{other} is not a user or robot"))),
+        }
+    }
+
+    /// What the names of its grants and memberships start with. No name contains a colon.
+    pub fn prefix(&self) -> String {
+        format!("{self}:")
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Subject::Anonymous => f.write_str("anonymous"),
+            Subject::Authenticated => f.write_str("authenticated"),
+            Subject::User(name) => write!(f, "user:{name}"),
+            Subject::Robot(name) => write!(f, "robot:{name}"),
+            Subject::Group(name) => write!(f, "group:{name}"),
+        }
+    }
+}

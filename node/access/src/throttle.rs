@@ -1,0 +1,140 @@
+//! Rate limits, and bounded pools for expensive logins.
+
+use std::hash::Hash;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quick_cache::unsync::Cache;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::error::AccessError;
+use crate::subject::Name;
+
+/// Keys that one limiter remembers.
+const KEYS_MAX: usize = 20_000;
+/// Logins that may wait for a pool, and for how long.
+const WAITING_MAX: usize = 256;
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A token bucket for each key (GCRA), with refunds, which a failed-login limit needs and `governor` lacks.
+pub(crate) struct Limiter<K> {
+    interval: Duration,
+    burst: u32,
+    /// When each bucket will be full again.
+    full_at: Mutex<Cache<K, Instant>>,
+}
+
+impl<K: Hash + Eq + Clone> Limiter<K> {
+    pub(crate) fn new(interval: Duration, burst: u32) -> Limiter<K> {
+        Limiter {
+            interval,
+            burst,
+            full_at: Mutex::new(Cache::new(KEYS_MAX)),
+        }
+    }
+
+    /// Takes a token, or says how long until there is one.
+    pub(crate) fn take(&self, key: &K) -> Result<(), Duration> {
+        let (mut buckets, now) = (self.lock(), Instant::now());
+        let full_at = buckets.get(key).map_or(now, |at| now.max(*at)) + self.interval;
+        let wait = (full_at - now).saturating_sub(self.interval * self.burst);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        buckets.insert(key.clone(), full_at);
+        Ok(())
+    }
+
+    fn refund(&self, key: &K) {
+        if let Some(mut full_at) = self.lock().get_mut(key) {
+            *full_at -= self.interval;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Cache<K, Instant>> {
+        self.full_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One IPv6 client has a whole /64.
+pub(crate) fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+/// Limits failed password logins. Never by user alone: anybody could then lock a user out.
+pub(crate) struct FailedLogins {
+    by_account: Limiter<(IpAddr, Name)>,
+    by_client: Limiter<IpAddr>,
+}
+
+impl FailedLogins {
+    pub(crate) fn new() -> FailedLogins {
+        FailedLogins {
+            by_account: Limiter::new(Duration::from_secs(5), 20),
+            by_client: Limiter::new(Duration::from_millis(500), 100),
+        }
+    }
+
+    /// Counts an attempt as failed in advance, so that hanging up does not avoid the count.
+    pub(crate) fn charge(&self, client: IpAddr, name: &Name) -> Result<(), AccessError> {
+        let (client, account) = (network(client), (network(client), name.clone()));
+        let taken = self.by_account.take(&account).and_then(|()| {
+            let taken = self.by_client.take(&client);
+            taken.inspect_err(|_| self.by_account.refund(&account))
+        });
+        taken.map_err(|retry_after| AccessError::Throttled {
+            reason: "too many failed logins",
+            retry_after,
+        })
+    }
+
+    /// Refuses a throttled client before it takes a place in a queue.
+    pub(crate) fn check(&self, client: IpAddr, name: &Name) -> Result<(), AccessError> {
+        self.charge(client, name)
+            .map(|()| self.refund(client, name))
+    }
+
+    pub(crate) fn refund(&self, client: IpAddr, name: &Name) {
+        self.by_account.refund(&(network(client), name.clone()));
+        self.by_client.refund(&network(client));
+    }
+}
+
+/// Lets a few callers work, a bounded number wait, and refuses the rest.
+pub(crate) struct Pool {
+    working: Arc<Semaphore>,
+    waiting: Semaphore,
+}
+
+impl Pool {
+    pub(crate) fn new(workers: usize) -> Pool {
+        Pool {
+            working: Arc::new(Semaphore::new(workers)),
+            waiting: Semaphore::new(WAITING_MAX),
+        }
+    }
+
+    pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, AccessError> {
+        let busy = || AccessError::Throttled {
+            reason: "too many logins at once",
+            retry_after: Duration::from_secs(1),
+        };
+        let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
+        let entered = tokio::time::timeout(WAIT_MAX, self.working.clone().acquire_owned());
+        entered.await.ok().and_then(Result::ok).ok_or_else(busy)
+    }
+}
+
+/// Runs `work` off the async threads. It keeps the permit even if the caller goes away.
+pub(crate) async fn blocking<T: Send + 'static>(
+    permit: OwnedSemaphorePermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<(T, OwnedSemaphorePermit), AccessError> {
+    let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
+    done.map_err(|error| AccessError::Unavailable(error.to_string()))
+}

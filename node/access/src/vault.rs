@@ -1,0 +1,160 @@
+//! Secrets that must be readable again. The state and backups hold them encrypted under each cluster secret.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use metadata::ids::LogIndex;
+use metadata::log::{self, LogError, MetadataLog};
+use metadata::resource::{self, ABSENT, Invalid, Kind};
+use metadata::response::Response;
+use metadata::view::ViewError;
+use proto::resource as pb;
+use trust::{ClusterSecret, SealingKey, TrustError};
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node's cluster secret at this moment; `None` with an external CA and no encryption key.
+pub type SecretSource = Arc<dyn Fn() -> Option<ClusterSecret> + Send + Sync>;
+
+struct Secrets;
+
+impl Kind for Secrets {
+    type Body = pb::Secret;
+    const NAME: &'static str = "secret";
+
+    fn redact(_: pb::Secret) -> pb::Secret {
+        pb::Secret::default()
+    }
+}
+
+/// Why a secret cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum VaultError {
+    /// This node has no key.
+    #[error(
+        "with an external CA, stored secrets need cluster.encryption_key_file on every node; create one with \
+         `clusterctl certs new --out FILE`"
+    )]
+    NoKey,
+    /// None of this node's keys opens it.
+    #[error("the stored secret {0} is encrypted with another cluster secret")]
+    Unreadable(String),
+    /// Somebody else wrote it meanwhile.
+    #[error("the stored secret {0} changed concurrently")]
+    Conflict(String),
+    /// It is too large.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// Encryption failed.
+    #[error(transparent)]
+    Encrypt(#[from] TrustError),
+    /// The log did not decide.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The state cannot be read.
+    #[error(transparent)]
+    View(#[from] ViewError),
+}
+
+/// A secret as this node finds it.
+pub struct Slot {
+    /// [`ABSENT`] if there is none.
+    pub revision: LogIndex,
+    /// `None` if there is none, or if it came from a backup of a cluster with another secret.
+    pub value: Option<Vec<u8>>,
+}
+
+/// Reads and writes secrets. Clones share everything.
+#[derive(Clone)]
+pub struct Vault {
+    log: Arc<dyn MetadataLog>,
+    secret: SecretSource,
+}
+
+impl Vault {
+    /// A vault in the state of `log`.
+    pub fn new(log: Arc<dyn MetadataLog>, secret: SecretSource) -> Vault {
+        Vault { log, secret }
+    }
+
+    /// Reads a secret from this node's state.
+    pub fn get(&self, name: &str) -> Result<Slot, VaultError> {
+        let keys = self.keys()?;
+        let stored = log::read(&*self.log, |view| resource::get::<Secrets>(view, name))?;
+        Ok(Slot {
+            revision: stored.as_ref().map_or(ABSENT, |stored| stored.revision),
+            value: stored.and_then(|stored| open(&keys, name, &stored.body)),
+        })
+    }
+
+    /// The name of the secret under `prefix` that was written last.
+    pub fn newest(&self, prefix: &str) -> Result<Option<String>, VaultError> {
+        let all = log::read(&*self.log, |view| {
+            resource::list::<Secrets>(view, prefix, None, usize::MAX)
+        })?;
+        Ok(all
+            .into_iter()
+            .max_by_key(|stored| stored.revision)
+            .map(|stored| stored.name))
+    }
+
+    /// Writes a secret if it is still at `expected`, and returns its new revision.
+    pub async fn put(
+        &self,
+        name: &str,
+        value: &[u8],
+        expected: LogIndex,
+        principal: &str,
+    ) -> Result<LogIndex, VaultError> {
+        let seal = |key: &SealingKey| {
+            Ok(pb::SealedValue {
+                key_id: Bytes::copy_from_slice(key.id()),
+                sealed: key.seal(name, value)?.into(),
+            })
+        };
+        let copies = self
+            .keys()?
+            .iter()
+            .map(seal)
+            .collect::<Result<_, TrustError>>()?;
+        let command = resource::put::<Secrets>(name, pb::Secret { copies }, Some(expected))?;
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let outcome = self.log.propose(command, principal, deadline).await?;
+        match outcome.response {
+            Response::Rejected(_) => Err(VaultError::Conflict(name.to_owned())),
+            _ => Ok(outcome.index),
+        }
+    }
+
+    /// Encrypts every readable secret under exactly the cluster secrets that this node has. It must have run on a node
+    /// with both secrets of a rotation before any node drops the old one.
+    pub async fn reseal(&self) -> Result<(), VaultError> {
+        let Ok(keys) = self.keys() else { return Ok(()) };
+        let all = log::read(&*self.log, |view| {
+            resource::list::<Secrets>(view, "", None, usize::MAX)
+        })?;
+        for stored in all {
+            let copies = &stored.body.copies;
+            let has_copy = |key: &SealingKey| copies.iter().any(|copy| copy.key_id == key.id());
+            if copies.len() == keys.len() && keys.iter().all(has_copy) {
+                continue;
+            }
+            if let Some(value) = open(&keys, &stored.name, &stored.body) {
+                self.put(&stored.name, &value, stored.revision, "").await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn keys(&self) -> Result<Vec<SealingKey>, VaultError> {
+        Ok((self.secret)().ok_or(VaultError::NoKey)?.sealing_keys())
+    }
+}
+
+fn open(keys: &[SealingKey], name: &str, secret: &pb::Secret) -> Option<Vec<u8>> {
+    secret.copies.iter().find_map(|copy| {
+        let key = keys.iter().find(|key| copy.key_id == key.id())?;
+        key.open(name, &copy.sealed)
+    })
+}

@@ -1,0 +1,208 @@
+//! Local users, robots and their tokens.
+
+use std::time::Duration;
+
+use access::htpasswd::Htpasswd;
+use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::{Access, Name, Subject, personal};
+use metadata::command::Command;
+use metadata::resource::{self, ABSENT, Invalid, Kind};
+use metadata::view::MetadataView;
+use proto::resource as pb;
+use runtime::Clock;
+
+use crate::change::Plan;
+use crate::{Admin, AdminError, Change, Principal, Result};
+
+const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+
+/// A new token, the only time that it is known.
+pub struct CreatedToken {
+    /// Names it in lists and for revocation.
+    pub id: String,
+    /// The secret.
+    pub token: String,
+    /// In Unix milliseconds; 0: never.
+    pub expires_unix_ms: u64,
+}
+
+impl Admin {
+    /// Creates a local user.
+    pub async fn add_user(
+        &self,
+        principal: &Principal,
+        name: &str,
+        password: String,
+    ) -> Result<Change> {
+        self.put_user(principal, name, password, false).await
+    }
+
+    /// Changes a password. Bearer tokens from the old one end; personal tokens stay.
+    pub async fn set_password(
+        &self,
+        principal: &Principal,
+        name: &str,
+        password: String,
+    ) -> Result<Change> {
+        self.put_user(principal, name, password, true).await
+    }
+
+    async fn put_user(
+        &self,
+        principal: &Principal,
+        name: &str,
+        password: String,
+        exists: bool,
+    ) -> Result<Change> {
+        principal.authorize()?;
+        let name = Name::account(name)?;
+        Access::check_password(&password)?;
+        let password_hash = self.access.hash_password(password).await?;
+        self.change(principal, |view| {
+            let subject = Subject::User(name.clone()).to_string();
+            let expected = match (resource::get::<Users>(view, name.as_str())?, exists) {
+                (Some(user), true) => user.revision,
+                (None, false) => ABSENT,
+                (Some(_), false) => return Err(AdminError::Exists(subject)),
+                (None, true) => return Err(AdminError::NotFound(subject)),
+            };
+            Ok(vec![resource::put::<Users>(
+                name.as_str(),
+                pb::User { password_hash },
+                Some(expected),
+            )?]
+            .into())
+        })
+        .await
+    }
+
+    /// Creates local users from an htpasswd file. Existing users keep their passwords.
+    pub async fn import_users(&self, principal: &Principal, htpasswd: &[u8]) -> Result<Change> {
+        let file = Htpasswd::parse(htpasswd)?;
+        self.change(principal, |view| {
+            let mut plan = Plan {
+                warnings: file.warnings,
+                ..Plan::default()
+            };
+            for (name, password_hash) in file.users {
+                let user = pb::User { password_hash };
+                match resource::get::<Users>(view, name.as_str())? {
+                    None => plan.commands.push(resource::put::<Users>(
+                        name.as_str(),
+                        user,
+                        Some(ABSENT),
+                    )?),
+                    Some(stored) if stored.body == user => {}
+                    Some(_) => plan
+                        .warnings
+                        .push(format!("user {name} exists and keeps the current password")),
+                }
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Creates a robot. With `replace` an existing one is changed, and keeps its grants and tokens.
+    pub async fn add_robot(
+        &self,
+        principal: &Principal,
+        name: &str,
+        robot: pb::Robot,
+        replace: bool,
+    ) -> Result<Change> {
+        let name = Name::account(name)?;
+        self.change(principal, |view| {
+            let put = resource::put::<Robots>(name.as_str(), robot, (!replace).then_some(ABSENT))?;
+            let subject = Subject::Robot(name);
+            match subject.created(view)? {
+                Some(_) if !replace => Err(AdminError::Exists(subject.to_string())),
+                _ => Ok(vec![put].into()),
+            }
+        })
+        .await
+    }
+
+    /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
+    /// inherit. For a user of another source it removes only those.
+    pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
+        let account = Subject::account(account)?;
+        self.change(principal, |view| {
+            let (owner, prefix) = (account.to_string(), account.prefix());
+            let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
+            plan.commands.extend(deletions::<Memberships>(view, &prefix, |_| true)?);
+            plan.commands.extend(deletions::<Tokens>(view, "", |token| token.owner == owner)?);
+            match (&account, account.created(view)?) {
+                (Subject::User(name), Some(_)) => plan.last = Some(resource::delete::<Users>(name.as_str(), None)),
+                (Subject::Robot(name), Some(_)) => plan.last = Some(resource::delete::<Robots>(name.as_str(), None)),
+                _ if plan.commands.is_empty() => return Err(AdminError::NotFound(owner)),
+                _ => plan.warnings.push(format!(
+                    "{owner} is no local account: only grants and memberships were removed, so remove the login at its source"
+                )),
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Creates a token for a local user or a robot. `None` never expires.
+    pub async fn create_token(
+        &self,
+        principal: &Principal,
+        owner: &str,
+        lifetime: Option<Duration>,
+        description: String,
+    ) -> Result<CreatedToken> {
+        let owner = Subject::account(owner)?;
+        if lifetime.is_some_and(|lifetime| lifetime > LIFETIME_MAX) {
+            return Err(
+                Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
+            );
+        }
+        let lifetime_ms = lifetime.and_then(|lifetime| u64::try_from(lifetime.as_millis()).ok());
+        let expires_unix_ms = lifetime_ms.map_or(0, |ms| Clock::system().unix_ms() + ms);
+        let new = personal::generate();
+        self.change(principal, |view| {
+            let created = owner.created(view)?;
+            let created = created
+                .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
+            let token = pb::AccessToken {
+                owner: owner.to_string(),
+                owner_created: created.0,
+                sha256: new.sha256,
+                expires_unix_ms,
+                description,
+            };
+            Ok(vec![resource::put::<Tokens>(&new.id, token, Some(ABSENT))?].into())
+        })
+        .await?;
+        Ok(CreatedToken {
+            id: new.id,
+            token: new.token,
+            expires_unix_ms,
+        })
+    }
+
+    /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
+    pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
+        let id = personal::id_of(id).unwrap_or(id);
+        self.change(principal, |view| match resource::get::<Tokens>(view, id)? {
+            Some(_) => Ok(vec![resource::delete::<Tokens>(id, None)].into()),
+            None => Err(AdminError::NotFound("a token with this ID".to_owned())),
+        })
+        .await
+    }
+}
+
+/// Commands that delete the chosen resources among those under a prefix.
+pub(crate) fn deletions<K: Kind>(
+    view: &dyn MetadataView,
+    prefix: &str,
+    is_chosen: impl Fn(&K::Body) -> bool,
+) -> Result<Vec<Command>> {
+    let all = resource::list::<K>(view, prefix, None, usize::MAX)?;
+    let chosen = all.iter().filter(|stored| is_chosen(&stored.body));
+    Ok(chosen
+        .map(|stored| resource::delete::<K>(&stored.name, None))
+        .collect())
+}

@@ -1,0 +1,204 @@
+//! Turning authentication on and off, its keys, and explaining decisions.
+
+use std::time::Duration;
+
+use access::kinds::Grants;
+use access::vault::VaultError;
+use access::{Mode, Name, Permissions, Role, Subject};
+use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
+use oci::RepositoryName;
+
+use crate::change::Plan;
+use crate::{Admin, AdminError, Change, Principal, Result, deadline};
+
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// While a node with a login source serves nothing.
+const PENDING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether requests are checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthStatus {
+    /// For the whole cluster.
+    pub is_enabled: bool,
+    /// The login sources that this node is configured with.
+    pub sources: Vec<&'static str>,
+}
+
+/// The answer of [`Admin::can_i`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// Whether the action is allowed.
+    pub is_allowed: bool,
+    /// The grant that allows it, or what is missing.
+    pub reason: String,
+}
+
+impl Admin {
+    /// Whether authentication is on.
+    pub async fn auth_status(&self, principal: &Principal) -> Result<AuthStatus> {
+        Ok(AuthStatus {
+            is_enabled: self
+                .read(principal, |view| Ok(resource::is_login_required(view)?))
+                .await?,
+            sources: self.access.options().sources(),
+        })
+    }
+
+    /// Makes every node check every request. Refused while any node is too old to do so.
+    pub async fn enable_auth(&self, principal: &Principal) -> Result<Change> {
+        self.read(principal, |_| Ok(())).await?;
+        self.log.require_level(RESOURCES_LEVEL, deadline()).await?;
+        match self.access.maintain_token_keys().await {
+            // Another node has just made them.
+            Ok(()) | Err(VaultError::Conflict(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+        self.change(principal, |view| {
+            let mut plan = Plan::default();
+            if !resource::is_login_required(view)? {
+                plan.commands.push(resource::put::<LoginRequired>(SINGLETON, LoginRequired {}, None)?);
+            }
+            let options = self.access.options();
+            let allows = options.htpasswd_role.is_some() || options.token_server.is_some();
+            if !allows && resource::list::<Grants>(view, "", None, 1)?.is_empty() {
+                let warning = "there are no grants, so nobody can pull or push; add one with `clusterctl grant add`";
+                plan.warnings.push(warning.to_owned());
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Opens the cluster to everybody. Accounts and grants stay.
+    pub async fn disable_auth(&self, principal: &Principal) -> Result<Change> {
+        self.change(principal, |view| {
+            if let Some(source) = self.access.options().sources().first() {
+                return Err(AdminError::Precondition(format!(
+                    "a login source ({source}) keeps authentication on; remove it from every node's configuration first"
+                )));
+            }
+            let delete = resource::delete::<LoginRequired>(SINGLETON, None);
+            Ok(Vec::from_iter(resource::is_login_required(view)?.then_some(delete)).into())
+        })
+        .await
+    }
+
+    /// Replaces the key that signs bearer tokens. With `revoke`, all that were issued end.
+    pub async fn rotate_token_key(&self, principal: &Principal, revoke: bool) -> Result<Change> {
+        self.read(principal, |_| Ok(())).await?;
+        let (admin, name) = (self.clone(), principal.name().to_owned());
+        self.tracked(async move {
+            let revision = admin.access.rotate_token_keys(revoke, &name).await?;
+            Ok(Change {
+                revision,
+                changed: 1,
+                unconfirmed: admin.peers.await_revision(revision).await,
+                warnings: Vec::new(),
+            })
+        })
+        .await
+    }
+
+    /// Encrypts the stored secrets under all of this node's cluster secrets, before it drops one of them.
+    pub async fn reseal_secrets(&self) -> Result<()> {
+        match self.access.vault().reseal().await {
+            // The leader does the same.
+            Err(VaultError::Conflict(_)) => Ok(self.access.vault().reseal().await?),
+            done => Ok(done?),
+        }
+    }
+
+    /// Whether a subject, who is also in `groups`, may do an action in a repository, and why.
+    pub async fn can_i(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        groups: &[String],
+        action: &str,
+        repository: &str,
+    ) -> Result<Decision> {
+        let (subject, needed) = (Subject::parse(subject)?, Role::for_action(action)?);
+        let repository =
+            RepositoryName::parse(repository).map_err(|error| Invalid(error.to_string()))?;
+        let groups: Vec<Name> = groups
+            .iter()
+            .map(|group| Name::group(group))
+            .collect::<std::result::Result<_, _>>()?;
+        let decide = |is_allowed, reason: String| Ok(Decision { is_allowed, reason });
+        self.read(principal, |view| {
+            if !resource::is_login_required(view)? {
+                return decide(true, "authentication is off".to_owned());
+            }
+            match (&subject, subject.created(view)?) {
+                (Subject::Robot(_), None) => {
+                    return decide(false, format!("{subject} does not exist"));
+                }
+                (Subject::User(name), None) if self.access.htpasswd_role(name) >= Some(needed) => {
+                    return decide(true, "auth.htpasswd_role allows it".to_owned());
+                }
+                _ => {}
+            }
+            let permissions = Permissions::load(view, &subject, &groups)?;
+            let Some(rule) = permissions.best(&repository) else {
+                return decide(false, format!("no grant of {subject} matches {repository}"));
+            };
+            let held = format!(
+                "{} has {} on {}",
+                rule.subject,
+                rule.role,
+                rule.repositories.as_str()
+            );
+            if rule.role >= needed {
+                decide(true, held)
+            } else {
+                decide(false, format!("{held}, but this needs {needed}"))
+            }
+        })
+        .await
+    }
+
+    /// Turns authentication on for a configured login source. On the leader it also rotates keys and re-encrypts secrets.
+    pub(crate) async fn maintain(self) {
+        let mut reported = None;
+        loop {
+            let mode = self.access.mode().ok();
+            let outcome = if mode == Some(Mode::Pending) && self.log.has_quorum() {
+                self.enable_auth(&Principal::Cluster).await.map(|change| {
+                    change
+                        .warnings
+                        .iter()
+                        .for_each(|warning| tracing::warn!("{warning}"));
+                })
+            } else if self.log.is_leader() {
+                self.maintain_secrets(mode).await
+            } else {
+                Ok(())
+            };
+            // Elections and races pass by themselves.
+            let lasting = outcome.err().filter(|error| {
+                !matches!(error, AdminError::Unavailable(_) | AdminError::Conflict)
+            });
+            let lasting = lasting.map(|error| error.to_string());
+            if let Some(error) = lasting.as_ref().filter(|_| lasting != reported) {
+                tracing::error!(error, "failed to set up authentication");
+            }
+            reported = lasting;
+            let is_starting = mode == Some(Mode::Pending) && reported.is_none();
+            tokio::time::sleep(if is_starting {
+                PENDING_INTERVAL
+            } else {
+                MAINTENANCE_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    async fn maintain_secrets(&self, mode: Option<Mode>) -> Result<()> {
+        self.reseal_secrets().await?;
+        if mode == Some(Mode::Enforced) {
+            self.access.maintain_token_keys().await?;
+        }
+        Ok(())
+    }
+}

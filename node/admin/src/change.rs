@@ -1,0 +1,103 @@
+//! How a change is made: plan it on a fresh state, propose it, and wait for the other nodes.
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::command::Command;
+use metadata::ids::{LogIndex, NodeId};
+use metadata::resource;
+use metadata::response::{Rejection, Response};
+use metadata::view::MetadataView;
+
+use crate::{Admin, AdminError, Principal, Result, deadline};
+
+/// Proposals under way at once, so that they share commits.
+const PROPOSALS_AT_ONCE: usize = 64;
+
+/// What a change did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// The log index from which it holds.
+    pub revision: LogIndex,
+    /// Resources written or deleted.
+    pub changed: usize,
+    /// Nodes that did not confirm it. They apply it when they reconnect.
+    pub unconfirmed: Vec<NodeId>,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+/// The commands of a change.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// In any order.
+    pub(crate) commands: Vec<Command>,
+    /// After all others, so that an interrupted change can be repeated.
+    pub(crate) last: Option<Command>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl From<Vec<Command>> for Plan {
+    fn from(commands: Vec<Command>) -> Plan {
+        Plan {
+            commands,
+            ..Plan::default()
+        }
+    }
+}
+
+impl Admin {
+    pub(crate) async fn change(
+        &self,
+        principal: &Principal,
+        plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
+    ) -> Result<Change> {
+        let planned = self.read(principal, |view| {
+            Ok((plan(view)?, resource::revision(view)?))
+        });
+        let (plan, revision) = planned.await?;
+        let (admin, name) = (self.clone(), principal.name().to_owned());
+        self.tracked(async move {
+            let changed = plan.commands.len() + usize::from(plan.last.is_some());
+            let mut revision = stream::iter(plan.commands)
+                .map(|command| admin.propose(command, &name))
+                .buffer_unordered(PROPOSALS_AT_ONCE)
+                .try_fold(
+                    revision,
+                    |newest, index| async move { Ok(newest.max(index)) },
+                )
+                .await?;
+            if let Some(last) = plan.last {
+                revision = admin.propose(last, &name).await?;
+            }
+            Ok(Change {
+                revision,
+                changed,
+                unconfirmed: admin.peers.await_revision(revision).await,
+                warnings: plan.warnings,
+            })
+        })
+        .await
+    }
+
+    /// A caller that goes away does not stop `task` halfway.
+    pub(crate) async fn tracked<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let done = self.work.spawn("administrative change", task).await;
+        done.map_err(|error| AdminError::Unavailable(error.to_string()))?
+    }
+
+    pub(crate) async fn propose(&self, command: Command, principal: &str) -> Result<LogIndex> {
+        let is_delete = matches!(command, Command::DeleteResource(_));
+        let outcome = self.log.propose(command, principal, deadline()).await?;
+        match outcome.response {
+            // Somebody else deleted it first.
+            Response::Rejected(Rejection::StaleResource {
+                current: resource::ABSENT,
+            }) if is_delete => Ok(outcome.index),
+            Response::Rejected(Rejection::StaleResource { .. }) => Err(AdminError::Conflict),
+            Response::Rejected(rejection) => Err(AdminError::Precondition(rejection.to_string())),
+            _ => Ok(outcome.index),
+        }
+    }
+}

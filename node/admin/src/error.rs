@@ -1,0 +1,72 @@
+//! Why an administrative operation failed. Adapters map the variants to their status codes.
+
+use access::AccessError;
+use access::vault::VaultError;
+use metadata::log::LogError;
+use metadata::resource::Invalid;
+use metadata::view::ViewError;
+
+/// Why an administrative operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminError {
+    /// The principal is no administrator.
+    #[error("{0} needs the role admin on *")]
+    Denied(String),
+    /// An argument is malformed.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// What the request names does not exist.
+    #[error("{0} does not exist")]
+    NotFound(String),
+    /// What the request would create exists.
+    #[error("{0} already exists")]
+    Exists(String),
+    /// The cluster's configuration does not allow it.
+    #[error("{0}")]
+    Precondition(String),
+    /// Somebody else changed the same resource.
+    #[error("a concurrent change interfered; try again")]
+    Conflict,
+    /// It may work later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A failure of this node.
+    #[error("{0}")]
+    Internal(String),
+}
+
+impl From<LogError> for AdminError {
+    fn from(error: LogError) -> AdminError {
+        match error {
+            LogError::NotInForce { .. } => AdminError::Precondition(error.to_string()),
+            LogError::Fatal(reason) => AdminError::Internal(reason),
+            error => AdminError::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<ViewError> for AdminError {
+    fn from(error: ViewError) -> AdminError {
+        AdminError::Internal(error.to_string())
+    }
+}
+
+impl From<AccessError> for AdminError {
+    fn from(error: AccessError) -> AdminError {
+        AdminError::Unavailable(error.to_string())
+    }
+}
+
+impl From<VaultError> for AdminError {
+    fn from(error: VaultError) -> AdminError {
+        match error {
+            VaultError::NoKey | VaultError::Unreadable(_) => {
+                AdminError::Precondition(error.to_string())
+            }
+            VaultError::Conflict(_) => AdminError::Conflict,
+            VaultError::Invalid(error) => error.into(),
+            VaultError::Log(error) => error.into(),
+            VaultError::Encrypt(_) | VaultError::View(_) => AdminError::Internal(error.to_string()),
+        }
+    }
+}

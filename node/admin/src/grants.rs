@@ -1,0 +1,177 @@
+//! Grants and local groups. Adding what exists changes nothing.
+
+use access::kinds::{Grants, Memberships};
+use access::{Name, Role, Rule, Subject};
+use metadata::resource::{self, Invalid, Kind};
+use metadata::view::MetadataView;
+use proto::resource as pb;
+
+use crate::accounts::deletions;
+use crate::change::Plan;
+use crate::{Admin, AdminError, Change, Principal, Result};
+
+impl Admin {
+    /// Gives a subject a role on each of the patterns.
+    pub async fn add_grants(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        role: &str,
+        patterns: &[String],
+    ) -> Result<Change> {
+        let (rules, subject) = (rules(subject, role, patterns)?, Subject::parse(subject)?);
+        if subject == Subject::Anonymous && role.parse::<Role>()? == Role::Admin {
+            return Err(Invalid("anonymous cannot be an admin".to_owned()).into());
+        }
+        self.change(principal, |view| {
+            let mut plan = Plan::default();
+            self.check_known(view, &subject, &mut plan)?;
+            for rule in rules {
+                add_missing::<Grants>(view, &rule.name(), rule.grant(), &mut plan)?;
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Removes grants, each named as it was added.
+    pub async fn remove_grants(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        role: &str,
+        patterns: &[String],
+    ) -> Result<Change> {
+        let rules = rules(subject, role, patterns)?;
+        self.change(principal, |view| {
+            let mut plan = Plan::default();
+            for rule in rules {
+                let described = format!(
+                    "a grant of {} on {} to {}",
+                    rule.role,
+                    rule.repositories.as_str(),
+                    rule.subject
+                );
+                remove_existing::<Grants>(view, &rule.name(), described, &mut plan)?;
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Adds users of any source, and robots, to a local group. A group exists while it has members.
+    pub async fn add_members(
+        &self,
+        principal: &Principal,
+        group: &str,
+        members: &[String],
+    ) -> Result<Change> {
+        let group = group_name(group)?;
+        self.change(principal, |view| {
+            let mut plan = Plan::default();
+            for member in members {
+                let member = Subject::account(member)?;
+                self.check_known(view, &member, &mut plan)?;
+                let body = pb::Membership {
+                    member: member.to_string(),
+                    group: group.to_string(),
+                };
+                add_missing::<Memberships>(
+                    view,
+                    &Memberships::name(&member, &group),
+                    body,
+                    &mut plan,
+                )?;
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Removes members from a group. Without members it removes the whole group and its grants.
+    pub async fn remove_members(
+        &self,
+        principal: &Principal,
+        group: &str,
+        members: &[String],
+    ) -> Result<Change> {
+        let group = group_name(group)?;
+        let subject = Subject::Group(group.clone());
+        self.change(principal, |view| {
+            let mut plan = Plan::default();
+            for member in members {
+                let member = Subject::account(member)?;
+                let described = format!("the membership of {member} in {subject}");
+                remove_existing::<Memberships>(
+                    view,
+                    &Memberships::name(&member, &group),
+                    described,
+                    &mut plan,
+                )?;
+            }
+            if members.is_empty() {
+                plan.commands = deletions::<Grants>(view, &subject.prefix(), |_| true)?;
+                plan.commands
+                    .extend(deletions::<Memberships>(view, "", |body| {
+                        body.group == group.as_str()
+                    })?);
+            }
+            if plan.commands.is_empty() {
+                return Err(AdminError::NotFound(subject.to_string()));
+            }
+            Ok(plan)
+        })
+        .await
+    }
+
+    /// Catches typing errors. A user may come from a source that only knows them at login.
+    fn check_known(
+        &self,
+        view: &dyn MetadataView,
+        subject: &Subject,
+        plan: &mut Plan,
+    ) -> Result<()> {
+        match (subject, subject.created(view)?) {
+            (Subject::Robot(_), None) => return Err(AdminError::NotFound(subject.to_string())),
+            (Subject::User(_), None) if self.access.options().sources().is_empty() => {
+                plan.warnings.push(format!("{subject} does not exist yet"));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn group_name(text: &str) -> Result<Name> {
+    Ok(Name::group(text.strip_prefix("group:").unwrap_or(text))?)
+}
+
+fn rules(subject: &str, role: &str, patterns: &[String]) -> Result<Vec<Rule>> {
+    patterns
+        .iter()
+        .map(|pattern| Ok(Rule::parse(subject, role, pattern)?))
+        .collect()
+}
+
+fn add_missing<K: Kind>(
+    view: &dyn MetadataView,
+    name: &str,
+    body: K::Body,
+    plan: &mut Plan,
+) -> Result<()> {
+    if resource::get::<K>(view, name)?.is_none() {
+        plan.commands.push(resource::put::<K>(name, body, None)?);
+    }
+    Ok(())
+}
+
+fn remove_existing<K: Kind>(
+    view: &dyn MetadataView,
+    name: &str,
+    described: String,
+    plan: &mut Plan,
+) -> Result<()> {
+    resource::get::<K>(view, name)?.ok_or(AdminError::NotFound(described))?;
+    plan.commands.push(resource::delete::<K>(name, None));
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! Administration, independent of the protocol that asks for it.
+//!
+//! Every operation takes a [`Principal`], authorizes it, and returns typed errors. Any node serves any operation: the
+//! log forwards proposals to the leader. A change of permissions returns once every reachable node has applied it.
+//!
+//! This crate must not know gRPC, HTTP or Raft.
+
+mod accounts;
+mod audit;
+mod auth;
+mod change;
+mod error;
+mod grants;
+mod principal;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use access::Access;
+use async_trait::async_trait;
+use metadata::ids::{LogIndex, NodeId};
+use metadata::log::{self, MetadataLog};
+use metadata::resource::{self, Kind, Stored};
+use metadata::view::MetadataView;
+use runtime::Shutdown;
+
+pub use accounts::CreatedToken;
+pub use audit::{EventFilter, EventPage, Verified};
+pub use auth::{AuthStatus, Decision};
+pub use change::Change;
+pub use error::AdminError;
+pub use principal::Principal;
+
+/// The outcome of an operation.
+pub type Result<T> = std::result::Result<T, AdminError>;
+
+/// How long one barrier or proposal may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Resources in one page: each has at most 256 KiB, and nearly all far less.
+const PAGE: usize = 500;
+
+/// The other nodes.
+#[async_trait]
+pub trait Peers: Send + Sync + 'static {
+    /// Waits until every member has applied `revision`, and returns those that did not confirm it in time.
+    async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId>;
+}
+
+/// One node's administration service. Clones share everything.
+#[derive(Clone)]
+pub struct Admin {
+    log: Arc<dyn MetadataLog>,
+    access: Arc<Access>,
+    peers: Arc<dyn Peers>,
+    work: Shutdown,
+}
+
+impl Admin {
+    /// Starts the service, and its background task until `work` closes.
+    pub fn start(
+        log: Arc<dyn MetadataLog>,
+        access: Arc<Access>,
+        peers: Arc<dyn Peers>,
+        work: Shutdown,
+    ) -> Admin {
+        let admin = Admin {
+            log,
+            access,
+            peers,
+            work,
+        };
+        let maintain = admin
+            .work
+            .token()
+            .run_until_cancelled_owned(admin.clone().maintain());
+        drop(admin.work.spawn("maintain authentication", maintain));
+        admin
+    }
+
+    /// A page of the resources of one kind, redacted, after the name `after`.
+    pub async fn list<K: Kind>(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+    ) -> Result<Vec<Stored<K::Body>>> {
+        let page = self.read(principal, |view| {
+            Ok(resource::list::<K>(view, "", after, PAGE)?)
+        });
+        let redact = |stored: Stored<K::Body>| Stored {
+            body: K::redact(stored.body),
+            ..stored
+        };
+        Ok(page.await?.into_iter().map(redact).collect())
+    }
+
+    /// A linearizable read.
+    async fn read<T>(
+        &self,
+        principal: &Principal,
+        query: impl FnOnce(&dyn MetadataView) -> Result<T>,
+    ) -> Result<T> {
+        principal.authorize()?;
+        self.log.barrier(deadline()).await?;
+        log::read(&*self.log, |view| Ok(query(view)))?
+    }
+}
+
+fn deadline() -> Instant {
+    Instant::now() + TIMEOUT
+}

@@ -1,0 +1,207 @@
+//! Appends the events of an accepted command, and applies retention.
+
+use oci::{Digest, RepositoryName, Tag};
+
+use super::{ApplyError, Scope};
+use crate::command::{Command, SetNodeState};
+use crate::event::{self, Event, EventChain};
+use crate::feature_level::RESOURCES_LEVEL;
+use crate::ids::LogTime;
+use crate::key::{self, Table};
+use crate::record::{ClusterRecord, RepositoryStateRecord};
+use crate::response::{CollectedManifest, Response};
+
+/// How many events one tick may remove. Other entries remove at most one more than they add.
+const REMOVED_PER_TICK: usize = 1000;
+
+pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
+    let command = &scope.entry.command;
+    let events = match response {
+        Response::Rejected(_) => return Ok(()),
+        Response::ManifestsCollected(manifests) => collected(scope, manifests)?,
+        _ => {
+            Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
+        }
+    };
+    let is_tick = matches!(command, Command::Tick(_));
+    if events.is_empty() && !is_tick {
+        return Ok(());
+    }
+    // Below this level some node would not write them, and the states would differ.
+    let cluster: Option<ClusterRecord> = scope.load(&key::single(Table::Cluster))?;
+    if cluster.is_none_or(|cluster| cluster.feature_level < RESOURCES_LEVEL) {
+        return Ok(());
+    }
+    let before = event::chain(scope.state)?;
+    let mut chain = before.clone();
+    let budget = if is_tick {
+        REMOVED_PER_TICK
+    } else {
+        events.len() + 1
+    };
+    for event in events {
+        append(scope, &mut chain, event);
+    }
+    trim(scope, &mut chain, budget)?;
+    if chain != before {
+        scope.save(key::single(Table::EventChain), &chain);
+    }
+    Ok(())
+}
+
+fn append(scope: &mut Scope<'_, '_>, chain: &mut EventChain, event: Event) {
+    chain.last += 1;
+    let mut event = Event {
+        sequence: chain.last,
+        revision: scope.at.0,
+        unix_ms: scope.entry.proposed_at.0,
+        log_time_ms: scope.now.0,
+        principal: scope.entry.subject.clone(),
+        node: scope.entry.request.map_or(0, |request| request.node.0),
+        ..event
+    };
+    event.hash = event::hash(&chain.last_hash, &event);
+    chain.last_hash = event.hash.clone();
+    scope.save(key::event(chain.last), &event);
+}
+
+fn trim(
+    scope: &mut Scope<'_, '_>,
+    chain: &mut EventChain,
+    budget: usize,
+) -> Result<(), ApplyError> {
+    let retention = event::retention(scope.state)?;
+    for _ in 0..budget {
+        if chain.removed == chain.last {
+            break;
+        }
+        let key = key::event(chain.removed + 1);
+        let oldest: Event = scope.load_promised(&key, "the event chain has no gaps")?;
+        let is_expired = LogTime(oldest.log_time_ms).plus_ms(retention.max_age_ms) < scope.now;
+        if !is_expired && chain.last - chain.removed <= retention.max_events {
+            break;
+        }
+        scope.delete(key);
+        chain.removed += 1;
+        chain.removed_hash = oldest.hash;
+    }
+    Ok(())
+}
+
+fn about(action: &str, target: impl ToString, detail: impl ToString) -> Event {
+    Event {
+        action: action.to_owned(),
+        target: target.to_string(),
+        detail: detail.to_string(),
+        ..Event::default()
+    }
+}
+
+fn content(action: &str, name: &RepositoryName, digest: Option<&Digest>, tags: &[Tag]) -> Event {
+    Event {
+        digest: digest.map(Digest::to_string).unwrap_or_default(),
+        tags: tags.iter().map(Tag::to_string).collect(),
+        ..about(action, name, "")
+    }
+}
+
+fn collected(
+    scope: &Scope<'_, '_>,
+    manifests: &[CollectedManifest],
+) -> Result<Vec<Event>, ApplyError> {
+    let event = |manifest: &CollectedManifest| {
+        let repository: RepositoryStateRecord = scope.load_promised(
+            &key::repository_state(manifest.repository),
+            "every repository with content has a state",
+        )?;
+        let digest = Some(&manifest.digest);
+        Ok(content("manifest.collect", &repository.name, digest, &[]))
+    };
+    manifests.iter().map(event).collect()
+}
+
+fn of_content(command: &Command, response: &Response) -> Option<Event> {
+    let one = std::slice::from_ref::<Tag>;
+    Some(match (command, response) {
+        (Command::CommitBlob(c), _) => content("blob.push", &c.repository, Some(&c.digest), &[]),
+        (Command::MountBlob(c), _) => Event {
+            detail: c.from.iter().map(|from| format!("from {from}")).collect(),
+            ..content("blob.mount", &c.repository, Some(&c.digest), &[])
+        },
+        (Command::UnlinkBlob(c), _) => content("blob.delete", &c.repository, Some(&c.digest), &[]),
+        (Command::PutManifest(c), _) => {
+            content("manifest.push", &c.repository, Some(&c.digest), &c.tags)
+        }
+        (Command::DeleteManifest(c), _) => {
+            content("manifest.delete", &c.repository, Some(&c.digest), &[])
+        }
+        (Command::DeleteTag(c), _) => content("tag.delete", &c.repository, None, one(&c.tag)),
+        (Command::RestoreManifest(c), Response::ManifestRestored { tags }) => {
+            content("manifest.restore", &c.repository, Some(&c.digest), tags)
+        }
+        (Command::RestoreTag(c), Response::TagRestored { digest, .. }) => {
+            content("tag.restore", &c.repository, Some(digest), one(&c.tag))
+        }
+        _ => return None,
+    })
+}
+
+/// Lists every command, so that a new one does not compile until it is audited or declared bookkeeping.
+fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
+    Some(match command {
+        Command::PutResource(c) => about(&format!("{}.put", c.kind), &c.name, &c.summary),
+        Command::DeleteResource(c) => about(&format!("{}.delete", c.kind), &c.name, ""),
+        Command::RecordEvent(c) => about(&c.action, &c.target, &c.detail),
+        Command::SetReplication(c) => {
+            let detail = format!("{} copies, {} to write", c.copies, c.write_copies);
+            about("replication.set", "", detail)
+        }
+        Command::SetPlacementRules(c) => about("placement.set", "", format!("{} rules", c.rules.len())),
+        Command::PauseGc(c) => about("gc.pause", "", &c.reason),
+        Command::ResumeGc => about("gc.resume", "", ""),
+        Command::DeleteBlobs(_) => match response {
+            Response::BlobsDeleted(done) if !done.digests.is_empty() => {
+                let detail = format!("{} blobs, {} bytes", done.digests.len(), done.blob_bytes);
+                about("gc.delete", "", detail)
+            }
+            _ => return None,
+        },
+        Command::SetNodeState(c) => about("node.state", c.node, node_state(c)),
+        Command::RemoveNode(c) => about("node.remove", c.node, ""),
+        Command::RedeemToken(c) => about("node.join", &c.address, ""),
+        Command::RecoverCluster(c) => about("cluster.recover", c.survivor, ""),
+        // Audited by `of_content` and `collected`.
+        Command::CommitBlob(_)
+        | Command::MountBlob(_)
+        | Command::UnlinkBlob(_)
+        | Command::PutManifest(_)
+        | Command::DeleteManifest(_)
+        | Command::DeleteTag(_)
+        | Command::RestoreManifest(_)
+        | Command::RestoreTag(_)
+        | Command::CollectManifests(_)
+        // Bookkeeping.
+        | Command::InitializeCluster(_)
+        | Command::RegisterNode(_)
+        | Command::RaiseFeatureLevel(_)
+        | Command::OpenTickets(_)
+        | Command::RenewTickets(_)
+        | Command::CloseTickets(_)
+        | Command::TouchBlob(_)
+        | Command::AddPlacements(_)
+        | Command::DropPlacement(_)
+        | Command::ReportLost(_)
+        | Command::RecountLinks(_)
+        | Command::Tick(_)
+        | Command::GcStep(_) => return None,
+    })
+}
+
+fn node_state(command: &SetNodeState) -> &'static str {
+    match (command.is_down, command.is_draining) {
+        (Some(true), _) => "down",
+        (_, Some(true)) => "draining",
+        (None, Some(false)) => "not draining",
+        _ => "up",
+    }
+}

@@ -1,0 +1,76 @@
+//! Resources, and the rule that writes need a principal once authentication is on.
+
+use proto::record::Resource;
+
+use super::{Refusal, Scope};
+use crate::command::{Command, DeleteResource, PutResource};
+use crate::ids::LogIndex;
+use crate::key::{self, Table};
+use crate::record::RevisionRecord;
+use crate::resource::{ABSENT, is_login_required};
+use crate::response::{Rejection, Response};
+
+pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutResource) -> Result<Response, Refusal> {
+    scope.cluster()?;
+    let key = key::resource(&command.kind, &command.name);
+    let before = load_expected(scope, &key, command.expected)?;
+    let record = Resource {
+        created: before.map_or(scope.at.0, |before| before.created),
+        revision: scope.at.0,
+        in_backups: command.in_backups,
+        body: command.body.clone(),
+    };
+    scope.save(key, &record);
+    Ok(changed(scope))
+}
+
+pub(super) fn delete(
+    scope: &mut Scope<'_, '_>,
+    command: &DeleteResource,
+) -> Result<Response, Refusal> {
+    let key = key::resource(&command.kind, &command.name);
+    load_expected(scope, &key, command.expected)?
+        .ok_or(Rejection::StaleResource { current: ABSENT })?;
+    scope.delete(key);
+    Ok(changed(scope))
+}
+
+fn load_expected(
+    scope: &Scope<'_, '_>,
+    key: &[u8],
+    expected: Option<LogIndex>,
+) -> Result<Option<Resource>, Refusal> {
+    let stored: Option<Resource> = scope.load(key)?;
+    let current = stored
+        .as_ref()
+        .map_or(ABSENT, |stored| LogIndex(stored.revision));
+    if expected.is_some_and(|expected| expected != current) {
+        return Err(Rejection::StaleResource { current }.into());
+    }
+    Ok(stored)
+}
+
+fn changed(scope: &mut Scope<'_, '_>) -> Response {
+    let record = RevisionRecord {
+        changed_at: scope.at,
+    };
+    scope.save(key::single(Table::ResourceRevision), &record);
+    Response::Done
+}
+
+/// A node that has not applied `auth enable` yet admits writes without a principal. Log order stops them here.
+pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
+    let is_client_write = matches!(
+        scope.entry.command,
+        Command::CommitBlob(_)
+            | Command::MountBlob(_)
+            | Command::UnlinkBlob(_)
+            | Command::PutManifest(_)
+            | Command::DeleteManifest(_)
+            | Command::DeleteTag(_)
+    );
+    if is_client_write && scope.entry.subject.is_empty() && is_login_required(scope.state)? {
+        return Err(Rejection::LoginRequired.into());
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+use crate::backup::tests::carry_over;
+use crate::command::{Command, Precondition, PutManifest, RaiseFeatureLevel, RecordEvent};
+use crate::entry::Entry;
+use crate::event::{self, ChainFault, Event, EventRetention};
+use crate::ids::{LogIndex, Timestamp};
+use crate::resource::{self, ABSENT, Kind, LoginRequired, SINGLETON};
+use crate::response::{Rejection, Response};
+use crate::testing::{World, digest, manifest, tag, upgraded};
+use crate::view::MetadataView as _;
+use crate::{codec, key, query};
+
+struct Note<const KEPT: bool>;
+
+impl<const KEPT: bool> Kind for Note<KEPT> {
+    type Body = String;
+    const NAME: &'static str = if KEPT { "note" } else { "scratch" };
+    const IN_BACKUPS: bool = KEPT;
+
+    fn redact(_: String) -> String {
+        "redacted".to_owned()
+    }
+
+    fn summary(body: &String) -> String {
+        body.clone()
+    }
+}
+
+fn note(name: &str, expected: Option<LogIndex>) -> Command {
+    resource::put::<Note<true>>(name, "secret".to_owned(), expected).unwrap()
+}
+
+fn world() -> World {
+    let mut world = World::new();
+    for node in query::nodes(&world.view).unwrap() {
+        world.done(upgraded(node.node.0, 3));
+    }
+    world.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 3 }));
+    world
+}
+
+fn by(world: &mut World, subject: &str, command: Command) -> Response {
+    let entry = Entry {
+        proposed_at: Timestamp(7),
+        subject: subject.to_owned(),
+        request: None,
+        command,
+    };
+    let decoded = codec::decode_entry(codec::encode_entry(&entry)).unwrap();
+    assert_eq!(decoded, entry);
+    world.enter(&entry).response
+}
+
+fn events(world: &World) -> Vec<Event> {
+    let chain = event::chain(&world.view).unwrap();
+    let get = |sequence| event::get(&world.view, sequence).unwrap().unwrap();
+    (chain.removed + 1..=chain.last).map(get).collect()
+}
+
+#[test]
+fn a_resource_changes_only_from_its_expected_revision() {
+    let mut world = world();
+    world.done(note("a", Some(ABSENT)));
+    let first = world.view.applied();
+    let stale = Rejection::StaleResource { current: first };
+    assert_eq!(world.rejected(note("a", Some(ABSENT))), stale);
+    let delete = |expected| resource::delete::<Note<true>>("a", expected);
+    assert_eq!(world.rejected(delete(Some(LogIndex(1)))), stale);
+    world.done(note("a", Some(first)));
+    let stored = resource::get::<Note<true>>(&world.view, "a")
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        (stored.created, stored.revision),
+        (first, world.view.applied())
+    );
+    assert_eq!(resource::revision(&world.view).unwrap(), stored.revision);
+    assert_eq!(by(&mut world, "", delete(None)), Response::Done);
+    let absent = Rejection::StaleResource { current: ABSENT };
+    assert_eq!(world.rejected(delete(None)), absent);
+}
+
+#[test]
+fn a_backup_has_the_events_and_the_kinds_that_ask_for_it() {
+    let mut world = world();
+    world.done(note("a", None));
+    world.done(resource::put::<Note<false>>("a", String::new(), None).unwrap());
+    let restored = World {
+        view: carry_over(&world.view),
+    };
+    assert!(
+        resource::get::<Note<true>>(&restored.view, "a")
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(
+        resource::get::<Note<false>>(&restored.view, "a").unwrap(),
+        None
+    );
+    assert_eq!(events(&restored), events(&world));
+}
+
+#[test]
+fn accepted_changes_are_events_with_their_principal_and_without_secrets() {
+    let mut old = World::new();
+    old.push_blob("a", "layer");
+    assert_eq!(events(&old), [], "nodes of level 2 write none");
+
+    let mut world = world();
+    world.push_blob("a", "layer");
+    let push = |layer| Command::PutManifest(manifest("a", "image", &[layer], &["v1"]));
+    by(&mut world, "user:ann", push("missing"));
+    by(&mut world, "user:ann", push("layer"));
+    by(&mut world, "clusterctl", note("n", None));
+    let action = RecordEvent {
+        action: "member.add".to_owned(),
+        target: "4".to_owned(),
+        detail: "voter".to_owned(),
+    };
+    by(&mut world, "clusterctl", Command::RecordEvent(action));
+    let line = |e: &Event| {
+        format!(
+            "{} {} {} {:?} {}",
+            e.principal, e.action, e.target, e.tags, e.detail
+        )
+    };
+    let events = events(&world);
+    assert_eq!(events[0].action, "blob.push");
+    assert_eq!(
+        events[1..].iter().map(line).collect::<Vec<_>>(),
+        [
+            "user:ann manifest.push a [\"v1\"] ",
+            "clusterctl note.put n [] redacted",
+            "clusterctl member.add 4 [] voter",
+        ]
+    );
+    assert_eq!(events[1].digest, digest("image").to_string());
+}
+
+#[test]
+fn retention_bounds_the_table_by_count_and_age() {
+    let mut world = world();
+    for _ in 0..10 {
+        world.done(note("a", None));
+    }
+    let retention = EventRetention {
+        max_events: 4,
+        max_age_ms: 60_000,
+    };
+    world.done(resource::put::<EventRetention>(SINGLETON, retention, None).unwrap());
+    world.pass_ms(50_000);
+    world.done(note("a", None));
+    let sequences =
+        |world: &World| Vec::from_iter(events(world).iter().map(|event| event.sequence));
+    assert_eq!(sequences(&world), [9, 10, 11, 12]);
+    world.pass_ms(20_000);
+    assert_eq!(sequences(&world), [12]);
+}
+
+#[test]
+fn verification_names_the_event_that_was_removed_or_altered() {
+    for sequence in 1..=3 {
+        let forged = |mut event: Event| {
+            event.principal = "user:else".to_owned();
+            prost::Message::encode_to_vec(&event)
+        };
+        let mut world = world();
+        (0..3).for_each(|_| world.done(note("a", None)));
+        assert_eq!(event::verify(&world.view).unwrap(), None);
+        for (value, fault) in [
+            (
+                event::get(&world.view, sequence).unwrap().map(forged),
+                ChainFault::Altered(sequence),
+            ),
+            (Some(vec![0xff]), ChainFault::Altered(sequence)),
+            (None, ChainFault::Missing(sequence)),
+        ] {
+            let applied = world.view.applied();
+            world
+                .view
+                .commit([(key::event(sequence), value)].into(), applied);
+            assert_eq!(event::verify(&world.view).unwrap(), Some(fault));
+        }
+    }
+}
+
+#[test]
+fn a_write_without_a_principal_is_rejected_after_auth_is_enabled() {
+    let mut world = world();
+    world.done(resource::put::<LoginRequired>(SINGLETON, LoginRequired {}, None).unwrap());
+    let push = Command::PutManifest(manifest("a", "image", &[], &["v1"]));
+    let refused = Response::Rejected(Rejection::LoginRequired);
+    assert_eq!(by(&mut world, "", push.clone()), refused);
+    assert_eq!(by(&mut world, "anonymous", push), Response::ManifestPut);
+}
+
+#[test]
+fn a_create_only_push_moves_no_tag() {
+    let mut world = world();
+    let mut push = |body, tags: &[&str], inner| {
+        let put = PutManifest {
+            precondition: Precondition::CreateOnly(Box::new(inner)),
+            ..manifest("a", body, &[], tags)
+        };
+        by(&mut world, "robot:ci", Command::PutManifest(put))
+    };
+    for _ in 0..2 {
+        assert_eq!(
+            push("one", &["v1"], Precondition::None),
+            Response::ManifestPut
+        );
+    }
+    let denied = Response::Rejected(Rejection::OverwriteDenied(tag("v1")));
+    assert_eq!(push("two", &["v2", "v1"], Precondition::None), denied);
+    let failed = Response::Rejected(Rejection::PreconditionFailed { current: None });
+    assert_eq!(push("two", &["v2"], Precondition::Exists), failed);
+    assert_eq!(world.tag_of("a", "v2"), None);
+}

@@ -1,0 +1,89 @@
+//! Of resources and events.
+
+use bytes::Bytes;
+use proto::record::Resource;
+
+use super::stored;
+use crate::command::{Command, Precondition, PutManifest, RecordEvent};
+use crate::event::{self, Event, EventChain, EventRetention};
+use crate::ids::LogIndex;
+use crate::resource;
+use crate::response::{Rejection, Response};
+use crate::testing::{manifest, tag};
+
+pub(super) fn commands() -> Vec<(&'static str, Command)> {
+    let expected = Some(LogIndex(7));
+    let put = resource::put::<EventRetention>("n", event::DEFAULT_RETENTION, expected);
+    let record = RecordEvent {
+        action: "a".to_owned(),
+        target: "t".to_owned(),
+        detail: "d".to_owned(),
+    };
+    let create_only = PutManifest {
+        precondition: Precondition::CreateOnly(Box::new(Precondition::Absent)),
+        ..manifest("a", "m", &[], &["v1"])
+    };
+    vec![
+        ("put_resource", put.unwrap()),
+        (
+            "delete_resource",
+            resource::delete::<EventRetention>("n", expected),
+        ),
+        ("record_event", Command::RecordEvent(record)),
+        (
+            "put_manifest_create_only",
+            Command::PutManifest(create_only),
+        ),
+    ]
+}
+
+pub(super) fn responses() -> Vec<(&'static str, Response)> {
+    let rejections = [
+        (
+            "stale_resource",
+            Rejection::StaleResource {
+                current: LogIndex(7),
+            },
+        ),
+        ("login_required", Rejection::LoginRequired),
+        ("overwrite_denied", Rejection::OverwriteDenied(tag("v1"))),
+    ];
+    rejections
+        .map(|(name, rejection)| (name, Response::Rejected(rejection)))
+        .into()
+}
+
+pub(super) fn records() -> Vec<(&'static str, Vec<u8>)> {
+    let resource = Resource {
+        created: 1,
+        revision: 2,
+        in_backups: true,
+        body: Bytes::from_static(b"b"),
+    };
+    let mut event = Event {
+        sequence: 1,
+        revision: 2,
+        unix_ms: 3,
+        log_time_ms: 4,
+        principal: "p".to_owned(),
+        node: 5,
+        action: "a".to_owned(),
+        target: "t".to_owned(),
+        digest: "g".to_owned(),
+        tags: vec!["v1".to_owned()],
+        detail: "d".to_owned(),
+        ..Event::default()
+    };
+    event.hash = event::hash(b"previous", &event);
+    let chain = EventChain {
+        removed: 1,
+        removed_hash: Bytes::from_static(b"r"),
+        last: 2,
+        last_hash: Bytes::from_static(b"l"),
+    };
+    vec![
+        ("resource", stored(&[], &resource)),
+        ("event", stored(&[], &event)),
+        ("event_chain", stored(&[], &chain)),
+    ]
+}

@@ -1,0 +1,108 @@
+//! The event table: every change in log order, hash-chained and bounded. Only `apply` writes it.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
+
+use crate::codec::Record;
+use crate::key::{self, Table};
+use crate::resource::{self, Invalid, Kind, SINGLETON};
+use crate::scan;
+use crate::view::{MetadataView, ViewError};
+
+pub use proto::record::{Event, EventChain, EventRetention};
+
+/// Applies until an operator sets another. `apply` uses it, so a change needs a feature level.
+pub const DEFAULT_RETENTION: EventRetention = EventRetention {
+    max_events: 250_000,
+    max_age_ms: 400 * 86_400_000,
+};
+
+const MAX_EVENTS: u64 = 100_000_000;
+
+impl Kind for EventRetention {
+    type Body = EventRetention;
+    const NAME: &'static str = "audit-retention";
+
+    fn validate(_name: &str, body: &EventRetention) -> Result<(), Invalid> {
+        if !(1..=MAX_EVENTS).contains(&body.max_events) || body.max_age_ms < 1000 {
+            return Err(Invalid(format!(
+                "retention must keep 1 to {MAX_EVENTS} events, for at least a second"
+            )));
+        }
+        Ok(())
+    }
+
+    fn redact(body: EventRetention) -> EventRetention {
+        body
+    }
+
+    fn summary(body: &EventRetention) -> String {
+        format!("{} events, {} s", body.max_events, body.max_age_ms / 1000)
+    }
+}
+
+/// The active retention.
+pub fn retention(view: &dyn MetadataView) -> Result<EventRetention, ViewError> {
+    let stored = resource::get::<EventRetention>(view, SINGLETON)?;
+    Ok(stored.map_or(DEFAULT_RETENTION, |stored| stored.body))
+}
+
+/// Both ends of the table.
+pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
+    Ok(scan::load(view, &key::single(Table::EventChain))?.unwrap_or_default())
+}
+
+/// One event, unless retention removed it.
+pub fn get(view: &dyn MetadataView, sequence: u64) -> Result<Option<Event>, ViewError> {
+    scan::load(view, &key::event(sequence))
+}
+
+/// The hash that `event` must have after an event with the hash `previous`.
+pub(crate) fn hash(previous: &[u8], event: &Event) -> Bytes {
+    let unhashed = Event {
+        hash: Bytes::new(),
+        ..event.clone()
+    };
+    let hasher = Sha256::new_with_prefix(previous).chain_update(unhashed.encode_to_vec());
+    Bytes::copy_from_slice(&hasher.finalize())
+}
+
+/// The first place at which the chain is broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChainFault {
+    /// An event was deleted.
+    #[error("event {0} is missing")]
+    Missing(u64),
+    /// An event was changed or inserted.
+    #[error("event {0} was altered")]
+    Altered(u64),
+}
+
+/// Recomputes every hash.
+pub fn verify(view: &dyn MetadataView) -> Result<Option<ChainFault>, ViewError> {
+    let chain = chain(view)?;
+    let (mut last, mut previous) = (chain.removed, chain.removed_hash);
+    let mut fault = None;
+    view.scan(&key::table(Table::Event), None, &mut |key, value| {
+        last += 1;
+        fault = match <Event as Record>::decode(key, value) {
+            _ if *key > *key::event(last) => Some(ChainFault::Missing(last)),
+            Ok(event) if event.hash == hash(&previous, &event) && last <= chain.last => {
+                previous = event.hash;
+                return ControlFlow::Continue(());
+            }
+            _ => Some(ChainFault::Altered(last)),
+        };
+        ControlFlow::Break(())
+    })?;
+    Ok(fault.or_else(|| {
+        if last < chain.last {
+            Some(ChainFault::Missing(last + 1))
+        } else {
+            (previous != chain.last_hash).then_some(ChainFault::Altered(last))
+        }
+    }))
+}

@@ -1,0 +1,158 @@
+//! Typed, named resources: users, grants, secrets and other settings of the cluster.
+//!
+//! `apply` stores their bodies unread, so a new [`Kind`] needs no new command, table or codec.
+
+use prost::Message;
+use proto::record as pb;
+
+use crate::codec::CodecError;
+use crate::command::{Command, DeleteResource, PutResource};
+use crate::feature_level::RESOURCES_LEVEL;
+use crate::ids::LogIndex;
+use crate::key::{self, Reader, Table};
+use crate::record::RevisionRecord;
+use crate::scan;
+use crate::view::{MetadataView, ViewError};
+
+pub use pb::LoginRequired;
+
+/// The longest name of a resource.
+pub const MAX_NAME_BYTES: usize = 1024;
+/// The largest body of a resource.
+pub const MAX_BODY_BYTES: usize = 256 * 1024;
+/// The name of the only resource of a kind that has one for the whole cluster.
+pub const SINGLETON: &str = "cluster";
+/// The revision of a resource that does not exist.
+pub const ABSENT: LogIndex = LogIndex(0);
+
+/// Why a resource is refused, in words for whoever wrote it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(pub String);
+
+/// A type of resource. It is implemented by the resource's protobuf message, or by a wrapper of it.
+pub trait Kind {
+    /// The stored message.
+    type Body: Message + Default;
+    /// Part of every key and event; never changes.
+    const NAME: &'static str;
+    /// The feature level at which every node acts on this kind.
+    const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
+    /// Whether backups contain it.
+    const IN_BACKUPS: bool = true;
+
+    /// Runs before a resource is proposed.
+    fn validate(_name: &str, _body: &Self::Body) -> Result<(), Invalid> {
+        Ok(())
+    }
+
+    /// Removes secrets and their hashes before a resource is shown.
+    fn redact(body: Self::Body) -> Self::Body;
+
+    /// Describes a redacted body for the audit log.
+    fn summary(_body: &Self::Body) -> String {
+        String::new()
+    }
+}
+
+impl Kind for LoginRequired {
+    type Body = LoginRequired;
+    const NAME: &'static str = "auth";
+
+    fn redact(body: LoginRequired) -> LoginRequired {
+        body
+    }
+}
+
+/// A resource as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored<B> {
+    /// Unique within its kind.
+    pub name: String,
+    /// The entry that created it.
+    pub created: LogIndex,
+    /// The entry that last wrote it.
+    pub revision: LogIndex,
+    /// Its content.
+    pub body: B,
+}
+
+/// The command that writes a resource, if its revision is still `expected`.
+pub fn put<K: Kind>(
+    name: &str,
+    body: K::Body,
+    expected: Option<LogIndex>,
+) -> Result<Command, Invalid> {
+    K::validate(name, &body)?;
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > MAX_BODY_BYTES {
+        return Err(Invalid(format!(
+            "a {} needs a name of 1 to {MAX_NAME_BYTES} bytes and may have {MAX_BODY_BYTES} bytes",
+            K::NAME
+        )));
+    }
+    Ok(Command::PutResource(PutResource {
+        kind: K::NAME.to_owned(),
+        name: name.to_owned(),
+        expected,
+        body: body.encode_to_vec().into(),
+        summary: K::summary(&K::redact(body)),
+        in_backups: K::IN_BACKUPS,
+        feature_level: K::FEATURE_LEVEL,
+    }))
+}
+
+/// The command that deletes a resource, if its revision is still `expected`.
+pub fn delete<K: Kind>(name: &str, expected: Option<LogIndex>) -> Command {
+    Command::DeleteResource(DeleteResource {
+        kind: K::NAME.to_owned(),
+        name: name.to_owned(),
+        expected,
+    })
+}
+
+/// One resource.
+pub fn get<K: Kind>(
+    view: &dyn MetadataView,
+    name: &str,
+) -> Result<Option<Stored<K::Body>>, ViewError> {
+    let key = key::resource(K::NAME, name);
+    let value = view.get(&key)?;
+    Ok(value.map(|value| decode(&key, &value)).transpose()?)
+}
+
+/// Up to `limit` resources whose names start with `prefix`, in byte order, after the name `after`.
+pub fn list<K: Kind>(
+    view: &dyn MetadataView,
+    prefix: &str,
+    after: Option<&str>,
+    limit: usize,
+) -> Result<Vec<Stored<K::Body>>, ViewError> {
+    let prefix = key::resource(K::NAME, prefix);
+    let after = after.map(|after| key::resource(K::NAME, after));
+    scan::page(view, &prefix, after.as_deref(), limit, |key, value| {
+        Ok(Some(decode(key, value)?))
+    })
+}
+
+/// The last entry that changed any resource. Whatever was derived from resources holds while this stays the same.
+pub fn revision(view: &dyn MetadataView) -> Result<LogIndex, ViewError> {
+    let record: Option<RevisionRecord> = scan::load(view, &key::single(Table::ResourceRevision))?;
+    Ok(record.map_or(ABSENT, |record| record.changed_at))
+}
+
+/// Whether authentication is on.
+pub fn is_login_required(view: &dyn MetadataView) -> Result<bool, ViewError> {
+    scan::exists(view, &key::resource(LoginRequired::NAME, SINGLETON))
+}
+
+fn decode<B: Message + Default>(key: &[u8], value: &[u8]) -> Result<Stored<B>, CodecError> {
+    let mut parts = Reader::new(Table::Resource, key)?;
+    parts.counted_text()?;
+    let record = pb::Resource::decode(value)?;
+    Ok(Stored {
+        name: parts.text()?.to_owned(),
+        created: LogIndex(record.created),
+        revision: LogIndex(record.revision),
+        body: B::decode(record.body)?,
+    })
+}

@@ -1,0 +1,280 @@
+//! `[auth]`, `[ldap]` and `[token_server]`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use access::{AccessOptions, LdapOptions, TokenServerOptions};
+use serde::{Deserialize, Serialize};
+
+use super::RawConfig;
+use super::check::{ConfigError, invalid};
+use super::values::{self, file};
+
+/// `[auth]`
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AuthSection {
+    /// What `WWW-Authenticate` asks for.
+    #[serde(deserialize_with = "values::choice")]
+    pub challenge: Challenge,
+    /// How long a bearer token is valid.
+    #[serde(deserialize_with = "values::millis")]
+    pub token_lifetime_ms: u64,
+    /// For each principal on this node; 0: unlimited.
+    pub requests_per_second: u32,
+    /// Users with bcrypt hashes; empty: none.
+    pub htpasswd_file: PathBuf,
+    /// Their role on every repository, besides their grants; `none`: only grants.
+    pub htpasswd_role: String,
+    /// Further CAs for OIDC issuers.
+    pub oidc_ca_file: PathBuf,
+}
+
+impl Default for AuthSection {
+    fn default() -> Self {
+        AuthSection {
+            challenge: Challenge::Bearer,
+            token_lifetime_ms: 300_000,
+            requests_per_second: 0,
+            htpasswd_file: PathBuf::new(),
+            htpasswd_role: "none".into(),
+            oidc_ca_file: PathBuf::new(),
+        }
+    }
+}
+
+/// How a client is asked to log in. Both kinds of credentials are always accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Challenge {
+    /// The Docker token flow.
+    Bearer,
+    /// A password with every request. Clients then cannot pull anonymously.
+    Basic,
+}
+
+/// `[ldap]`
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LdapSection {
+    /// `ldaps://HOST` or `ldap://HOST`; empty: no LDAP.
+    pub url: String,
+    /// Upgrade an `ldap://` connection to TLS.
+    #[serde(deserialize_with = "values::flag")]
+    pub starttls: bool,
+    /// CAs instead of the system's.
+    pub ca_file: PathBuf,
+    /// The account that searches; empty: anonymous.
+    pub bind_dn: String,
+    /// Its password.
+    pub bind_password_file: PathBuf,
+    /// Where users are.
+    pub user_base: String,
+    /// Finds one user by `{user}`.
+    pub user_filter: String,
+    /// Where groups are; empty: no groups.
+    pub group_base: String,
+    /// Finds a user's groups by `{dn}` or `{user}`.
+    pub group_filter: String,
+    /// For one whole login.
+    #[serde(deserialize_with = "values::millis")]
+    pub timeout_ms: u64,
+    /// How long a successful login is remembered.
+    #[serde(deserialize_with = "values::millis")]
+    pub cache_ms: u64,
+}
+
+impl Default for LdapSection {
+    fn default() -> Self {
+        LdapSection {
+            url: String::new(),
+            starttls: false,
+            ca_file: PathBuf::new(),
+            bind_dn: String::new(),
+            bind_password_file: PathBuf::new(),
+            user_base: String::new(),
+            user_filter: "(uid={user})".into(),
+            group_base: String::new(),
+            group_filter: "(|(member={dn})(uniqueMember={dn})(memberUid={user}))".into(),
+            timeout_ms: 5_000,
+            cache_ms: 60_000,
+        }
+    }
+}
+
+/// `[token_server]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TokenServerSection {
+    /// Where clients get tokens; empty: from the nodes.
+    pub realm: String,
+    /// The tokens' audience.
+    pub service: String,
+    /// The tokens' issuer.
+    pub issuer: String,
+    /// Certificates that sign tokens, or issue the certificates that do.
+    pub certificates_file: PathBuf,
+    /// Keys that sign tokens.
+    pub jwks_file: PathBuf,
+}
+
+pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
+    let auth = &raw.auth;
+    // Docker takes any token to last a minute, and a signing key outlives its rotation by a day.
+    if !(60_000..=12 * 3_600_000).contains(&auth.token_lifetime_ms) {
+        return invalid(
+            "auth",
+            "token_lifetime_ms",
+            "must be from 1 minute to 12 hours",
+        );
+    }
+    let htpasswd_role = match auth.htpasswd_role.trim().parse() {
+        _ if auth.htpasswd_role.trim().eq_ignore_ascii_case("none") => None,
+        Ok(_) if file(&auth.htpasswd_file).is_none() => {
+            return invalid("auth", "htpasswd_role", "needs auth.htpasswd_file");
+        }
+        Ok(role) => Some(role),
+        Err(error) => return invalid("auth", "htpasswd_role", format!("{error}, or none")),
+    };
+    let options = AccessOptions {
+        token_lifetime: Duration::from_millis(auth.token_lifetime_ms),
+        requests_per_second: auth.requests_per_second,
+        htpasswd_file: file(&auth.htpasswd_file),
+        htpasswd_role,
+        oidc_ca_file: file(&auth.oidc_ca_file),
+        certificate_login: raw.tls.client_certificate_login,
+        ldap: ldap(&raw.ldap)?,
+        token_server: token_server(&raw.token_server)?,
+    };
+    if options.token_server.is_some() && auth.challenge == Challenge::Basic {
+        return invalid(
+            "auth",
+            "challenge",
+            "must be \"bearer\" with a token server",
+        );
+    }
+    let has_secret = file(&raw.grpc.authorities_file).is_none();
+    let needs_key = !options.sources().is_empty() || !raw.acme.domains.is_empty();
+    match (has_secret, file(&raw.cluster.encryption_key_file)) {
+        (true, Some(_)) => invalid(
+            "cluster",
+            "encryption_key_file",
+            "applies only with an external CA (grpc.authorities_file)",
+        ),
+        (false, None) if needs_key => invalid(
+            "cluster",
+            "encryption_key_file",
+            "is required for logins and ACME with an external CA; create one with `clusterctl certs new --out FILE`",
+        ),
+        _ => Ok(options),
+    }
+}
+
+/// A section that is filled in only partly is an error: the registry must not start open by mistake.
+fn ldap(section: &LdapSection) -> Result<Option<LdapOptions>, ConfigError> {
+    if *section == LdapSection::default() {
+        return Ok(None);
+    }
+    let url = section.url.trim().to_lowercase();
+    let uri = url.parse::<http::Uri>().ok().filter(|_| !url.contains('@'));
+    match uri.as_ref().and_then(http::Uri::scheme_str) {
+        Some("ldaps") if section.starttls => {
+            return invalid("ldap", "starttls", "applies only to ldap://");
+        }
+        Some("ldap" | "ldaps") => {}
+        _ => {
+            return invalid(
+                "ldap",
+                "url",
+                "must be ldaps://HOST[:PORT] or ldap://HOST[:PORT]",
+            );
+        }
+    }
+    if section.user_base.is_empty() {
+        return invalid("ldap", "user_base", "is required");
+    }
+    if !section.user_filter.contains("{user}") || !LdapOptions::is_filter(&section.user_filter) {
+        return invalid(
+            "ldap",
+            "user_filter",
+            "must be an LDAP filter with {user}, such as (uid={user})",
+        );
+    }
+    let names_user = ["{user}", "{dn}"]
+        .iter()
+        .any(|name| section.group_filter.contains(name));
+    if !names_user || !LdapOptions::is_filter(&section.group_filter) {
+        return invalid(
+            "ldap",
+            "group_filter",
+            "must be an LDAP filter with {dn} or {user}, such as (member={dn})",
+        );
+    }
+    let bind = file(&section.bind_password_file).map(|path| (section.bind_dn.clone(), path));
+    if bind.is_none() != section.bind_dn.is_empty() {
+        return invalid(
+            "ldap",
+            "bind_password_file",
+            "must be set together with ldap.bind_dn",
+        );
+    }
+    if section.timeout_ms == 0 {
+        return invalid("ldap", "timeout_ms", "must be at least 1");
+    }
+    Ok(Some(LdapOptions {
+        url,
+        starttls: section.starttls,
+        ca_file: file(&section.ca_file),
+        bind,
+        user_base: section.user_base.clone(),
+        user_filter: section.user_filter.clone(),
+        group_base: Some(section.group_base.clone()).filter(|base| !base.is_empty()),
+        group_filter: section.group_filter.clone(),
+        timeout: Duration::from_millis(section.timeout_ms),
+        cache_time: Duration::from_millis(section.cache_ms),
+    }))
+}
+
+fn token_server(section: &TokenServerSection) -> Result<Option<TokenServerOptions>, ConfigError> {
+    if *section == TokenServerSection::default() {
+        return Ok(None);
+    }
+    // They are quoted in a header.
+    let is_plain = |c: char| (' '..='~').contains(&c) && !"\"\\".contains(c);
+    for (key, text) in [
+        ("realm", &section.realm),
+        ("service", &section.service),
+        ("issuer", &section.issuer),
+    ] {
+        if text.is_empty() || !text.chars().all(is_plain) {
+            return invalid(
+                "token_server",
+                key,
+                "is required, in ASCII without quotes or backslashes",
+            );
+        }
+    }
+    if !values::is_url(&section.realm, &["https", "http"]) {
+        return invalid(
+            "token_server",
+            "realm",
+            "must be a URL such as https://auth.example.com/token",
+        );
+    }
+    let (certificates_file, jwks_file) =
+        (file(&section.certificates_file), file(&section.jwks_file));
+    if certificates_file.is_none() && jwks_file.is_none() {
+        return invalid(
+            "token_server",
+            "certificates_file",
+            "is required unless token_server.jwks_file is set",
+        );
+    }
+    Ok(Some(TokenServerOptions {
+        realm: section.realm.clone(),
+        service: section.service.clone(),
+        issuer: section.issuer.clone(),
+        certificates_file,
+        jwks_file,
+    }))
+}

@@ -1,0 +1,161 @@
+//! `[tls]` and `[acme]`.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use tls::{AcmeOptions, CertificateSource, ChallengeType, TlsOptions};
+
+use super::RawConfig;
+use super::check::{ConfigError, invalid};
+use super::values::{self, file};
+
+/// `[tls]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TlsSection {
+    /// The HTTP port's certificate, then its chain; empty: plain HTTP, or ACME.
+    pub certificate_file: PathBuf,
+    /// Its key.
+    pub key_file: PathBuf,
+    /// The CAs of client certificates; empty: none is requested.
+    pub client_ca_file: PathBuf,
+    /// Refuse clients without a certificate.
+    #[serde(deserialize_with = "values::flag")]
+    pub client_certificate_required: bool,
+    /// A client certificate logs in as the user that its CN names.
+    #[serde(deserialize_with = "values::flag")]
+    pub client_certificate_login: bool,
+}
+
+/// `[acme]`
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AcmeSection {
+    /// The certificate's names; empty: no ACME.
+    #[serde(deserialize_with = "values::list")]
+    pub domains: Vec<String>,
+    /// Agree to the CA's terms of service.
+    #[serde(deserialize_with = "values::flag")]
+    pub accept_terms: bool,
+    /// The account's contact.
+    pub email: String,
+    /// The CA's directory.
+    pub directory_url: String,
+    /// The CA of the directory's own certificate, instead of the system's.
+    pub ca_file: PathBuf,
+    /// How control of the domains is proved.
+    #[serde(deserialize_with = "values::choice")]
+    pub challenge: AcmeChallenge,
+}
+
+impl Default for AcmeSection {
+    fn default() -> Self {
+        AcmeSection {
+            domains: Vec::new(),
+            accept_terms: false,
+            email: String::new(),
+            directory_url: "https://acme-v02.api.letsencrypt.org/directory".into(),
+            ca_file: PathBuf::new(),
+            challenge: AcmeChallenge::TlsAlpn,
+        }
+    }
+}
+
+/// `acme.challenge`
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum AcmeChallenge {
+    /// Port 443 must reach a node's HTTP port.
+    #[serde(rename = "tls-alpn-01")]
+    TlsAlpn,
+    /// Port 80 must reach a node's HTTP port.
+    #[serde(rename = "http-01")]
+    Http,
+}
+
+pub(super) fn check(raw: &RawConfig) -> Result<Option<TlsOptions>, ConfigError> {
+    let section = &raw.tls;
+    let certificate = match (
+        file(&section.certificate_file),
+        file(&section.key_file),
+        acme(&raw.acme)?,
+    ) {
+        (None, None, None) if *section == TlsSection::default() => return Ok(None),
+        (Some(certificate), Some(key), None) => CertificateSource::Files { certificate, key },
+        (None, None, Some(acme)) => CertificateSource::Acme(acme),
+        (_, _, Some(_)) => {
+            return invalid(
+                "acme",
+                "domains",
+                "cannot be combined with tls.certificate_file or tls.key_file",
+            );
+        }
+        (None, _, None) => {
+            return invalid(
+                "tls",
+                "certificate_file",
+                "is required with the other keys of [tls]",
+            );
+        }
+        (Some(_), None, None) => {
+            return invalid("tls", "key_file", "is required with tls.certificate_file");
+        }
+    };
+    let client_ca_file = file(&section.client_ca_file);
+    if client_ca_file.is_none()
+        && (section.client_certificate_required || section.client_certificate_login)
+    {
+        return invalid(
+            "tls",
+            "client_ca_file",
+            "is required for client certificates",
+        );
+    }
+    Ok(Some(TlsOptions {
+        certificate,
+        client_ca_file,
+        client_certificate_required: section.client_certificate_required,
+    }))
+}
+
+fn acme(section: &AcmeSection) -> Result<Option<AcmeOptions>, ConfigError> {
+    if *section == AcmeSection::default() {
+        return Ok(None);
+    }
+    let normalized = |domain: &String| domain.trim().trim_end_matches('.').to_lowercase();
+    let mut domains: Vec<String> = section.domains.iter().map(normalized).collect();
+    domains.sort();
+    domains.dedup();
+    let is_name = |domain: &String| {
+        (1..=253).contains(&domain.len())
+            && domain
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
+    };
+    if !(1..=100).contains(&domains.len()) || !domains.iter().all(is_name) {
+        return invalid(
+            "acme",
+            "domains",
+            "must be 1 to 100 DNS names, without wildcards or ports",
+        );
+    }
+    if !section.accept_terms {
+        return invalid(
+            "acme",
+            "accept_terms",
+            "must be true: ordering a certificate accepts the CA's terms of service",
+        );
+    }
+    if !values::is_url(&section.directory_url, &["https"]) {
+        return invalid("acme", "directory_url", "must be an https URL");
+    }
+    Ok(Some(AcmeOptions {
+        domains,
+        directory_url: section.directory_url.clone(),
+        email: Some(section.email.trim().to_owned()).filter(|email| !email.is_empty()),
+        ca_file: file(&section.ca_file),
+        challenge: match section.challenge {
+            AcmeChallenge::TlsAlpn => ChallengeType::TlsAlpn,
+            AcmeChallenge::Http => ChallengeType::Http,
+        },
+    }))
+}

@@ -1,0 +1,93 @@
+//! The gRPC adapter for the audit log.
+
+use std::time::Duration;
+
+use admin::{Admin, EventFilter};
+use metadata::event::EventRetention;
+use proto::admin as wire;
+use proto::admin::audit_server::{Audit, AuditServer};
+use tonic::{Request, Response};
+
+use super::access::{OPERATOR, Reply};
+use super::status::of_admin;
+
+/// How long a response waits for its event; without a quorum the attempt goes on behind it.
+const RECORD_WAIT: Duration = Duration::from_secs(2);
+
+/// Lets any admin handler record what it did outside the log.
+pub(super) struct Auditor(pub(super) Option<Admin>);
+
+impl Auditor {
+    pub(super) fn of<T>(request: &Request<T>) -> Auditor {
+        Auditor(request.extensions().get().cloned())
+    }
+
+    pub(super) async fn record(&self, action: &str, target: impl ToString, detail: &str) {
+        if let Some(admin) = &self.0 {
+            let _ =
+                tokio::time::timeout(RECORD_WAIT, admin.record(OPERATOR, action, target, detail))
+                    .await;
+        }
+    }
+}
+
+pub(super) struct AuditService(Admin);
+
+pub(super) fn service(admin: Admin) -> AuditServer<AuditService> {
+    AuditServer::new(AuditService(admin))
+}
+
+#[tonic::async_trait]
+impl Audit for AuditService {
+    async fn list(
+        &self,
+        request: Request<wire::ListEventsRequest>,
+    ) -> Reply<wire::ListEventsReply> {
+        let wanted = request.into_inner();
+        let filter = EventFilter {
+            principal: wanted.principal,
+            action: wanted.action,
+            target: wanted.target,
+            since_unix_ms: wanted.since_unix_ms,
+        };
+        let before = Some(wanted.before).filter(|before| *before > 0);
+        let page = self
+            .0
+            .events(OPERATOR, &filter, before, wanted.limit as usize)
+            .await
+            .map_err(of_admin)?;
+        Ok(Response::new(wire::ListEventsReply {
+            events: page.events,
+            next: page.next.unwrap_or(0),
+        }))
+    }
+
+    async fn verify(
+        &self,
+        request: Request<wire::VerifyEventsRequest>,
+    ) -> Reply<wire::VerifyEventsReply> {
+        let wanted = request.into_inner();
+        let anchor = (wanted.anchor_sequence > 0)
+            .then(|| (wanted.anchor_sequence, wanted.anchor_hash.into()));
+        let verified = self
+            .0
+            .verify_events(OPERATOR, anchor)
+            .await
+            .map_err(of_admin)?;
+        Ok(Response::new(wire::VerifyEventsReply {
+            chain: Some(verified.chain),
+            fault: verified
+                .fault
+                .map(|fault| fault.to_string())
+                .unwrap_or_default(),
+        }))
+    }
+
+    async fn retention(&self, request: Request<wire::RetentionRequest>) -> Reply<EventRetention> {
+        let wanted = request.into_inner();
+        let retention = self
+            .0
+            .event_retention(OPERATOR, wanted.max_events, wanted.max_age_ms);
+        Ok(Response::new(retention.await.map_err(of_admin)?))
+    }
+}

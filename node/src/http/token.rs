@@ -1,0 +1,120 @@
+//! The token endpoint of the Docker token flow, by GET and by OAuth 2 POST.
+
+use std::time::{Duration, SystemTime};
+
+use access::{Credentials, IssuedToken, Scope};
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::header::CACHE_CONTROL;
+use http::{Method, StatusCode};
+use oci::{ErrorCode, MAX_URI_BYTES, RouteError};
+use registry::{Freshness, Reservation};
+use serde_json::json;
+
+use super::access::{self as gate, Need};
+use super::error::HttpError;
+use super::request::Head;
+use super::{Front, lists};
+
+/// Under `/v2/`, which is all that many proxies forward. No route of the specification has this path.
+pub(super) const PATH: &str = "/v2/token";
+
+const FORM_MAX_BYTES: usize = 32 * 1024;
+
+impl Front {
+    pub(super) async fn token(
+        &self,
+        head: &mut Head,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let gate = match &self.gate {
+            Some(gate) if !gate.is_open()? => gate,
+            _ => return Err(RouteError::NotFound.into()),
+        };
+        let form = self.form(head, body).await?;
+        let fields: Vec<_> = form_urlencoded::parse(&form).collect();
+        let all = |name: &'static str| {
+            fields
+                .iter()
+                .filter(move |(key, _)| key == name)
+                .map(|(_, value)| value.as_ref())
+        };
+        let one = |name| all(name).next().unwrap_or_default().to_owned();
+        let requested = Scope::parse_all(all("scope")).map_err(bad_request)?;
+        let need = Need::Credentials;
+        let credentials = match (&head.parts.method, one("grant_type").as_str()) {
+            (&Method::POST, "password") => Credentials::Basic {
+                user: one("username"),
+                password: one("password"),
+            },
+            (&Method::POST, _) => return Err(bad_request("unsupported grant_type; use password")),
+            _ => gate::credentials(&head.parts)
+                .map_err(|error| self.refusal(error, &head.parts, &need))?,
+        };
+        // Each request with the token is checked again, at its own level.
+        let session = self
+            .authenticate(gate, head, &credentials, &need, Freshness::Blob)
+            .await?;
+        let issued = gate.access.issue_token(&session, &requested);
+        head.session = Some(session);
+        Ok(response(&issued.map_err(|error| {
+            self.refusal(error, &head.parts, &need)
+        })?))
+    }
+
+    async fn form(&self, head: &Head, body: &mut Body) -> Result<Bytes, HttpError> {
+        let query = head.parts.uri.query().unwrap_or_default();
+        match head.parts.method {
+            _ if query.len() > MAX_URI_BYTES => Err(RouteError::UriTooLong.into()),
+            Method::GET => Ok(Bytes::copy_from_slice(query.as_bytes())),
+            Method::POST => {
+                let mut reserved = Reservation::default();
+                let memory = self.registry.memory();
+                memory
+                    .grow(
+                        &mut reserved,
+                        FORM_MAX_BYTES,
+                        FORM_MAX_BYTES,
+                        head.caller.deadline,
+                    )
+                    .await?;
+                let read = axum::body::to_bytes(std::mem::take(body), FORM_MAX_BYTES);
+                let read = tokio::time::timeout(self.options.request_deadline, read).await;
+                read.ok().and_then(Result::ok).ok_or_else(|| {
+                    bad_request(format!(
+                        "the form is incomplete or larger than {FORM_MAX_BYTES} bytes"
+                    ))
+                })
+            }
+            _ => Err(RouteError::MethodNotAllowed {
+                allow: &["GET", "POST"],
+            }
+            .into()),
+        }
+    }
+}
+
+fn bad_request(message: impl ToString) -> HttpError {
+    HttpError::new(
+        StatusCode::BAD_REQUEST,
+        ErrorCode::Unsupported,
+        message.to_string(),
+    )
+}
+
+/// Clients differ in which of the two token fields they read.
+fn response(issued: &IssuedToken) -> Response {
+    let issued_at = SystemTime::UNIX_EPOCH + Duration::from_secs(issued.issued_at);
+    let scopes: Vec<String> = issued.scopes.iter().map(Scope::to_string).collect();
+    let body = json!({
+        "token": issued.token,
+        "access_token": issued.token,
+        "token_type": "Bearer",
+        "expires_in": issued.lifetime.as_secs(),
+        "issued_at": humantime::format_rfc3339_seconds(issued_at).to_string(),
+        "scope": scopes.join(" "),
+    });
+    let builder = http::Response::builder().header(CACHE_CONTROL, "no-store");
+    lists::json_response(builder, "application/json", body.to_string())
+}

@@ -1,0 +1,180 @@
+//! Assembles logins, administration and TLS, and reloads their files.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::vault::{SecretSource, Vault};
+use access::{Access, Mode};
+use admin::Admin;
+use consensus::RaftNode;
+use runtime::{Clock, Shutdown};
+use tls::Tls;
+use trust::{ClusterSecret, Dialer, LiveCredentials};
+
+use crate::assemble::StartupError;
+use crate::config::Config;
+use crate::grpc::GrpcPeers;
+use crate::http::{self, Gate};
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Security {
+    access: Arc<Access>,
+    pub(crate) admin: Admin,
+    pub(crate) tls: Option<Arc<Tls>>,
+}
+
+impl Security {
+    pub(crate) fn start(
+        config: &Config,
+        raft: &Arc<RaftNode>,
+        credentials: &LiveCredentials,
+        work: &Shutdown,
+    ) -> Result<Security, StartupError> {
+        let vault = Vault::new(raft.clone(), secret_source(config, credentials)?);
+        let files = Watched::new("login sources", config.access.files());
+        let access = Arc::new(Access::new(
+            raft.clone(),
+            vault.clone(),
+            config.access.clone(),
+            Clock::system(),
+        )?);
+        let reloaded = access.clone();
+        files.on_change(work, move || reloaded.reload());
+        let tls = config.tls.clone().map(|options| {
+            let files = Watched::new("TLS files", options.files());
+            let tls = Tls::start(options, raft.clone(), vault, work)?;
+            let reloaded = tls.clone();
+            files.on_change(work, move || reloaded.reload());
+            Ok::<_, StartupError>(tls)
+        });
+        let peers = Arc::new(GrpcPeers::new(raft.clone(), Dialer::live(credentials)));
+        if access.mode().is_ok_and(|mode| mode == Mode::Open) {
+            http::warn_about_open_access(&config.raw.http.listen);
+        }
+        if config
+            .access
+            .ldap
+            .as_ref()
+            .is_some_and(|ldap| ldap.url.starts_with("ldap:") && !ldap.starttls)
+        {
+            tracing::warn!("passwords go to LDAP unencrypted; use ldaps:// or ldap.starttls");
+        }
+        Ok(Security {
+            tls: tls.transpose()?,
+            admin: Admin::start(raft.clone(), access.clone(), peers, work.clone()),
+            access,
+        })
+    }
+
+    pub(crate) fn gate(&self, config: &Config) -> Gate {
+        Gate {
+            access: self.access.clone(),
+            challenge: config.raw.auth.challenge,
+            trusted_proxies: config.trusted_proxies.clone(),
+            access_log: config.raw.telemetry.access_log,
+        }
+    }
+}
+
+/// Reads the files that [`Security::start`] would read.
+pub(crate) fn check_files(config: &Config) -> Result<(), StartupError> {
+    encryption_key(config)?;
+    config.access.check_files()?;
+    Ok(config
+        .tls
+        .iter()
+        .try_for_each(tls::TlsOptions::check_files)?)
+}
+
+fn encryption_key(config: &Config) -> Result<Option<ClusterSecret>, StartupError> {
+    let path =
+        Some(&config.raw.cluster.encryption_key_file).filter(|path| !path.as_os_str().is_empty());
+    Ok(path.map(|path| ClusterSecret::load(path)).transpose()?)
+}
+
+fn secret_source(
+    config: &Config,
+    credentials: &LiveCredentials,
+) -> Result<SecretSource, StartupError> {
+    let (key, credentials) = (encryption_key(config)?, credentials.clone());
+    Ok(Arc::new(move || {
+        key.clone().or_else(|| credentials.get().secret.clone())
+    }))
+}
+
+/// Inode, size, and the times of change and modification.
+type Stamp = Option<(u64, u64, [i64; 4])>;
+
+/// Files that are polled, which unlike inotify follows the symlinks that Kubernetes and certbot swap.
+struct Watched {
+    what: &'static str,
+    paths: Arc<[PathBuf]>,
+    loaded: Vec<Stamp>,
+}
+
+impl Watched {
+    /// Before the first load, so that no change is missed.
+    fn new(what: &'static str, paths: Vec<PathBuf>) -> Watched {
+        Watched {
+            what,
+            loaded: stamps(&paths),
+            paths: paths.into(),
+        }
+    }
+
+    /// Reloads when the files have changed and then stayed the same for one interval: writers truncate first, and
+    /// replace a pair one by one.
+    fn on_change<E: ToString>(
+        mut self,
+        work: &Shutdown,
+        reload: impl Fn() -> Result<(), E> + Clone + Send + 'static,
+    ) {
+        if self.paths.is_empty() {
+            return;
+        }
+        let watch = async move {
+            let mut seen = self.loaded.clone();
+            loop {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+                let paths = self.paths.clone();
+                let Ok(now) = tokio::task::spawn_blocking(move || stamps(&paths)).await else {
+                    return;
+                };
+                if now == seen && now != self.loaded {
+                    self.loaded.clone_from(&now);
+                    let (reload, what) = (reload.clone(), self.what);
+                    let reloading = tokio::task::spawn_blocking(move || match reload() {
+                        Ok(()) => tracing::info!("reloaded the {what}"),
+                        Err(error) => tracing::error!(
+                            error = error.to_string(),
+                            "failed to reload the {what}; keeping the previous ones"
+                        ),
+                    });
+                    drop(reloading.await);
+                }
+                seen = now;
+            }
+        };
+        drop(work.spawn("watch files", work.token().run_until_cancelled_owned(watch)));
+    }
+}
+
+fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
+    let stamp = |path: &PathBuf| {
+        let file = std::fs::metadata(path).ok()?;
+        Some((
+            file.ino(),
+            file.len(),
+            [
+                file.ctime(),
+                file.ctime_nsec(),
+                file.mtime(),
+                file.mtime_nsec(),
+            ],
+        ))
+    };
+    paths.iter().map(stamp).collect()
+}

@@ -1,0 +1,234 @@
+//! One ACME order for the cluster: the leader orders and stores the certificate, and every node serves the stored one.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use access::vault::Vault;
+use instant_acme::{
+    Account, AuthorizationStatus, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use metadata::ids::LogIndex;
+use metadata::log::MetadataLog;
+use metadata::resource::ABSENT;
+use runtime::{Backoff, Clock};
+use rustls::sign::CertifiedKey;
+use sha2::{Digest as _, Sha256};
+use trust::pem;
+use trust::x509::Certificate;
+
+use crate::challenge::Challenges;
+use crate::error::TlsError;
+use crate::options::{AcmeOptions, ChallengeType};
+use crate::server;
+
+const CERTIFICATES: &str = "acme-certificate/";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// CAs limit failed validations to a few an hour.
+const RETRY: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(3600));
+
+pub(crate) struct Acme {
+    options: AcmeOptions,
+    log: Arc<dyn MetadataLog>,
+    vault: Vault,
+    challenges: Challenges,
+    account_name: String,
+    certificate_name: String,
+}
+
+impl Acme {
+    /// Secrets are named by their configuration, so that nodes keep their certificates while a change of it rolls out.
+    pub(crate) fn new(options: AcmeOptions, log: Arc<dyn MetadataLog>, vault: Vault) -> Acme {
+        let id = |text: &str| hex::encode(&Sha256::digest(text)[..8]);
+        let order = format!("{} {}", options.directory_url, options.domains.join(" "));
+        Acme {
+            account_name: format!("acme-account/{}", id(&options.directory_url)),
+            certificate_name: format!("{CERTIFICATES}{}", id(&order)),
+            challenges: Challenges::new(log.clone()),
+            options,
+            log,
+            vault,
+        }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(&self, install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>) {
+        tokio::join!(self.follow(install), self.renew());
+    }
+
+    async fn follow(&self, install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>) {
+        let (mut installed, mut is_failing) = (ABSENT, false);
+        loop {
+            let outcome = self.servable().and_then(|(revision, key)| {
+                if let Some(key) = key.filter(|_| revision != installed) {
+                    install(key)?;
+                    installed = revision;
+                    tracing::info!(domains = ?self.options.domains, "loaded the ACME certificate");
+                }
+                Ok(())
+            });
+            if let (Err(error), false) = (&outcome, is_failing) {
+                tracing::warn!(%error, "failed to load the ACME certificate");
+            }
+            is_failing = outcome.is_err();
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// After a change of domains the previous certificate serves until the leader has ordered the new one.
+    fn servable(&self) -> Result<(LogIndex, Option<Arc<CertifiedKey>>), TlsError> {
+        let wanted = self.stored(&self.certificate_name)?;
+        match self.vault.newest(CERTIFICATES)? {
+            Some(previous) if wanted.1.is_none() => self.stored(&previous),
+            _ => Ok(wanted),
+        }
+    }
+
+    fn stored(&self, name: &str) -> Result<(LogIndex, Option<Arc<CertifiedKey>>), TlsError> {
+        let slot = self.vault.get(name)?;
+        let key = slot
+            .value
+            .map(|text| server::pair(pem::certificates(&text)?, pem::private_key(&text)?));
+        Ok((slot.revision, key.transpose()?))
+    }
+
+    /// The revision to replace, once two thirds of the certificate's life have passed.
+    fn due(&self) -> Option<LogIndex> {
+        let (revision, key) = self.stored(&self.certificate_name).ok()?;
+        let leaf = key.and_then(|key| Certificate::parse(key.cert.first()?));
+        let renew_at = |leaf: Certificate| {
+            leaf.not_after_ms - leaf.not_after_ms.saturating_sub(leaf.not_before_ms) / 3
+        };
+        (leaf.map_or(0, renew_at) <= Clock::system().unix_ms()).then_some(revision)
+    }
+
+    async fn renew(&self) {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // A new leader may not have applied its predecessor's certificate yet.
+            if !self.log.is_leader()
+                || self.due().is_none()
+                || self
+                    .log
+                    .barrier(Instant::now() + BARRIER_TIMEOUT)
+                    .await
+                    .is_err()
+            {
+                continue;
+            }
+            let Some(revision) = self.due() else { continue };
+            let outcome = tokio::time::timeout(ORDER_TIMEOUT, Box::pin(self.order(revision))).await;
+            let outcome = outcome.unwrap_or_else(|_| Err(TlsError::Acme("timed out".to_owned())));
+            if let Err(error) = self.challenges.clear().await {
+                tracing::debug!(%error, "failed to remove ACME challenges");
+            }
+            // With a wrong clock even a new certificate is due.
+            if outcome.is_ok() && self.due().is_none() {
+                backoff.reset();
+                continue;
+            }
+            let delay = backoff.next_delay();
+            if let Err(error) = outcome {
+                tracing::warn!(%error, retry_s = delay.as_secs(), "failed to order a certificate");
+            }
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    async fn order(&self, replaced: LogIndex) -> Result<(), TlsError> {
+        let identifiers: Vec<_> = self
+            .options
+            .domains
+            .iter()
+            .cloned()
+            .map(Identifier::Dns)
+            .collect();
+        let account = self.account().await?;
+        let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
+        self.authorize(&mut order).await?;
+        let retries = RetryPolicy::new().timeout(ORDER_TIMEOUT);
+        if order.poll_ready(&retries).await? != OrderStatus::Ready {
+            return Err(TlsError::Acme(failures(&mut order).await?));
+        }
+        let key = order.finalize().await?;
+        let text = key + &order.poll_certificate(&retries).await?;
+        server::pair(
+            pem::certificates(text.as_bytes())?,
+            pem::private_key(text.as_bytes())?,
+        )?;
+        self.vault
+            .put(&self.certificate_name, text.as_bytes(), replaced, "")
+            .await?;
+        tracing::info!(domains = ?self.options.domains, "ordered a certificate");
+        Ok(())
+    }
+
+    async fn authorize(&self, order: &mut Order) -> Result<(), TlsError> {
+        let kind = match self.options.challenge {
+            ChallengeType::TlsAlpn => instant_acme::ChallengeType::TlsAlpn01,
+            ChallengeType::Http => instant_acme::ChallengeType::Http01,
+        };
+        let mut authorizations = order.authorizations();
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status == AuthorizationStatus::Valid {
+                continue;
+            }
+            let mut challenge = authorization
+                .challenge(kind.clone())
+                .ok_or_else(|| TlsError::Acme(format!("the CA does not offer {kind:?}")))?;
+            let (domain, response) = (
+                challenge.identifier().to_string(),
+                challenge.key_authorization(),
+            );
+            self.challenges.publish(&domain, response.as_str()).await?;
+            challenge.set_ready().await?;
+        }
+        Ok(())
+    }
+
+    async fn account(&self) -> Result<Account, TlsError> {
+        let builder = match &self.options.ca_file {
+            Some(path) => Account::builder_with_root(path)?,
+            None => Account::builder()?,
+        };
+        let slot = self.vault.get(&self.account_name)?;
+        if let Some(credentials) = slot
+            .value
+            .and_then(|json| serde_json::from_slice(&json).ok())
+        {
+            return Ok(builder.from_credentials(credentials).await?);
+        }
+        let contact = self
+            .options
+            .email
+            .as_ref()
+            .map(|email| format!("mailto:{email}"));
+        let wanted = NewAccount {
+            contact: &Vec::from_iter(contact.as_deref()),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder
+            .create(&wanted, self.options.directory_url.clone(), None)
+            .await?;
+        let json = serde_json::to_vec(&credentials).map_err(TlsError::unusable)?;
+        self.vault
+            .put(&self.account_name, &json, slot.revision, "")
+            .await?;
+        Ok(account)
+    }
+}
+
+/// What the CA says about the challenges that it could not validate.
+async fn failures(order: &mut Order) -> Result<String, TlsError> {
+    let mut text = "the CA rejected the order".to_owned();
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        for challenge in &authorization.refresh().await?.challenges {
+            text.extend(challenge.error.iter().map(|problem| format!(": {problem}")));
+        }
+    }
+    Ok(text)
+}

@@ -1,0 +1,258 @@
+//! The handshake, with the certificate of the moment.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use access::vault::Vault;
+use metadata::log::MetadataLog;
+use runtime::Shutdown;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+use trust::pem;
+use trust::x509::Certificate;
+
+use crate::acme::Acme;
+use crate::challenge::{self, Challenges};
+use crate::error::TlsError;
+use crate::options::{CertificateSource, TlsOptions};
+
+/// A connection after its handshake.
+pub struct Accepted {
+    /// Plain text in both directions.
+    pub stream: TlsStream<TcpStream>,
+    /// The client's verified certificate.
+    pub client: Option<Certificate>,
+}
+
+struct Active {
+    key: Option<Arc<CertifiedKey>>,
+    clients: Arc<dyn ClientCertVerifier>,
+    /// `None` until ACME has delivered.
+    config: Option<Arc<ServerConfig>>,
+}
+
+impl Active {
+    fn new(
+        key: Option<Arc<CertifiedKey>>,
+        clients: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Active, TlsError> {
+        let config = key
+            .clone()
+            .map(|key| server_config(key, clients.clone(), &[b"h2", b"http/1.1"]));
+        Ok(Active {
+            config: config.transpose()?,
+            key,
+            clients,
+        })
+    }
+
+    /// `ordered` is the certificate to keep if it is not in a file.
+    fn load(options: &TlsOptions, ordered: Option<Arc<CertifiedKey>>) -> Result<Active, TlsError> {
+        let key = match &options.certificate {
+            CertificateSource::Files { certificate, key } => Some(load_pair(certificate, key)?),
+            CertificateSource::Acme(acme) => {
+                acme.ca_file
+                    .as_deref()
+                    .map(pem::read_certificates)
+                    .transpose()?;
+                ordered
+            }
+        };
+        Active::new(key, client_verifier(options)?)
+    }
+}
+
+/// One node's TLS server.
+pub struct Tls {
+    options: TlsOptions,
+    challenges: Option<Challenges>,
+    active: Mutex<Active>,
+}
+
+impl TlsOptions {
+    /// Reads the files that a start would read.
+    pub fn check_files(&self) -> Result<(), TlsError> {
+        Active::load(self, None).map(drop)
+    }
+}
+
+impl Tls {
+    /// Reads the files, and with ACME keeps a certificate until `work` closes.
+    pub fn start(
+        options: TlsOptions,
+        log: Arc<dyn MetadataLog>,
+        vault: Vault,
+        work: &Shutdown,
+    ) -> Result<Arc<Tls>, TlsError> {
+        let acme = match &options.certificate {
+            CertificateSource::Acme(acme) => Some(Acme::new(acme.clone(), log.clone(), vault)),
+            CertificateSource::Files { .. } => None,
+        };
+        let tls = Arc::new(Tls {
+            active: Mutex::new(Active::load(&options, None)?),
+            challenges: acme.is_some().then(|| Challenges::new(log)),
+            options,
+        });
+        if let Some(acme) = acme {
+            let (tls, stop) = (tls.clone(), work.token());
+            let maintain = async move { acme.run(|key| tls.install(key)).await };
+            drop(work.spawn(
+                "renew the certificate",
+                stop.run_until_cancelled_owned(maintain),
+            ));
+        }
+        Ok(tls)
+    }
+
+    /// Reads the files again, and so blocks. After an error the previous certificate stays in use.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        let loaded = Active::load(&self.options, None)?;
+        let mut active = self.active();
+        *active = Active::new(loaded.key.or_else(|| active.key.clone()), loaded.clients)?;
+        Ok(())
+    }
+
+    fn install(&self, key: Arc<CertifiedKey>) -> Result<(), TlsError> {
+        let mut active = self.active();
+        *active = Active::new(Some(key), active.clients.clone())?;
+        Ok(())
+    }
+
+    /// The certificate in use; `None` until ACME has delivered.
+    pub fn certificate(&self) -> Option<Certificate> {
+        let key = self.active().key.clone()?;
+        Certificate::parse(key.cert.first()?)
+    }
+
+    /// The response to the HTTP-01 challenge with this token, if it is pending.
+    pub async fn key_authorization(&self, token: &str) -> Option<String> {
+        self.challenges.as_ref()?.by_token(token).await
+    }
+
+    /// Performs the handshake. `None` for a connection that only fetched a TLS-ALPN-01 challenge.
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<Option<Accepted>> {
+        self.handshake(stream, true).await
+    }
+
+    /// The same without offering HTTP/2.
+    pub async fn accept_http1(&self, stream: TcpStream) -> io::Result<Option<Accepted>> {
+        self.handshake(stream, false).await
+    }
+
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        offers_http2: bool,
+    ) -> io::Result<Option<Accepted>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let hello = start.client_hello();
+        let is_challenge = hello.alpn().into_iter().flatten().eq([challenge::PROTOCOL]);
+        if let Some(challenges) = self.challenges.as_ref().filter(|_| is_challenge) {
+            let domain = hello.server_name().unwrap_or_default().to_lowercase();
+            let key = challenges
+                .certificate(&domain)
+                .await
+                .map_err(io::Error::other)?;
+            let config = server_config(
+                key,
+                WebPkiClientVerifier::no_client_auth(),
+                &[challenge::PROTOCOL],
+            );
+            start
+                .into_stream(config.map_err(io::Error::other)?)
+                .await?
+                .shutdown()
+                .await?;
+            return Ok(None);
+        }
+        let config = self.active().config.clone();
+        let mut config = config.ok_or_else(|| io::Error::other("no certificate yet"))?;
+        if !offers_http2 {
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+        }
+        let stream = start.into_stream(config).await?;
+        let chain = stream.get_ref().1.peer_certificates();
+        let client = chain.and_then(|chain| Certificate::parse(chain.first()?));
+        Ok(Some(Accepted { stream, client }))
+    }
+
+    fn active(&self) -> MutexGuard<'_, Active> {
+        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
+
+fn server_config(
+    key: Arc<CertifiedKey>,
+    clients: Arc<dyn ClientCertVerifier>,
+    protocols: &[&[u8]],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::unusable)?
+        .with_client_cert_verifier(clients)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    Ok(Arc::new(config))
+}
+
+fn client_verifier(options: &TlsOptions) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let Some(path) = &options.client_ca_file else {
+        return Ok(WebPkiClientVerifier::no_client_auth());
+    };
+    let mut roots = RootCertStore::empty();
+    for certificate in pem::read_certificates(path)? {
+        roots.add(certificate).map_err(TlsError::unusable)?;
+    }
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+    if !options.client_certificate_required {
+        builder = builder.allow_unauthenticated();
+    }
+    builder.build().map_err(TlsError::unusable)
+}
+
+/// Checks that the key belongs to the first certificate.
+pub(crate) fn pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<CertifiedKey>, TlsError> {
+    match CertifiedKey::from_der(chain, key, &provider()) {
+        Ok(key) => Ok(Arc::new(key)),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch),
+        Err(error) => Err(TlsError::unusable(error)),
+    }
+}
+
+fn load_pair(certificate_file: &Path, key_file: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
+    let chain = pem::read_certificates(certificate_file)?;
+    let key = pem::private_key(&pem::read(key_file)?).map_err(|error| error.in_file(key_file))?;
+    let pair = pair(chain, key)?;
+    let file = certificate_file.display();
+    if let Some(leaf) = pair.cert.first().and_then(|leaf| Certificate::parse(leaf)) {
+        if pair.cert.len() == 1 && !leaf.is_self_issued {
+            tracing::warn!(%file, "the certificate has no chain; unless a root CA issued it, use the full chain (fullchain.pem)");
+        }
+        if SystemTime::UNIX_EPOCH + Duration::from_millis(leaf.not_after_ms) < SystemTime::now() {
+            tracing::warn!(%file, "the certificate has expired");
+        }
+    }
+    // Not refused, as the cluster secret is: cert-manager and Docker's guides make such files.
+    if std::fs::metadata(key_file).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
+        tracing::warn!(file = %key_file.display(), "the private key is readable by every user");
+    }
+    Ok(pair)
+}

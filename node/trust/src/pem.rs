@@ -1,0 +1,186 @@
+//! PEM files as people save them: with a BOM, CRLF, UTF-16, comments, or two markers on one line.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustls_pki_types::{
+    CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer,
+};
+
+use crate::error::TrustError;
+use crate::x509::Certificate;
+
+/// Larger than the system's bundle of roots.
+const FILE_MAX_BYTES: u64 = 1 << 20;
+
+/// Why PEM data is unusable. No message shows its content.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PemError {
+    /// A block has no end or is not base64; blocks count from 1.
+    #[error("PEM block {0} is truncated or damaged")]
+    Damaged(usize),
+    /// There is no `CERTIFICATE` block.
+    #[error("no PEM certificate found; convert DER with `openssl x509 -inform der`")]
+    NoCertificate,
+    /// There is no key block.
+    #[error("no PEM private key found")]
+    NoKey,
+    /// The key needs a passphrase.
+    #[error("the private key is encrypted; decrypt it with `openssl pkey`")]
+    Encrypted,
+}
+
+impl PemError {
+    /// Names the file.
+    pub fn in_file(self, path: &Path) -> TrustError {
+        TrustError::malformed(path, self.to_string())
+    }
+}
+
+/// Reads a file of at most 1 MiB.
+pub fn read(path: &Path) -> Result<Vec<u8>, TrustError> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|source| TrustError::file(path, source))?;
+    if bytes.len() as u64 > FILE_MAX_BYTES {
+        return Err(TrustError::malformed(path, "larger than 1 MiB"));
+    }
+    Ok(bytes)
+}
+
+/// The certificates of a file.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    certificates(&read(path)?).map_err(|error| error.in_file(path))
+}
+
+/// Every certificate, in order. A damaged one is an error, never skipped.
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let mut found = Vec::new();
+    for block in blocks(pem)? {
+        if block.label == "CERTIFICATE" {
+            let der = block.decode()?;
+            Certificate::parse(&der).ok_or(PemError::Damaged(block.number))?;
+            found.push(der.into());
+        }
+    }
+    Some(found)
+        .filter(|found| !found.is_empty())
+        .ok_or(PemError::NoCertificate)
+}
+
+/// The first private key: PKCS#8, PKCS#1 or SEC1.
+pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
+    for block in blocks(pem)? {
+        return Ok(match block.label.as_str() {
+            "ENCRYPTED PRIVATE KEY" => return Err(PemError::Encrypted),
+            _ if block.body.contains("Proc-Type:") => return Err(PemError::Encrypted),
+            "PRIVATE KEY" => PrivatePkcs8KeyDer::from(block.decode()?).into(),
+            "RSA PRIVATE KEY" => PrivatePkcs1KeyDer::from(block.decode()?).into(),
+            "EC PRIVATE KEY" => PrivateSec1KeyDer::from(block.decode()?).into(),
+            _ => continue,
+        });
+    }
+    Err(PemError::NoKey)
+}
+
+struct Block {
+    number: usize,
+    label: String,
+    body: String,
+}
+
+impl Block {
+    fn decode(&self) -> Result<Vec<u8>, PemError> {
+        let text: String = self.body.split_whitespace().collect();
+        STANDARD
+            .decode(text)
+            .map_err(|_| PemError::Damaged(self.number))
+    }
+}
+
+fn blocks(pem: &[u8]) -> Result<Vec<Block>, PemError> {
+    // PEM is ASCII, so without its zero bytes UTF-16 is too.
+    let text = String::from_utf8_lossy(pem).replace('\0', "");
+    let mut parts = text.split("-----BEGIN ");
+    if parts
+        .next()
+        .is_some_and(|before| before.contains("-----END "))
+    {
+        return Err(PemError::Damaged(1));
+    }
+    let block = |(part, number): (&str, usize)| {
+        let parsed = part.split_once("-----").and_then(|(label, rest)| {
+            let (body, after) = rest.split_once(&format!("-----END {label}-----"))?;
+            // Another end marker means that a block lost its start.
+            (!after.contains("-----END ")).then(|| Block {
+                number,
+                label: label.to_owned(),
+                body: body.to_owned(),
+            })
+        });
+        parsed.ok_or(PemError::Damaged(number))
+    };
+    parts.zip(1..).map(block).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn pair() -> (String, String) {
+        let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();
+        (made.cert.pem(), made.signing_key.serialize_pem())
+    }
+
+    #[test]
+    fn files_are_read_as_people_save_them() {
+        let (certificate, key) = pair();
+        let parameters =
+            "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+        let plain = format!("{parameters}{certificate}{key}{certificate}");
+        let utf16 = format!("\u{feff}{plain}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for saved in [
+            format!("\u{feff}{plain}").into_bytes(),
+            plain.replace('\n', "\r\n").into_bytes(),
+            plain.replace('\n', " ").into_bytes(),
+            plain.replace("-----\n-----", "----------").into_bytes(),
+            [b"Bag Attributes \xe4\xf6\n", plain.as_bytes()].concat(),
+            utf16,
+        ] {
+            assert_eq!(certificates(&saved), certificates(plain.as_bytes()));
+            assert_eq!(certificates(&saved).unwrap().len(), 2);
+            assert_eq!(private_key(&saved), private_key(key.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn what_is_missing_is_named() {
+        let (certificate, key) = pair();
+        assert_eq!(certificates(key.as_bytes()), Err(PemError::NoCertificate));
+        assert_eq!(private_key(certificate.as_bytes()), Err(PemError::NoKey));
+        let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        assert_eq!(private_key(encrypted.as_bytes()), Err(PemError::Encrypted));
+    }
+
+    proptest! {
+        #[test]
+        fn a_certificate_is_never_dropped_silently(start in 0_usize..1200, length in 1_usize..300) {
+            let mut chain = pair().0.repeat(2).into_bytes();
+            let start = start % chain.len();
+            chain.drain(start..chain.len().min(start + length));
+            if let Ok(found) = certificates(&chain) {
+                let text = String::from_utf8_lossy(&chain);
+                prop_assert_eq!(found.len(), text.matches("-----BEGIN CERTIFICATE-----").count());
+                prop_assert_eq!(found.len(), text.matches("-----END CERTIFICATE-----").count());
+            }
+        }
+    }
+}

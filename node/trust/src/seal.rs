@@ -1,0 +1,61 @@
+//! Encrypts stored secrets with keys derived from the cluster secret.
+
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+
+use crate::error::TrustError;
+use crate::secret::{ClusterSecret, derive};
+
+/// The encryption key of one cluster secret.
+pub struct SealingKey {
+    id: [u8; 8],
+    key: [u8; 32],
+}
+
+impl ClusterSecret {
+    /// One key for each secret.
+    pub fn sealing_keys(&self) -> Vec<SealingKey> {
+        let key_of = |secret: &[u8; 32]| {
+            let id = derive(secret, b"argosy sealing key id");
+            SealingKey {
+                id: std::array::from_fn(|at| id[at]),
+                key: derive(secret, b"argosy sealing key"),
+            }
+        };
+        self.each().map(key_of).collect()
+    }
+}
+
+impl SealingKey {
+    /// Names the key without revealing it.
+    pub fn id(&self) -> &[u8] {
+        &self.id
+    }
+
+    /// Encrypts `plain`, and binds it to `name`.
+    pub fn seal(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, TrustError> {
+        let random: [u8; NONCE_LEN] = rand::random();
+        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(random), plain.to_vec());
+        self.cipher()
+            .and_then(|key| {
+                key.seal_in_place_append_tag(nonce, Aad::from(name), &mut sealed)
+                    .ok()
+            })
+            .ok_or(TrustError::Encrypt)?;
+        Ok([&random, sealed.as_slice()].concat())
+    }
+
+    /// `None` for another key, another name or changed bytes.
+    pub fn open(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
+        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let plain = self
+            .cipher()?
+            .open_in_place(nonce, Aad::from(name), &mut sealed);
+        plain.ok().map(|plain| plain.to_vec())
+    }
+
+    fn cipher(&self) -> Option<LessSafeKey> {
+        let key = UnboundKey::new(&AES_256_GCM_SIV, &self.key);
+        key.ok().map(LessSafeKey::new)
+    }
+}

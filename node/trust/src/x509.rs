@@ -1,0 +1,83 @@
+//! The fields of a certificate that webpki validates but does not expose.
+
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::crypto::aws_lc_rs;
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::time::ASN1Time;
+
+/// A parsed certificate. Parsing verifies nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// `notBefore`, in Unix milliseconds.
+    pub not_before_ms: u64,
+    /// `notAfter`, in Unix milliseconds.
+    pub not_after_ms: u64,
+    /// The subject's first CN.
+    pub common_name: Option<String>,
+    /// Whether subject and issuer are the same.
+    pub is_self_issued: bool,
+    /// The content of `subjectPublicKey`.
+    pub public_key: Vec<u8>,
+}
+
+impl Certificate {
+    /// `None` if `der` is no certificate.
+    pub fn parse(der: &[u8]) -> Option<Certificate> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let unix_ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000;
+        let common_name = parsed.subject().iter_common_name().next();
+        Some(Certificate {
+            not_before_ms: unix_ms(parsed.validity().not_before),
+            not_after_ms: unix_ms(parsed.validity().not_after),
+            common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
+            is_self_issued: parsed.subject() == parsed.issuer(),
+            public_key: parsed.public_key().subject_public_key.data.to_vec(),
+        })
+    }
+}
+
+pub(crate) fn not_after_ms(der: &[u8]) -> Option<u64> {
+    Certificate::parse(der).map(|certificate| certificate.not_after_ms)
+}
+
+/// Whether `chain`, leaf first, is valid now and leads to one of `roots`, whatever its extended key usage.
+pub fn chains_to(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> bool {
+    let anchors = roots.iter().flat_map(webpki::anchor_from_trusted_cert);
+    let anchors: Vec<_> = anchors.collect();
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    chain.split_first().is_some_and(|(leaf, between)| {
+        EndEntityCert::try_from(leaf).is_ok_and(|leaf| {
+            let now = UnixTime::now();
+            leaf.verify_for_usage(algorithms.all, &anchors, between, now, AnyUsage, None, None)
+                .is_ok()
+        })
+    })
+}
+
+struct AnyUsage;
+
+impl ExtendedKeyUsageValidator for AnyUsage {
+    fn validate(&self, _usages: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn expiry_is_read_in_both_forms_of_time() {
+        let key = KeyPair::generate().unwrap();
+        let mut wanted = CertificateParams::new(vec!["node-1.argosy".to_owned()]).unwrap();
+        for (year, wanted_ms) in [(2026, 1_798_675_200_000), (2060, 2_871_676_800_000)] {
+            wanted.not_after = date_time_ymd(year, 12, 31);
+            let certificate = wanted.self_signed(&key).unwrap();
+            assert_eq!(not_after_ms(certificate.der()), Some(wanted_ms));
+            assert_eq!(not_after_ms(&certificate.der()[..100]), None);
+        }
+    }
+}
