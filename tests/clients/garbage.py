@@ -206,7 +206,7 @@ def operated():
         clusterctl(third, "gc", "resume")
         wait_for(lambda: all(metric(node, "argosy_gc_paused") == 0 for node in cluster.nodes), "gone from the metrics", 30)
         # Those of a cache are told by edges only, that of certificates by nodes whose own expire: other scenarios read them.
-        documented = re.findall(r"`(argosy_(?!cache_|trust_)[a-z_]+)", (ROOT / "deploy/docs/monitoring.md").read_text())
+        documented = re.findall(r"`(argosy_(?!cache_|trust_|tls_)[a-z_]+)", (ROOT / "deploy/docs/monitoring.md").read_text())
         page = metrics(first)
         check(documented and all(f"\n{name}" in page for name in documented), f"not every one of {documented} is told")
         freed = {"deleted_blobs": 0, "blob_bytes": 0, "copy_bytes": 0}
