@@ -11,6 +11,7 @@ use proto::admin::backup_client::BackupClient;
 use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
 use proto::admin::placement_client::PlacementClient;
+use proto::admin::snapshot_client::SnapshotClient;
 use proto::admin::{StatusReply, StatusRequest};
 use proto::blob::blob_service_client::BlobServiceClient;
 use proto::error_code;
@@ -28,11 +29,16 @@ const STATUS_TIME: Duration = Duration::from_secs(15);
 /// Time for other answers. A node waits up to ten seconds for a quorum, for some of them twice, and then says what is missing.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// How long an election is waited for by commands that have no time of their own.
-const ELECTION_TIME: Duration = Duration::from_secs(60);
+pub(crate) const ELECTION_TIME: Duration = Duration::from_secs(60);
 /// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Between two attempts at a change.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// Streams that wait for their turn must leave most of the connection's window to the one that is read.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+/// The largest manifest with a batch of others.
+const REPLY_MAX_BYTES: usize = 16 << 20;
 
 /// Why a command did not do what it should.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +113,12 @@ impl From<tonic::Status> for CommandError {
     }
 }
 
+impl From<archive::ArchiveError> for CommandError {
+    fn from(error: archive::ArchiveError) -> CommandError {
+        CommandError::Refused(error.to_string())
+    }
+}
+
 /// Where nodes are, and how they are told who asks.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoints {
@@ -153,6 +165,19 @@ impl Endpoints {
         one
     }
 
+    /// These nodes, and after them the other members.
+    pub(crate) async fn with_members(&self) -> Result<Endpoints, CommandError> {
+        let mut all = self.clone();
+        let members = status(self)
+            .await?
+            .members
+            .into_iter()
+            .map(|member| member.grpc_address);
+        all.addresses
+            .extend(members.filter(|address| !self.addresses.contains(address)));
+        Ok(all)
+    }
+
     /// The same nodes, asked by somebody else.
     pub(crate) fn with(&self, credentials: &Credentials) -> Endpoints {
         let mut others = self.clone();
@@ -195,6 +220,7 @@ impl Endpoints {
                 CommandError::Usage(format!("{address:?} is not host:port ({error})"))
             })?
             .connect_timeout(CONNECT_TIME)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(ALIVE_INTERVAL);
         endpoint.connect().await.map_err(|error| {
             CommandError::Unreachable(format!("{address}: {}", trust::no_connection(&error)))
@@ -237,6 +263,13 @@ pub(crate) async fn placement(
 /// Backup and restore by the first endpoint that answers.
 pub(crate) async fn backup(endpoints: &Endpoints) -> Result<BackupClient<Channel>, CommandError> {
     endpoints.channel().await.map(BackupClient::new)
+}
+
+/// Air-gap snapshots, through the first endpoint that answers.
+pub(crate) async fn snapshot(
+    endpoints: &Endpoints,
+) -> Result<SnapshotClient<Channel>, CommandError> {
+    Ok(SnapshotClient::new(endpoints.channel().await?).max_decoding_message_size(REPLY_MAX_BYTES))
 }
 
 /// The blobs of the first endpoint that answers.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oci::{Digest, Hasher};
+use oci::Digest;
 use proto::admin::LocateBlobsRequest;
 use proto::admin::backup_client::BackupClient;
 use proto::blob::FetchBlobRequest;
@@ -14,9 +14,6 @@ use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::layout::{self, Entry};
-use super::place::Place;
-use super::progress::Progress;
 use crate::client::{self, CommandError, Endpoints};
 
 /// How long a node may send nothing.
@@ -27,15 +24,15 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Where a blob is now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Located {
+pub(crate) struct Located {
     /// False when the cluster does not know it (any more).
-    pub(super) is_known: bool,
+    pub(crate) is_known: bool,
     /// Addresses; the most promising first.
-    pub(super) addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
 }
 
 /// The nodes of a cluster.
-pub(super) struct Holders {
+pub(crate) struct Holders {
     endpoints: Endpoints,
     client: BackupClient<Channel>,
     nodes: Mutex<BTreeMap<String, BlobServiceClient<Channel>>>,
@@ -43,8 +40,8 @@ pub(super) struct Holders {
 
 /// What came of fetching a blob.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fetched {
-    /// It is at the place.
+pub(crate) enum Fetched {
+    /// It has arrived.
     Copied,
     /// No node has a copy.
     Lost,
@@ -53,10 +50,10 @@ pub(super) enum Fetched {
 }
 
 /// Why one holder did not help.
-enum Failure {
+pub(crate) enum Failure {
     /// Another one may.
     Node(String),
-    /// The place failed.
+    /// The destination failed.
     Place(CommandError),
 }
 
@@ -68,7 +65,7 @@ impl From<CommandError> for Failure {
 
 impl Holders {
     /// Those that the asked node knows.
-    pub(super) fn new(endpoints: &Endpoints, client: BackupClient<Channel>) -> Holders {
+    pub(crate) fn new(endpoints: &Endpoints, client: BackupClient<Channel>) -> Holders {
         Holders {
             endpoints: endpoints.clone(),
             client,
@@ -77,9 +74,11 @@ impl Holders {
     }
 
     /// Where the blobs are, in their order.
-    pub(super) async fn locate(&self, entries: &[Entry]) -> Result<Vec<Located>, CommandError> {
-        let key = |entry: &Entry| entry.digest.to_key().into();
-        let digests = entries.iter().map(key).collect();
+    pub(crate) async fn locate(&self, digests: &[Digest]) -> Result<Vec<Located>, CommandError> {
+        let digests = digests
+            .iter()
+            .map(|digest| digest.to_key().into())
+            .collect();
         let request = client::request(LocateBlobsRequest { digests });
         let reply = self
             .client
@@ -101,20 +100,18 @@ impl Holders {
         Ok(located.collect())
     }
 
-    /// Copies a blob to the place, from whichever node has it.
-    pub(super) async fn copy(
+    /// Has `receiver` take a blob from whichever node has it.
+    pub(crate) async fn copy(
         &self,
-        entry: &Entry,
+        digest: &Digest,
         mut located: Located,
-        place: &Place,
-        progress: &Progress,
+        receiver: &mut impl Receiver,
     ) -> Result<Fetched, CommandError> {
         let mut said = Vec::new();
         for round in 1..=ROUNDS {
             if !located.is_known {
                 return Err(CommandError::Refused(format!(
-                    "{} was deleted before it was copied: the hold on garbage collection expired; retry the backup",
-                    entry.digest
+                    "{digest} was deleted before it was copied: the hold on garbage collection expired; retry"
                 )));
             }
             if located.addresses.is_empty() {
@@ -122,7 +119,12 @@ impl Holders {
             }
             said.clear();
             for address in &located.addresses {
-                match self.copy_from(address, entry, place, progress).await {
+                let received = async {
+                    receiver
+                        .receive(self.fetch(address, digest, receiver.offset()).await?)
+                        .await
+                };
+                match received.await {
                     Ok(()) => return Ok(Fetched::Copied),
                     Err(Failure::Place(error)) => return Err(error),
                     Err(Failure::Node(reason)) => said.push(format!("{address}: {reason}")),
@@ -130,7 +132,7 @@ impl Holders {
             }
             tokio::time::sleep(ROUND_PAUSE * u32::try_from(round).unwrap_or(u32::MAX)).await;
             // It may have been repaired, or moved.
-            located = match self.locate(std::slice::from_ref(entry)).await {
+            located = match self.locate(&[*digest]).await {
                 Ok(mut now) => now.pop().unwrap_or_default(),
                 Err(error) if error.may_pass() => located,
                 Err(error) => return Err(error),
@@ -139,50 +141,20 @@ impl Holders {
         Ok(Fetched::Withheld(said.join("; ")))
     }
 
-    async fn copy_from(
-        &self,
-        address: &str,
-        entry: &Entry,
-        place: &Place,
-        progress: &Progress,
-    ) -> Result<(), Failure> {
-        let digest = entry.digest;
-        let mut writer = place.writer(&layout::blob_path(&digest), entry.size_bytes);
-        let received = async {
-            let mut hasher = Hasher::new(digest.algorithm());
-            let mut bytes = self.fetch(address, &digest).await?;
-            while let Some(piece) = next(&mut bytes).await? {
-                hasher.update(&piece);
-                writer.write(&piece).await?;
-                progress.add_bytes(piece.len() as u64);
-            }
-            match hasher.finish() {
-                found if found == digest => Ok(()),
-                _ => Err(Failure::Node("digest mismatch".to_owned())),
-            }
-        };
-        match received.await {
-            Ok(()) => Ok(writer.finish().await?),
-            Err(failure) => {
-                writer.abandon().await;
-                Err(failure)
-            }
-        }
-    }
-
     async fn fetch(
         &self,
         address: &str,
         digest: &Digest,
-    ) -> Result<tonic::Streaming<proto::blob::FetchBlobReply>, Failure> {
+        offset_bytes: u64,
+    ) -> Result<Download, Failure> {
         let mut node = self.node(address).await?;
         let request = FetchBlobRequest {
             digest: digest.to_key().into(),
-            offset_bytes: 0,
+            offset_bytes,
         };
         let asked = timeout(STALL_TIME, node.fetch_blob(request)).await;
         let asked = asked.map_err(|_| Failure::Node("no response".to_owned()))?;
-        Ok(asked.map_err(of_node)?.into_inner())
+        Ok(Download(asked.map_err(of_node)?.into_inner()))
     }
 
     /// One connection to each node, however many blobs come from it.
@@ -198,17 +170,28 @@ impl Holders {
     }
 }
 
-/// The next bytes.
-async fn next(
-    replies: &mut tonic::Streaming<proto::blob::FetchBlobReply>,
-) -> Result<Option<bytes::Bytes>, Failure> {
-    let reply = timeout(STALL_TIME, replies.message()).await;
-    let reply = reply.map_err(|_| Failure::Node("transfer stalled".to_owned()))?;
-    Ok(match reply.map_err(of_node)?.map(|reply| reply.part) {
-        None => None,
-        Some(Some(Part::Data(bytes))) => Some(bytes),
-        Some(Some(Part::SizeBytes(_)) | None) => Some(bytes::Bytes::new()),
-    })
+/// Where a blob goes.
+pub(crate) trait Receiver {
+    /// Where the next attempt starts.
+    fn offset(&self) -> u64;
+
+    /// One attempt, which checks the digest.
+    fn receive(&mut self, download: Download) -> impl Future<Output = Result<(), Failure>>;
+}
+
+/// A blob as one node sends it.
+pub(crate) struct Download(tonic::Streaming<proto::blob::FetchBlobReply>);
+
+impl Download {
+    pub(crate) async fn next(&mut self) -> Result<Option<bytes::Bytes>, Failure> {
+        let reply = timeout(STALL_TIME, self.0.message()).await;
+        let reply = reply.map_err(|_| Failure::Node("transfer stalled".to_owned()))?;
+        Ok(match reply.map_err(of_node)?.map(|reply| reply.part) {
+            None => None,
+            Some(Some(Part::Data(bytes))) => Some(bytes),
+            Some(Some(Part::SizeBytes(_)) | None) => Some(bytes::Bytes::new()),
+        })
+    }
 }
 
 fn of_node(status: tonic::Status) -> Failure {

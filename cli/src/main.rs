@@ -9,12 +9,16 @@ mod print;
 mod access;
 mod client;
 mod commands;
+mod hold;
+mod holders;
 mod invocation;
 mod loss;
 mod output;
 mod overview;
 mod placement_rules;
+mod progress;
 mod reference;
+mod transfer;
 mod values;
 mod voters;
 
@@ -28,7 +32,7 @@ use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
     audit, backup, certs, check, gc, health, help, init, leader, manifest, member, placement,
-    rebalance, recover, repair, scrub, status, tag,
+    rebalance, recover, repair, scrub, snapshot, status, tag,
 };
 use output::Format;
 
@@ -102,6 +106,12 @@ enum Command {
     /// Create, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::Command),
+    /// Carry images across an air gap in signed snapshots.
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    /// Import a docker save archive, an OCI layout, or the storage directory of Docker's registry or zot. Exits with 1
+    /// if it skipped anything.
+    Import(snapshot::foreign::Arguments),
     /// Manage and verify blob placement rules.
     #[command(subcommand)]
     Placement(placement::Command),
@@ -123,7 +133,8 @@ enum Command {
     Man(help::ManArguments),
 }
 
-#[tokio::main(flavor = "current_thread")]
+// Commands may block on files: connections are served by the workers.
+#[tokio::main(worker_threads = 4)]
 async fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let done = match invocation::read(&Arguments::command(), &words) {
@@ -166,6 +177,10 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,
         Command::Backup(command) => backup::run(nodes, output, command).await,
+        Command::Snapshot(command) => Box::pin(snapshot::run(nodes, output, command)).await,
+        Command::Import(import) => {
+            Box::pin(snapshot::foreign::run(&nodes()?, output, import)).await
+        }
         Command::Placement(command) => placement::run(&nodes()?, command, output).await,
         Command::Rebalance(command) => rebalance::run(&nodes()?, command, output).await,
         Command::Repair(command) => repair::run(&nodes()?, command, output).await,

@@ -1,92 +1,65 @@
-//! How far a long command is, on a terminal.
+//! Progress bars on standard error. They draw nothing unless that is a terminal.
 
-use std::cell::Cell;
-use std::io::{IsTerminal as _, Write as _};
-use std::time::{Duration, Instant};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use crate::output;
+/// Counts blobs and bytes. The bar is cleared when the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct Progress {
+    bar: ProgressBar,
+    /// Counts bytes beside a bar of blobs.
+    bytes: Option<ProgressBar>,
+}
 
-/// Between two looks of a person.
-const INTERVAL: Duration = Duration::from_millis(200);
+fn bar(what: &'static str, length: u64, style: ProgressStyle) -> ProgressBar {
+    ProgressBar::new(length)
+        .with_prefix(what)
+        .with_style(style)
+        .with_finish(ProgressFinish::AndClear)
+}
 
-/// One line that is written over. Says nothing when nobody looks.
-pub(super) struct Progress {
-    what: &'static str,
-    is_seen: bool,
-    blobs: Cell<u64>,
-    bytes: Cell<u64>,
-    of_blobs: u64,
-    said: Cell<Option<Instant>>,
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
 impl Progress {
-    /// Begins with nothing done.
-    pub(super) fn new(what: &'static str, of_blobs: u64) -> Progress {
+    /// A bar of blobs, for work whose bytes are not known ahead.
+    pub(crate) fn new(what: &'static str, blobs: u64) -> Progress {
+        let bytes = ProgressBar::hidden();
+        let shown = bytes.clone();
+        let style = style("{prefix} {wide_bar} {pos} of {len} blobs, {size}").with_key(
+            "size",
+            move |_: &indicatif::ProgressState, out: &mut dyn std::fmt::Write| {
+                let _ = out.write_str(&crate::output::size(shown.position()));
+            },
+        );
         Progress {
-            what,
-            is_seen: std::io::stderr().is_terminal(),
-            blobs: Cell::new(0),
-            bytes: Cell::new(0),
-            of_blobs,
-            said: Cell::new(None),
+            bar: bar(what, blobs, style),
+            bytes: Some(bytes),
         }
     }
 
-    /// More bytes.
-    pub(super) fn add_bytes(&self, bytes: u64) {
-        self.bytes.set(self.bytes.get() + bytes);
-        self.show();
-    }
-
-    /// One more blob is dealt with.
-    pub(super) fn add_blob(&self) {
-        self.blobs.set(self.blobs.get() + 1);
-        self.show();
-    }
-
-    fn show(&self) {
-        let is_due = self
-            .said
-            .get()
-            .is_none_or(|said| said.elapsed() >= INTERVAL);
-        if self.is_seen && is_due {
-            self.said.set(Some(Instant::now()));
-            self.write(&format!("\r\x1b[2K{}", self.line()));
+    /// A bar of bytes.
+    pub(crate) fn of_bytes(what: &'static str, bytes: u64) -> Progress {
+        let style = style(
+            "{prefix} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left",
+        );
+        Progress {
+            bar: bar(what, bytes, style),
+            bytes: None,
         }
     }
 
-    fn line(&self) -> String {
-        let (blobs, of_blobs) = (self.blobs.get(), self.of_blobs);
-        let bytes = output::size(self.bytes.get());
-        format!("{} {blobs} of {of_blobs} blobs, {bytes}", self.what)
-    }
-
-    fn write(&self, text: &str) {
-        let mut stderr = std::io::stderr().lock();
-        // A terminal that went away stops nothing.
-        let _ = stderr
-            .write_all(text.as_bytes())
-            .and_then(|()| stderr.flush());
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.is_seen && self.said.get().is_some() {
-            self.write("\r\x1b[2K");
+    pub(crate) fn add_bytes(&self, bytes: u64) {
+        match &self.bytes {
+            Some(counter) => {
+                counter.inc(bytes);
+                self.bar.inc(0);
+            }
+            None => self.bar.inc(bytes),
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_says_how_far_it_is() {
-        let progress = Progress::new("copied", 3);
-        progress.add_bytes(1536);
-        progress.add_blob();
-        assert_eq!(progress.line(), "copied 1 of 3 blobs, 1.5 KiB");
+    pub(crate) fn add_blob(&self) {
+        self.bar.inc(u64::from(self.bytes.is_some()));
     }
 }

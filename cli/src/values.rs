@@ -1,5 +1,10 @@
 //! Parsers for arguments that several commands share.
 
+/// A size such as `4GB` or `700MiB`, in bytes.
+pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
+    parse_size::parse_size(text).map_err(|_| "expected a size such as 4GB or 700MiB".to_owned())
+}
+
 /// A positive duration such as `12h` or `30d`, in milliseconds.
 pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     // humantime reads a capital M as months.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::snapshot::Snapshots;
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use registry::{MemoryBudget, Registry};
@@ -54,6 +55,7 @@ pub(crate) fn services(
     });
     Services {
         administration: parts.security.admin.clone(),
+        snapshots: Snapshots::new(parts.security.admin.clone(), registry.clone()),
         join: tokens,
         raft: raft.clone(),
         blobs: blob_server,

@@ -2,9 +2,9 @@
 """Measures one-node and three-node Argosy against Debian's docker-registry, on the same disk, in the same run.
 
 Prints each figure and its ratio to docker-registry. The parts `commits`, `gc`, `repair`, `tending`, `cost`, `failover`,
-`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads` and `edge` measure Argosy against itself,
+`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads`, `edge` and `logins` measure Argosy against itself,
 each with a cluster of its own (tending.py,
-members.py, large.py, following.py, edges.py). Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
+members.py, large.py, following.py, edges.py, logins.py). `airgap` compares snapshots with `skopeo sync`. Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
 something.
 """
 
@@ -20,9 +20,11 @@ import tempfile
 import time
 import urllib.request
 
+import airgap
 import edges
 import following
 import large
+import logins
 import members
 import tending
 from harness import secret
@@ -31,7 +33,7 @@ from servers import start_argosy, start_peer
 MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
-OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS}
+OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS}
 
 
 class Bench:

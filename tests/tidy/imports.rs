@@ -92,7 +92,15 @@ const ROOMS: &[Room] = &[
     ),
     room("access", &["oci", "metadata", "runtime", "trust", "proto"]),
     room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
-    room("admin", &["oci", "metadata", "runtime", "proto", "access"]),
+    room("airgap", &["oci", "trust"]),
+    room(
+        "admin",
+        &[
+            "oci", "metadata", "runtime", "trust", "proto", "storage", "registry", "access",
+            "airgap",
+        ],
+    ),
+    room("archive", &["oci", "trust", "airgap"]),
     room("mirror", &["oci", "registry", "metadata", "runtime"]),
     Room {
         grpc: true,
@@ -100,7 +108,7 @@ const ROOMS: &[Room] = &[
     },
     Room {
         grpc: true,
-        ..room("cli", &["oci", "trust", "proto"])
+        ..room("cli", &["oci", "trust", "proto", "airgap", "archive"])
     },
     Room {
         grpc: true,
@@ -115,7 +123,8 @@ const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 13] = [
+const ALL_OF_THE_NODE: [&str; 14] = [
+    "airgap",
     "oci",
     "runtime",
     "trust",
@@ -130,7 +139,9 @@ const ALL_OF_THE_NODE: [&str; 13] = [
     "admin",
     "mirror",
 ];
-const ALL: [&str; 15] = [
+const ALL: [&str; 17] = [
+    "airgap",
+    "archive",
     "oci",
     "runtime",
     "trust",

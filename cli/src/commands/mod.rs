@@ -19,5 +19,6 @@ pub(crate) mod recover;
 mod removal;
 pub(crate) mod repair;
 pub(crate) mod scrub;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod tag;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use metadata::pattern::glob_matches;
 use metadata::resource::Invalid;
+use oci::glob_matches;
 use proto::resource::{Claim, OidcTrust};
 use quick_cache::sync::Cache;
 use reqwest::Url;

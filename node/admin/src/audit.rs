@@ -3,9 +3,9 @@
 use metadata::command::{Command, RecordEvent};
 use metadata::event::{self, ChainFault, Event, EventChain, EventRetention};
 use metadata::log;
-use metadata::pattern::glob_matches;
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
+use oci::glob_matches;
 
 use crate::{Admin, AdminError, Principal, Result};
 

@@ -2,9 +2,11 @@
 
 use access::AccessError;
 use access::vault::VaultError;
+use airgap::FormatError;
 use metadata::log::LogError;
 use metadata::resource::Invalid;
 use metadata::view::ViewError;
+use registry::RegistryError;
 
 /// Why an administrative operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +29,12 @@ pub enum AdminError {
     /// Somebody else changed the same resource.
     #[error("a concurrent change interfered; try again")]
     Conflict,
+    /// Content does not match its digest.
+    #[error("{0}")]
+    Corrupt(String),
+    /// The disks are too full.
+    #[error("{0}")]
+    NoSpace(String),
     /// It may work later.
     #[error("{0}")]
     Unavailable(String),
@@ -41,6 +49,34 @@ impl From<LogError> for AdminError {
             LogError::NotInForce { .. } => AdminError::Precondition(error.to_string()),
             LogError::Fatal(reason) => AdminError::Internal(reason),
             error => AdminError::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<FormatError> for AdminError {
+    fn from(error: FormatError) -> AdminError {
+        Invalid(error.to_string()).into()
+    }
+}
+
+impl From<RegistryError> for AdminError {
+    fn from(error: RegistryError) -> AdminError {
+        let message = error.to_string();
+        match error {
+            RegistryError::DigestInvalid => AdminError::Corrupt(message),
+            RegistryError::NoSpace => {
+                AdminError::NoSpace("the cluster's disks are full".to_owned())
+            }
+            RegistryError::Unavailable(error) => error.into(),
+            RegistryError::Overloaded
+            | RegistryError::Unwritable
+            | RegistryError::TooFewCopies { .. }
+            | RegistryError::NodesDown(_)
+            | RegistryError::OwnerUnreachable
+            | RegistryError::UploadUnknown
+            | RegistryError::BodyInterrupted => AdminError::Unavailable(message),
+            RegistryError::Internal(_) => AdminError::Internal(message),
+            _ => AdminError::Precondition(message),
         }
     }
 }

@@ -12,6 +12,7 @@ mod change;
 mod error;
 mod grants;
 mod principal;
+pub mod snapshot;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

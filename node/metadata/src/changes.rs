@@ -36,6 +36,11 @@ impl<'a> Overlay<'a> {
         self.changes.insert(key, None);
     }
 
+    /// Takes over the changes of an overlay on top of this one.
+    pub fn extend(&mut self, changes: Changes) {
+        self.changes.extend(changes);
+    }
+
     /// The changes, to be committed as one batch.
     pub fn into_changes(self) -> Changes {
         self.changes

@@ -31,7 +31,10 @@ impl Command {
                 RESOURCES_LEVEL
             }
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
-            Command::DeleteResource(_) | Command::RecordEvent(_) => RESOURCES_LEVEL,
+            Command::DeleteResource(_)
+            | Command::RecordEvent(_)
+            | Command::StageBlob(_)
+            | Command::Publish(_) => RESOURCES_LEVEL,
             Command::InitializeCluster(_)
             | Command::SetReplication(_)
             | Command::RegisterNode(_)

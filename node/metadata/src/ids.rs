@@ -27,6 +27,20 @@ impl fmt::Display for LogIndex {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RepositoryId(pub u64);
 
+impl RepositoryId {
+    /// The low bits are the log index. The others number the repositories that one entry creates.
+    const INDEX_BITS: u32 = 48;
+    pub(crate) const PER_ENTRY: u64 = 1 << (u64::BITS - RepositoryId::INDEX_BITS);
+
+    pub(crate) fn new(at: LogIndex, number: u64) -> RepositoryId {
+        RepositoryId(number << RepositoryId::INDEX_BITS | at.0)
+    }
+
+    pub(crate) fn created_at(self) -> LogIndex {
+        LogIndex(self.0 % (1 << RepositoryId::INDEX_BITS))
+    }
+}
+
 impl fmt::Display for RepositoryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)

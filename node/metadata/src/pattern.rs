@@ -1,6 +1,6 @@
 //! Patterns of repository names, by which an operator says what holds for which repositories.
 
-use oci::RepositoryName;
+use oci::{RepositoryName, glob_matches};
 
 /// A repository name in which `*` stands for any characters, `/` included, or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,26 +36,6 @@ impl RepositoryPattern {
     pub fn prefix(&self) -> &str {
         self.0.split('*').next().unwrap_or_default()
     }
-}
-
-/// Whether all of `text` matches `pattern`, in which `*` stands for any characters.
-pub fn glob_matches(pattern: &str, text: &str) -> bool {
-    let mut pieces = pattern.split('*');
-    let first = pieces.next().unwrap_or_default();
-    let Some(mut rest) = text.strip_prefix(first) else {
-        return false;
-    };
-    let Some(last) = pieces.next_back() else {
-        return rest.is_empty();
-    };
-    // The leftmost place of each piece leaves the most for those behind it.
-    for piece in pieces {
-        match rest.find(piece) {
-            Some(at) => rest = &rest[at + piece.len()..],
-            None => return false,
-        }
-    }
-    rest.ends_with(last)
 }
 
 #[cfg(test)]

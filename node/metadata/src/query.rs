@@ -16,6 +16,7 @@ use crate::record::{
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
+mod content;
 mod copies;
 mod explain;
 mod gc;
@@ -24,6 +25,7 @@ mod lists;
 mod loss;
 mod placement;
 
+pub use content::{is_linked_by, manifest_digests, references, tags_with_prefix};
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,
     blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on, stats,

@@ -83,6 +83,15 @@ pub fn put<K: Kind>(
     body: K::Body,
     expected: Option<LogIndex>,
 ) -> Result<Command, Invalid> {
+    put_command::<K>(name, body, expected).map(Command::PutResource)
+}
+
+/// [`put`] as a part of another command.
+pub fn put_command<K: Kind>(
+    name: &str,
+    body: K::Body,
+    expected: Option<LogIndex>,
+) -> Result<PutResource, Invalid> {
     K::validate(name, &body)?;
     if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > MAX_BODY_BYTES {
         return Err(Invalid(format!(
@@ -90,7 +99,7 @@ pub fn put<K: Kind>(
             K::NAME
         )));
     }
-    Ok(Command::PutResource(PutResource {
+    Ok(PutResource {
         kind: K::NAME.to_owned(),
         name: name.to_owned(),
         expected,
@@ -98,7 +107,7 @@ pub fn put<K: Kind>(
         summary: K::summary(&K::redact(body)),
         in_backups: K::IN_BACKUPS,
         feature_level: K::FEATURE_LEVEL,
-    }))
+    })
 }
 
 /// The command that deletes a resource, if its revision is still `expected`.

@@ -21,7 +21,7 @@ pub(crate) struct Parsed {
     pub(crate) media_type: MediaType,
     pub(crate) facts: ManifestFacts,
     /// Layers that clients may fetch from elsewhere, so that they need not be here.
-    foreign: BTreeSet<Digest>,
+    pub(crate) foreign: BTreeSet<Digest>,
     is_irregular: bool,
 }
 

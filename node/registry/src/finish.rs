@@ -28,6 +28,8 @@ pub(crate) struct Goal {
     pub(crate) caller: Caller,
     pub(crate) repository: RepositoryName,
     pub(crate) digest: Digest,
+    /// Stored for an import, and not linked yet.
+    pub(crate) is_staged: bool,
 }
 
 impl Registry {
@@ -325,14 +327,15 @@ impl Registry {
             holders,
             stragglers,
         };
+        let command = if goal.is_staged {
+            Command::StageBlob(command)
+        } else {
+            Command::CommitBlob(command)
+        };
         let mut caller = goal.caller.clone();
         caller.deadline = caller.deadline.max(Instant::now() + COMMIT_TIMEOUT);
         let seen = self
-            .submit(
-                Command::CommitBlob(command),
-                &caller,
-                About::Blob(&goal.digest),
-            )
+            .submit(command, &caller, About::Blob(&goal.digest))
             .await?;
         let repair_ticket = match seen.value {
             Response::BlobCommitted { repair_ticket } => repair_ticket,

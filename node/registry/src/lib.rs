@@ -65,6 +65,7 @@ pub mod read_level;
 pub mod referrers;
 mod seen_state;
 mod sessions;
+mod staging;
 mod tend;
 mod tickets;
 pub mod uploads;
@@ -88,6 +89,7 @@ pub use read_level::{Bounds, Lag, ReadLevel, ReadOptions, ReadWish};
 pub use referrers::Referrer;
 pub use seen_state::SeenState;
 pub use sessions::ticket_of_name;
+pub use staging::Prepared;
 pub use uploads::{Chunk, UploadState};
 pub use whole_list::Listed;
 

@@ -227,6 +227,7 @@ impl Registry {
             caller: caller.clone(),
             repository: repository.clone(),
             digest: *digest,
+            is_staged: false,
         };
         let registry = self.clone();
         self.run("finish an upload", async move {
@@ -246,17 +247,31 @@ impl Registry {
         digest: &Digest,
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
-        self.require_writable()?;
-        self.require_quorum(caller).await?;
-        let (opened, upload) = self.open_session(caller, repository).await?;
-        let owner = NodeId(upload.owner);
         let goal = Goal {
             caller: caller.clone(),
             repository: repository.clone(),
             digest: *digest,
+            is_staged: false,
         };
+        self.push_whole(goal, chunk).await
+    }
+
+    pub(crate) async fn push_whole(
+        self: &Arc<Self>,
+        goal: Goal,
+        chunk: Chunk,
+    ) -> Result<Seen<BlobInfo>> {
+        let (caller, repository) = (&goal.caller, &goal.repository);
+        self.require_writable()?;
+        self.require_quorum(caller).await?;
+        let (opened, upload) = self.open_session(caller, repository).await?;
+        let owner = NodeId(upload.owner);
         let registry = self.clone();
         if owner != self.log.node_id() {
+            // A forwarded upload would be linked.
+            if goal.is_staged {
+                return Err(RegistryError::OwnerUnreachable);
+            }
             let task = async move {
                 registry
                     .push_at(owner, &goal, &opened.value.id, chunk)
@@ -332,7 +347,7 @@ impl Registry {
     /// Who takes the bytes of a new upload. Outside the regions of the repository they must not be on a disk, so a node of the
     /// nearest region inside takes them: whoever has the id of a session that is open may begin it. Each time another one,
     /// because one whose disk is full refuses them.
-    fn owner_of_new(&self, repository: &RepositoryName) -> Result<NodeId> {
+    pub(crate) fn owner_of_new(&self, repository: &RepositoryName) -> Result<NodeId> {
         let me = self.log.node_id();
         let topology = self.look(Topology::load)?.value;
         let rules = [topology.rule_of(repository)];

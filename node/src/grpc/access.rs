@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use admin::snapshot::TrustedKeys;
 use admin::{Admin, Change, Principal};
 use consensus::RaftNode;
 use metadata::ids::LogIndex;
@@ -34,7 +35,7 @@ pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> AccessServer<AccessS
     AccessServer::new(AccessService { admin, raft })
 }
 
-fn changed(outcome: admin::Result<Change>) -> Reply<wire::AccessChange> {
+pub(super) fn changed(outcome: admin::Result<Change>) -> Reply<wire::AccessChange> {
     let change = outcome.map_err(of_admin)?;
     Ok(Response::new(wire::AccessChange {
         revision: change.revision.0,
@@ -246,6 +247,7 @@ impl Access for AccessService {
             Robots::NAME => self.page::<Robots>(&wanted.after).await,
             Tokens::NAME => self.page::<Tokens>(&wanted.after).await,
             Memberships::NAME => self.page::<Memberships>(&wanted.after).await,
+            TrustedKeys::NAME => self.page::<TrustedKeys>(&wanted.after).await,
             Grants::NAME => self.page::<Grants>(&wanted.after).await,
             other => Err(Status::invalid_argument(format!("unknown kind {other:?}"))),
         }

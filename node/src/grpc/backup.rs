@@ -94,10 +94,9 @@ impl Backup for BackupFront {
 
     async fn open_hold(
         &self,
-        request: Request<wire::OpenHoldRequest>,
+        _request: Request<wire::OpenHoldRequest>,
     ) -> Result<Response<wire::OpenHoldReply>, Status> {
         let hold = self.registry.open_hold().await.map_err(failed)?;
-        Auditor::of(&request).record("backup.start", "", "").await;
         Ok(Response::new(wire::OpenHoldReply {
             hold: hold.as_u64(),
             ttl_ms: HOLD_TTL_MS,
@@ -126,6 +125,7 @@ impl Backup for BackupFront {
         &self,
         request: Request<wire::ReadStateRequest>,
     ) -> Result<Response<Self::ReadStateStream>, Status> {
+        Auditor::of(&request).record("backup.start", "", "").await;
         let hold = TicketId::from_u64(request.into_inner().hold);
         let cut = self.raft.checkpoint(Instant::now() + CUT_TIME).await;
         let cut = cut.map_err(|error| status::of_log(&error, error.to_string()))?;

@@ -16,6 +16,7 @@ mod join;
 mod overview;
 mod peers;
 mod placement;
+mod snapshot;
 mod status;
 
 use std::sync::Arc;
@@ -53,6 +54,8 @@ pub struct Services {
     pub admin: AdminFront,
     /// Accounts, permissions and the audit log.
     pub administration: ::admin::Admin,
+    /// Air-gap snapshots.
+    pub snapshots: ::admin::snapshot::Snapshots,
     /// Garbage collection.
     pub gc: GcFront,
     /// Self-healing.
@@ -103,6 +106,7 @@ pub fn serve(
     let guard = guard::Guard::new(services.raft.clone(), credentials.clone());
     let administration = services.administration;
     let router = Routes::new(consensus::service(services.raft.clone()))
+        .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(audit::service(administration.clone()))
         .add_service(services.blobs.into_service())

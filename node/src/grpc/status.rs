@@ -20,6 +20,8 @@ pub(super) fn of_admin(error: AdminError) -> Status {
         AdminError::NotFound(_) => Status::not_found(message),
         AdminError::Exists(_) => Status::already_exists(message),
         AdminError::Precondition(_) => Status::failed_precondition(message),
+        AdminError::Corrupt(_) => Status::data_loss(message),
+        AdminError::NoSpace(_) => Status::resource_exhausted(message),
         AdminError::Conflict => Status::aborted(message),
         AdminError::Unavailable(_) => Status::unavailable(message),
         AdminError::Internal(_) => Status::internal(message),

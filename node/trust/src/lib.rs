@@ -17,6 +17,7 @@ mod live;
 pub mod pem;
 mod seal;
 mod secret;
+pub mod signing;
 mod token;
 pub mod x509;
 
@@ -26,6 +27,6 @@ pub use dialer::{Dialer, no_connection, refused_certificate};
 pub use error::{TokenError, TrustError};
 pub use live::LiveCredentials;
 pub use seal::SealingKey;
-pub use secret::ClusterSecret;
+pub use secret::{ClusterSecret, write_private};
 pub use token::JoinToken;
 pub use tokio_rustls::server::TlsStream;

@@ -86,6 +86,15 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     Err(PemError::NoKey)
 }
 
+/// The content of the first block with this label.
+pub(crate) fn block(pem: &[u8], label: &str) -> Result<Option<Vec<u8>>, PemError> {
+    blocks(pem)?
+        .iter()
+        .find(|block| block.label == label)
+        .map(Block::decode)
+        .transpose()
+}
+
 struct Block {
     number: usize,
     label: String,

@@ -209,7 +209,10 @@ pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
 
 /// Never readable by others, not even for a moment, and never half of it: a node that lost power while it wrote its secret
 /// makes another one.
-pub(crate) fn write_private(path: &Path, text: &str) -> Result<(), TrustError> {
+///
+/// # Errors
+/// The file exists, or cannot be written.
+pub fn write_private(path: &Path, text: &str) -> Result<(), TrustError> {
     let parent = path.parent();
     let parent = parent.filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));

@@ -14,6 +14,8 @@ pub fn target(name: &str) -> Option<Target> {
         "range" => range,
         "manifest" => manifest,
         "scope" => scope,
+        "archive" => archive,
+        "inventory" => inventory,
         "htpasswd" => |data| drop(Htpasswd::parse(data)),
         "pem" => |data| {
             drop((
@@ -76,6 +78,37 @@ fn manifest(data: &[u8]) {
         assert!(manifest.blobs().count() == 0 || manifest.manifests().count() == 0);
         let served = Manifest::parse(Some(manifest.media_type()), data).expect("it parses again");
         assert!(served.blobs().eq(manifest.blobs()) && served.manifests().eq(manifest.manifests()));
+    }
+}
+
+/// Whatever opens lists only content that can be read.
+fn archive(data: &[u8]) {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(file.path(), data).expect("room for it");
+    let catalog = archive::foreign::Catalog::open(file.path(), None, &airgap::Selection::default());
+    let foreign = catalog.and_then(|catalog| catalog.select(&std::collections::BTreeSet::new()));
+    let snapshot = archive::open_snapshot(file.path(), &archive::Identities::default());
+    for opened in [snapshot, foreign.map(|selected| selected.archive)]
+        .into_iter()
+        .flatten()
+    {
+        let verified = opened.verify(&opened.inventory.files, |_| {});
+        assert!(matches!(
+            verified,
+            Ok(()) | Err(archive::ArchiveError::DigestMismatch(_))
+        ));
+    }
+}
+
+/// Behind the signature, which a fuzzer cannot forge. A valid inventory is written as it was read.
+fn inventory(data: &[u8]) {
+    drop(airgap::Receipt::parse(data));
+    if let Ok(inventory) = airgap::Inventory::read(data, data.len() as u64) {
+        let json = inventory.to_json().expect("it is valid");
+        assert_eq!(
+            airgap::Inventory::read(&json[..], json.len() as u64),
+            Ok(inventory)
+        );
     }
 }
 

@@ -18,7 +18,7 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 
 /// Prints `done`, or the change as JSON. Warnings go to standard error.
-fn report(format: Format, change: Response<AccessChange>, done: &str) {
+pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str) {
     let change = change.into_inner();
     warn(&change);
     match format {
@@ -49,7 +49,7 @@ fn warn(change: &AccessChange) {
 }
 
 /// Every resource of a kind, with its name.
-async fn all<M: prost::Message + Default>(
+pub(super) async fn all<M: prost::Message + Default>(
     endpoints: &Endpoints,
     kind: &str,
 ) -> Result<Vec<(String, M)>, CommandError> {
@@ -87,7 +87,7 @@ fn bare<'n>(kind: &str, name: &'n str) -> &'n str {
 }
 
 /// A file, or standard input for `-`.
-fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, CommandError> {
+pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, CommandError> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
         std::io::stdin().take(max_bytes + 1).read_to_end(&mut bytes)

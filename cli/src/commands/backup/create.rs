@@ -1,33 +1,29 @@
 //! `clusterctl backup create`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use proto::admin::backup_client::BackupClient;
 use proto::admin::read_state_reply::Part;
-use proto::admin::{
-    CloseHoldRequest, OpenHoldRequest, ReadStateReply, ReadStateRequest, RenewHoldRequest,
-};
+use proto::admin::{ReadStateReply, ReadStateRequest};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use super::CreateArguments;
 use super::claim::Claim;
-use super::holders::{Fetched, Holders, Located};
 use super::layout::{self, BACKUPS, Entry, MISSING_MAX, Summary};
 use super::place::{Place, Writer};
-use super::progress::Progress;
 use super::source::{Entries, Measured};
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::placement;
+use crate::hold::holding;
+use crate::holders::{Download, Failure, Fetched, Holders, Located, Receiver};
 use crate::output::{self, Format};
 use crate::placement_rules::RulesFile;
+use crate::progress::Progress;
 
 /// Blobs that are looked for, and located, at once.
 const BATCH: usize = 500;
-/// A hold is renewed so many times in its life.
-const RENEWALS: u64 = 10;
 
 /// What was done besides.
 #[derive(Debug, Default)]
@@ -46,13 +42,10 @@ pub(super) async fn run(
     // A place that cannot be used should be known before the cluster is asked for anything.
     place.folders(BACKUPS).await?;
     let client = client::backup(endpoints).await?;
-    let hold = Hold::open(client.clone()).await?;
-    let made = tokio::select! {
-        made = create(endpoints, client, hold.id, &place, &arguments) => made,
-        lost = hold.keep() => Err(lost),
-    };
-    hold.close().await;
-    let (summary, written) = made?;
+    let made = holding(endpoints, async |hold| {
+        create(endpoints, client, hold, &place, &arguments).await
+    });
+    let (summary, written) = Box::pin(made).await?;
     match format {
         Format::Json => println!("{:#}", as_json(&summary, &written)),
         Format::Table => {
@@ -82,48 +75,6 @@ fn as_json(summary: &Summary, written: &Written) -> Value {
         "written_blobs": written.blobs, "written_bytes": written.bytes,
         "missing": summary.missing,
     })
-}
-
-/// As long as it is kept, no blob is deleted.
-struct Hold {
-    client: BackupClient<Channel>,
-    id: u64,
-    ttl: Duration,
-}
-
-impl Hold {
-    async fn open(mut client: BackupClient<Channel>) -> Result<Hold, CommandError> {
-        let opened = client.open_hold(client::request(OpenHoldRequest {}));
-        let opened = opened.await?.into_inner();
-        Ok(Hold {
-            client,
-            id: opened.hold,
-            ttl: Duration::from_millis(opened.ttl_ms),
-        })
-    }
-
-    /// Renews it again and again; returns when it is lost.
-    async fn keep(&self) -> CommandError {
-        loop {
-            tokio::time::sleep(self.ttl / u32::try_from(RENEWALS).unwrap_or(1)).await;
-            let renewal = client::request(RenewHoldRequest { hold: self.id });
-            match self.client.clone().renew_hold(renewal).await {
-                Ok(reply) if !reply.get_ref().open => {
-                    return CommandError::Refused(
-                        "the hold on garbage collection expired; retry the backup".to_owned(),
-                    );
-                }
-                // Without an answer it lasts for a while yet.
-                Ok(_) | Err(_) => {}
-            }
-        }
-    }
-
-    async fn close(mut self) {
-        let close = client::request(CloseHoldRequest { hold: self.id });
-        // One that is not closed expires.
-        let _ = self.client.close_hold(close).await;
-    }
 }
 
 async fn create(
@@ -216,10 +167,22 @@ async fn copy_all(
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let located: Vec<Located> = holders.locate(wanted).await?;
+    let located: Vec<Located> = holders
+        .locate(&Vec::from_iter(wanted.iter().map(|entry| entry.digest)))
+        .await?;
     futures::stream::iter(wanted.iter().zip(located))
         .map(|(entry, located)| async move {
-            let fetched = holders.copy(entry, located, place, progress).await?;
+            let fetched = holders
+                .copy(
+                    &entry.digest,
+                    located,
+                    &mut BlobCopy {
+                        entry,
+                        place,
+                        progress,
+                    },
+                )
+                .await?;
             progress.add_blob();
             match fetched {
                 Fetched::Copied => Ok(None),
@@ -236,6 +199,44 @@ async fn copy_all(
         .try_filter_map(|lost| async move { Ok(lost) })
         .try_collect()
         .await
+}
+
+struct BlobCopy<'a> {
+    entry: &'a Entry,
+    place: &'a Place,
+    progress: &'a Progress,
+}
+
+impl Receiver for BlobCopy<'_> {
+    fn offset(&self) -> u64 {
+        0
+    }
+
+    async fn receive(&mut self, mut download: Download) -> Result<(), Failure> {
+        let digest = self.entry.digest;
+        let mut writer = self
+            .place
+            .writer(&layout::blob_path(&digest), self.entry.size_bytes);
+        let received = async {
+            let mut hasher = oci::Hasher::new(digest.algorithm());
+            while let Some(piece) = download.next().await? {
+                hasher.update(&piece);
+                writer.write(&piece).await?;
+                self.progress.add_bytes(piece.len() as u64);
+            }
+            match hasher.finish() {
+                found if found == digest => Ok(()),
+                _ => Err(Failure::Node("digest mismatch".to_owned())),
+            }
+        };
+        match received.await {
+            Ok(()) => Ok(writer.finish().await?),
+            Err(failure) => {
+                writer.abandon().await;
+                Err(failure)
+            }
+        }
+    }
 }
 
 /// The blobs that are at the place, looked up folder by folder: the list is sorted, so each is looked at once.

@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::FillArguments;
 use super::layout::Entry;
 use super::place::Place;
-use super::progress::Progress;
 use super::send::{Sender, Sent};
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+use crate::progress::Progress;
 
 #[derive(Default, Serialize)]
 struct Filled {

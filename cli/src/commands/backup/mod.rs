@@ -14,12 +14,12 @@ mod claim;
 mod create;
 mod delete;
 mod fill;
-mod holders;
+
 mod layout;
 mod list;
 mod lock;
 mod place;
-mod progress;
+
 mod restore;
 mod s3;
 mod send;

@@ -7,15 +7,15 @@ use serde_json::json;
 
 use super::RestoreArguments;
 use super::claim::Claim;
-use super::holders::Holders;
 use super::layout::{self, Entry, Summary};
 use super::place::Place;
-use super::progress::Progress;
 use super::send::{Sender, Sent, pieces};
 use super::source::{self, Entries};
 use super::verify::{self, Findings};
 use crate::client::{self, CommandError, Endpoints};
+use crate::holders::Holders;
 use crate::output::{self, Format};
+use crate::progress::Progress;
 
 /// Blobs that the node is asked about at once.
 const BATCH: usize = 500;
@@ -177,7 +177,11 @@ impl Restore {
         if batch.is_empty() {
             return Ok(batch);
         }
-        let mut located = self.holders.locate(&batch).await?.into_iter();
+        let mut located = self
+            .holders
+            .locate(&Vec::from_iter(batch.iter().map(|entry| entry.digest)))
+            .await?
+            .into_iter();
         batch.retain(|_| {
             let blob = located.next().unwrap_or_default();
             blob.is_known && blob.addresses.is_empty()

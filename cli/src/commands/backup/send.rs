@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 
 use super::layout::{self, Entry};
 use super::place::{ByteStream, Place};
-use super::progress::Progress;
 use crate::client::CommandError;
+use crate::progress::Progress;
 
 /// The largest message.
 const MESSAGE_BYTES: usize = 256 << 10;

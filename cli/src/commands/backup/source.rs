@@ -11,8 +11,8 @@ use tokio_util::io::StreamReader;
 
 use super::layout::{self, Entry, FileSummary};
 use super::place::Place;
-use super::progress::Progress;
 use crate::client::CommandError;
+use crate::progress::Progress;
 
 /// The longest line of a list of blobs.
 const LINE_MAX: usize = 256;

@@ -6,10 +6,10 @@ use serde_json::json;
 use super::VerifyArguments;
 use super::layout::{self, BACKUPS, Entry, Summary};
 use super::place::Place;
-use super::progress::Progress;
 use super::source::{self, Entries};
 use crate::client::CommandError;
 use crate::output::{self, Format};
+use crate::progress::Progress;
 
 /// Problems that are told; the others are counted.
 const TOLD: usize = 1000;

@@ -21,7 +21,13 @@ const EVERY_LINK_HAS_A_BLOB: &str = "every link has a blob";
 /// Holders are recorded whatever their state: each has pinned the bytes under the open ticket, so its copy is a safe one,
 /// and leaving it out would only make it garbage. Those that are down do not count for the push. Where the rules of the blob
 /// allow no copy none is recorded: the rules were changed, or the node became an edge, since the proposer chose it.
-pub(super) fn commit(scope: &mut Scope<'_, '_>, command: &CommitBlob) -> Result<Response, Refusal> {
+///
+/// A staged blob gets no link. If its other rules exclude the regions of this repository it does, or repair would drop the copies.
+pub(super) fn commit(
+    scope: &mut Scope<'_, '_>,
+    command: &CommitBlob,
+    is_staged: bool,
+) -> Result<Response, Refusal> {
     let topology = scope.topology()?;
     let upload = ticket::check_open(scope, command.ticket, TicketKind::Upload)?;
     let is_unknown = |holder: &&NodeId| !topology.nodes.contains_key(holder);
@@ -43,7 +49,6 @@ pub(super) fn commit(scope: &mut Scope<'_, '_>, command: &CommitBlob) -> Result<
     let holders: Vec<NodeId> = holders.into_iter().collect();
     topology.acknowledged(rule, &holders).check()?;
 
-    let repository = scope.repository_or_new(&command.repository)?;
     let mut after = BlobRecord {
         size_bytes: command.size_bytes,
         holders,
@@ -54,7 +59,12 @@ pub(super) fn commit(scope: &mut Scope<'_, '_>, command: &CommitBlob) -> Result<
         unlinked_since: before.as_ref().and_then(|known| known.unlinked_since),
         condemned_since: before.as_ref().and_then(|known| known.condemned_since),
     };
-    review::link(scope, repository, rule, &command.digest, &mut after)?;
+    if is_staged && (after.rules.is_empty() || topology.covers(&after.rule_ids(), rule)) {
+        review::staged(scope, rule, &mut after);
+    } else {
+        let repository = scope.repository_or_new(&command.repository)?;
+        review::link(scope, repository, rule, &command.digest, &mut after)?;
+    }
     index::put_blob(scope, &command.digest, before.as_ref(), &after)?;
     index::put_ticket(scope, command.ticket, Some(&upload), None);
     let repair_ticket =

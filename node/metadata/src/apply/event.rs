@@ -3,7 +3,7 @@
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{ApplyError, Scope};
-use crate::command::{Command, SetNodeState};
+use crate::command::{Command, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain};
 use crate::feature_level::RESOURCES_LEVEL;
 use crate::ids::LogTime;
@@ -13,12 +13,14 @@ use crate::response::{CollectedManifest, Response};
 
 /// How many events one tick may remove. Other entries remove at most one more than they add.
 const REMOVED_PER_TICK: usize = 1000;
+const TAG_EVENTS_MAX: usize = 1000;
 
 pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
     let command = &scope.entry.command;
-    let events = match response {
-        Response::Rejected(_) => return Ok(()),
-        Response::ManifestsCollected(manifests) => collected(scope, manifests)?,
+    let events = match (command, response) {
+        (_, Response::Rejected(_)) => return Ok(()),
+        (_, Response::ManifestsCollected(manifests)) => collected(scope, manifests)?,
+        (Command::Publish(publish), _) => published(publish),
         _ => {
             Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
         }
@@ -120,6 +122,49 @@ fn collected(
     manifests.iter().map(event).collect()
 }
 
+/// Beyond [`TAG_EVENTS_MAX`] tags, only their histories name them: one import must not push out the rest of the log.
+fn published(command: &Publish) -> Vec<Event> {
+    let updates = command.repositories.iter().flat_map(|updates| {
+        updates
+            .tags
+            .iter()
+            .map(|update| (&updates.repository, update))
+    });
+    let tags = updates
+        .clone()
+        .take(TAG_EVENTS_MAX)
+        .map(|(repository, update)| {
+            let action = if update.digest.is_some() {
+                "tag.set"
+            } else {
+                "tag.delete"
+            };
+            content(
+                action,
+                repository,
+                update.digest.as_ref(),
+                std::slice::from_ref(&update.tag),
+            )
+        });
+    let counts = format!(
+        "{} manifests, {} tags",
+        command.manifests.len(),
+        updates.count()
+    );
+    let record = command.record.iter().map(put_resource);
+    tags.chain([about("content.publish", "", counts)])
+        .chain(record)
+        .collect()
+}
+
+fn put_resource(command: &PutResource) -> Event {
+    about(
+        &format!("{}.put", command.kind),
+        &command.name,
+        &command.summary,
+    )
+}
+
 fn of_content(command: &Command, response: &Response) -> Option<Event> {
     let one = std::slice::from_ref::<Tag>;
     Some(match (command, response) {
@@ -149,7 +194,7 @@ fn of_content(command: &Command, response: &Response) -> Option<Event> {
 /// Lists every command, so that a new one does not compile until it is audited or declared bookkeeping.
 fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
     Some(match command {
-        Command::PutResource(c) => about(&format!("{}.put", c.kind), &c.name, &c.summary),
+        Command::PutResource(c) => put_resource(c),
         Command::DeleteResource(c) => about(&format!("{}.delete", c.kind), &c.name, ""),
         Command::RecordEvent(c) => about(&c.action, &c.target, &c.detail),
         Command::SetReplication(c) => {
@@ -170,7 +215,8 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::RemoveNode(c) => about("node.remove", c.node, ""),
         Command::RedeemToken(c) => about("node.join", &c.address, ""),
         Command::RecoverCluster(c) => about("cluster.recover", c.survivor, ""),
-        // Audited by `of_content` and `collected`.
+        // Audited by `of_content`, `collected` and `published`.
+        Command::Publish(_) |
         Command::CommitBlob(_)
         | Command::MountBlob(_)
         | Command::UnlinkBlob(_)
@@ -187,6 +233,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::OpenTickets(_)
         | Command::RenewTickets(_)
         | Command::CloseTickets(_)
+        | Command::StageBlob(_)
         | Command::TouchBlob(_)
         | Command::AddPlacements(_)
         | Command::DropPlacement(_)

@@ -13,6 +13,7 @@ mod join;
 mod manifest;
 mod node;
 mod placement;
+mod publish;
 mod remember;
 mod resource;
 mod restore;
@@ -90,6 +91,7 @@ pub fn apply_outcome(
         now: time.now,
         entry,
         totals: None,
+        new_repositories: 0,
     };
     if let Some(request) = entry.request {
         match session::look_up(&scope, request)? {
@@ -129,7 +131,9 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::OpenTickets(command) => ticket::open(scope, command),
         Command::RenewTickets(command) => ticket::renew(scope, command),
         Command::CloseTickets(command) => ticket::close(scope, command),
-        Command::CommitBlob(command) => blob::commit(scope, command),
+        Command::CommitBlob(command) => blob::commit(scope, command, false),
+        Command::StageBlob(command) => blob::commit(scope, command, true),
+        Command::Publish(command) => publish::publish(scope, command),
         Command::MountBlob(command) => blob::mount(scope, command),
         Command::TouchBlob(command) => blob::touch(scope, command),
         Command::UnlinkBlob(command) => blob::unlink(scope, command),
@@ -194,6 +198,8 @@ struct Scope<'s, 'v> {
     entry: &'s Entry,
     /// Read on first use, written once per entry.
     totals: Option<TotalsRecord>,
+    /// How many this entry has created.
+    new_repositories: u64,
 }
 
 impl Scope<'_, '_> {
@@ -267,12 +273,12 @@ impl Scope<'_, '_> {
         Ok(self.repository(name)?.ok_or(Rejection::RepositoryUnknown)?)
     }
 
-    /// An entry creates at most one repository, so the log index is a number of its own.
     fn repository_or_new(&mut self, name: &RepositoryName) -> Result<RepositoryId, ApplyError> {
         if let Some(id) = self.repository(name)? {
             return Ok(id);
         }
-        let id = RepositoryId(self.at.0);
+        let id = RepositoryId::new(self.at, self.new_repositories);
+        self.new_repositories += 1;
         self.save(key::repository(name), &RepositoryRecord { id });
         let state = RepositoryStateRecord {
             name: name.clone(),

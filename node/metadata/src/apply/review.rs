@@ -12,7 +12,7 @@ use super::{ApplyError, Scope, index};
 use crate::ids::{LogTime, RepositoryId, RuleId};
 use crate::key::{self, Table};
 use crate::record::{
-    BlobRecord, LinkRecord, ManifestRecord, ReferrerReviewRecord, RepositoryStateRecord,
+    BlobRecord, LinkRecord, ManifestRecord, ReferrerReviewRecord, RepositoryStateRecord, RuleLinks,
 };
 use crate::scan;
 
@@ -42,6 +42,17 @@ pub(super) fn link(
     blob.unlinked_since = None;
     blob.condemned_since = None;
     Ok(())
+}
+
+/// The blob was stored for a later `Publish`. Unless it has a link, it is garbage from now on, which only a hold keeps.
+pub(super) fn staged(scope: &Scope<'_, '_>, rule: RuleId, blob: &mut BlobRecord) {
+    if blob.rules.is_empty() {
+        blob.rules.push(RuleLinks { rule, links: 0 });
+    }
+    if !blob.is_linked() {
+        blob.unlinked_since = Some(scope.now);
+        blob.condemned_since = None;
+    }
 }
 
 /// A manifest of the repository names the digest from now on. The link or the child manifest is needed.

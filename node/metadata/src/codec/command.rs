@@ -7,8 +7,8 @@ use proto::log::entry::Command as Message;
 
 use super::{
     CodecError, digest, digest_bytes, digests, gc, join, media_type, optional_digest,
-    optional_digest_bytes, optional_media_type, optional_text, placement, profile, repository,
-    resource, tag, tags, tags_text,
+    optional_digest_bytes, optional_media_type, optional_text, placement, profile, publish,
+    repository, resource, tag, tags, tags_text,
 };
 use crate::command::{
     CloseTickets, Command, CommitBlob, DeleteManifest, DeleteTag, DropPlacement, InitializeCluster,
@@ -80,6 +80,8 @@ pub(super) fn encode(command: &Command) -> Message {
         Command::RecountLinks(c) => Message::RecountLinks(placement::encode_recount(*c)),
         Command::RaiseFeatureLevel(c) => Message::RaiseFeatureLevel(encode_raise(*c)),
         Command::RedeemToken(c) => Message::RedeemToken(join::encode_redeem(c)),
+        Command::StageBlob(c) => Message::StageBlob(encode_commit_blob(c)),
+        Command::Publish(c) => Message::Publish(publish::encode(c)),
         Command::PutResource(c) => Message::PutResource(resource::encode_put(c)),
         Command::DeleteResource(c) => Message::DeleteResource(resource::encode_delete(c)),
         Command::RecordEvent(c) => Message::RecordEvent(resource::encode_record(c)),
@@ -148,6 +150,8 @@ pub(super) fn decode(message: Message) -> Result<Command, CodecError> {
         Message::RecountLinks(m) => Command::RecountLinks(placement::decode_recount(m)),
         Message::RaiseFeatureLevel(m) => Command::RaiseFeatureLevel(decode_raise(m)),
         Message::RedeemToken(m) => Command::RedeemToken(join::decode_redeem(m)),
+        Message::StageBlob(m) => Command::StageBlob(decode_commit_blob(m)?),
+        Message::Publish(m) => Command::Publish(publish::decode(m)?),
         Message::PutResource(m) => Command::PutResource(resource::decode_put(m)),
         Message::DeleteResource(m) => Command::DeleteResource(resource::decode_delete(m)),
         Message::RecordEvent(m) => Command::RecordEvent(resource::decode_record(m)),
@@ -401,7 +405,7 @@ pub(super) fn decode_annotations(messages: Vec<pb::Annotation>) -> BTreeMap<Stri
         .collect()
 }
 
-fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
+pub(super) fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
     let facts = &command.facts;
     pb::PutManifest {
         repository: command.repository.as_str().to_owned(),
@@ -422,7 +426,7 @@ fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
     }
 }
 
-fn decode_put_manifest(message: pb::PutManifest) -> Result<PutManifest, CodecError> {
+pub(super) fn decode_put_manifest(message: pb::PutManifest) -> Result<PutManifest, CodecError> {
     let facts = message
         .facts
         .ok_or(CodecError::Missing { field: "facts" })?;

@@ -9,6 +9,7 @@ mod gc_record;
 mod join;
 mod placement;
 mod profile;
+mod publish;
 mod record;
 mod resource;
 mod response;

@@ -18,7 +18,7 @@ use proto::record::Resource;
 use crate::codec::Record;
 use crate::event::{self, ChainFault};
 use crate::feature_level::FIRST_LEVEL;
-use crate::ids::{LogIndex, NodeId, RepositoryId};
+use crate::ids::{NodeId, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::placement::PlacementRules;
 use crate::record::{
@@ -185,7 +185,7 @@ impl Checker<'_> {
         self.each_record::<RepositoryRecord>(Table::Repository, |checker, key, _, record| {
             let is_new = checker.repositories.insert(record.id);
             checker.expect(is_new, "no two repositories have one id", key);
-            let is_past = record.id.0 <= checker.view.applied().0;
+            let is_past = record.id.created_at() <= checker.view.applied();
             checker.expect(is_past, "a repository's id is an applied index", key);
             checker.totals.repositories += 1;
             let state: Option<RepositoryStateRecord> =
@@ -197,7 +197,7 @@ impl Checker<'_> {
         let key = key::single(Table::Catalog);
         let stored = self.load::<RevisionRecord>(&key)?;
         let changed_at = stored.map(|revision| revision.changed_at);
-        let newest = self.repositories.last().map(|id| LogIndex(id.0));
+        let newest = self.repositories.iter().map(|id| id.created_at()).max();
         let holds = changed_at >= newest && changed_at <= Some(self.view.applied());
         let law = "the catalog changed when its newest repository came, or later when one went";
         self.expect(holds, law, &key);

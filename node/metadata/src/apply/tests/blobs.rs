@@ -306,6 +306,7 @@ fn condemn(world: &mut World, content: &str) {
     };
     let mut overlay = Overlay::new(&world.view);
     let mut scope = Scope {
+        new_repositories: Default::default(),
         state: &mut overlay,
         at,
         now: LogTime(0),

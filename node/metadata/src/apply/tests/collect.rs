@@ -18,7 +18,7 @@ fn is_linked(world: &World, name: &str, content: &str) -> bool {
         .is_some()
 }
 
-fn condemned(world: &World) -> Vec<CondemnedBlob> {
+pub(super) fn condemned(world: &World) -> Vec<CondemnedBlob> {
     query::condemned_blobs(&world.view, 0, None, 100).unwrap()
 }
 

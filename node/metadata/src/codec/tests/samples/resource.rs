@@ -4,12 +4,14 @@ use bytes::Bytes;
 use proto::record::Resource;
 
 use super::stored;
-use crate::command::{Command, Precondition, PutManifest, RecordEvent};
+use crate::command::{
+    Command, Precondition, Publish, PutManifest, RecordEvent, TagUpdate, TagUpdates,
+};
 use crate::event::{self, Event, EventChain, EventRetention};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, TicketId};
 use crate::resource;
 use crate::response::{Rejection, Response};
-use crate::testing::{manifest, tag};
+use crate::testing::{commit, digest, manifest, repository, tag};
 
 pub(super) fn commands() -> Vec<(&'static str, Command)> {
     let expected = Some(LogIndex(7));
@@ -34,7 +36,32 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             "put_manifest_create_only",
             Command::PutManifest(create_only),
         ),
+        (
+            "stage_blob",
+            Command::StageBlob(commit(TicketId::new(LogIndex(7), 1), "a", "l", &[1, 2])),
+        ),
+        ("publish", Command::Publish(publish())),
     ]
+}
+
+fn publish() -> Publish {
+    let update = |name, digest, exists| TagUpdate {
+        tag: tag(name),
+        digest,
+        exists,
+    };
+    Publish {
+        manifests: vec![manifest("a", "m", &["l"], &[])],
+        repositories: vec![TagUpdates {
+            repository: repository("a"),
+            tags: vec![
+                update("new", Some(digest("m")), false),
+                update("old", None, true),
+            ],
+        }],
+        planned_at: LogIndex(7),
+        record: resource::put_command::<EventRetention>("n", event::DEFAULT_RETENTION, None).ok(),
+    }
 }
 
 pub(super) fn responses() -> Vec<(&'static str, Response)> {

@@ -1,0 +1,208 @@
+//! `docker save` before Docker 25. It keeps no manifest, so one is made; the image ID stays the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use airgap::Inventory;
+use oci::media_type::{OCI_CONFIG, OCI_MANIFEST};
+use oci::{Algorithm, Digest, RepositoryName};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Found, Root, Store, names};
+use crate::content::Location;
+use crate::error::At as _;
+use crate::stream::{self, Compression};
+use crate::tree::{self, Files, Tree};
+use crate::{ArchiveError, Result};
+
+pub(super) const MANIFEST: &str = "manifest.json";
+const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct Config {
+    rootfs: RootFs,
+}
+
+#[derive(Deserialize)]
+struct RootFs {
+    diff_ids: Option<Vec<Digest>>,
+}
+
+struct Converter<'t> {
+    files: Files<'t>,
+    /// The descriptors so far, by diff ID: images share layers.
+    layers: BTreeMap<Digest, Value>,
+}
+
+pub(super) fn read(
+    tree: &Tree,
+    repository: Option<&RepositoryName>,
+    found: &mut Found,
+) -> Result<()> {
+    let mut converter = Converter {
+        files: tree.files(),
+        layers: BTreeMap::new(),
+    };
+    let images: Vec<Image> = parse(
+        MANIFEST,
+        &converter
+            .files
+            .read(MANIFEST, Inventory::MANIFEST_MAX_BYTES)?,
+    )?;
+    // Since Docker 25 `index.json` has the original manifests, but not always of every image.
+    let indexed: BTreeSet<_> = found
+        .roots
+        .iter()
+        .map(|root| (root.repository.clone(), root.tag.clone()))
+        .collect();
+    let is_indexed = |reference: &String| {
+        names::parse(reference).is_ok_and(|(named, tag)| {
+            indexed.contains(&(repository.cloned().unwrap_or(named), tag))
+        })
+    };
+    for image in images {
+        let mut references = image.repo_tags.clone().unwrap_or_default();
+        references.retain(|reference| !is_indexed(reference));
+        if references.is_empty() && !indexed.is_empty() {
+            continue;
+        }
+        let label = references.first().unwrap_or(&image.config);
+        let digest = match converter.convert(&image, &mut found.known) {
+            Ok(digest) => digest,
+            Err(error) => {
+                found.skip(label, error);
+                continue;
+            }
+        };
+        let root = |repository, tag| Root {
+            repository,
+            tag,
+            digest,
+            media_type: None,
+            store: Store::Known,
+        };
+        match repository {
+            _ if !references.is_empty() => {}
+            Some(repository) => found.roots.push(root(repository.clone(), None)),
+            None => found.skip(
+                label,
+                "the image was saved by ID; give a name with --repository",
+            ),
+        }
+        for reference in &references {
+            match names::parse(reference) {
+                Ok((named, tag)) => found
+                    .roots
+                    .push(root(repository.cloned().unwrap_or(named), tag)),
+                Err(error) => found.skip(reference, error),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn parse<T: serde::de::DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| {
+        ArchiveError::Damaged(format!("{name:?}: {}", error.to_string().escape_debug()))
+    })
+}
+
+fn inside(path: &str) -> Result<String> {
+    tree::resolve("", path).ok_or_else(|| ArchiveError::UnsafePath(path.to_owned()))
+}
+
+impl Converter<'_> {
+    /// Returns the digest of the new manifest.
+    fn convert(&mut self, image: &Image, known: &mut BTreeMap<Digest, Location>) -> Result<Digest> {
+        let path = inside(&image.config)?;
+        let json = self.files.read(&path, Inventory::MANIFEST_MAX_BYTES)?;
+        let id = Digest::of(Algorithm::Sha256, &json);
+        let hex = path
+            .trim_end_matches(".json")
+            .rsplit(['/', ':'])
+            .next()
+            .unwrap_or_default();
+        if let Some(named) = Digest::parse(&format!("sha256:{hex}"))
+            .ok()
+            .filter(|named| *named != id)
+        {
+            return Err(ArchiveError::DigestMismatch(named));
+        }
+        let diff_ids = parse::<Config>(&path, &json)?
+            .rootfs
+            .diff_ids
+            .unwrap_or_default();
+        let paths = image.layers.as_deref().unwrap_or_default();
+        if diff_ids.len() != paths.len() {
+            return Err(ArchiveError::Damaged(format!(
+                "{MANIFEST} and {path:?} disagree about the layers"
+            )));
+        }
+        let layers = paths
+            .iter()
+            .zip(diff_ids)
+            .map(|(path, diff_id)| self.layer(&inside(path)?, diff_id, known));
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": OCI_MANIFEST,
+            "config": { "mediaType": OCI_CONFIG, "digest": id, "size": json.len() },
+            "layers": layers.collect::<Result<Vec<_>>>()?,
+        });
+        let body = manifest.to_string().into_bytes();
+        let digest = Digest::of(Algorithm::Sha256, &body);
+        known.extend([
+            (id, Location::File(path.into())),
+            (digest, Location::Generated(body.into())),
+        ]);
+        Ok(digest)
+    }
+
+    /// Docker saves layers uncompressed, so that the diff ID is their digest; crane and kaniko compress them.
+    fn layer(
+        &mut self,
+        path: &str,
+        diff_id: Digest,
+        known: &mut BTreeMap<Digest, Location>,
+    ) -> Result<Value> {
+        if let Some(descriptor) = self.layers.get(&diff_id) {
+            return Ok(descriptor.clone());
+        }
+        let tree = self.files.tree;
+        let compression = Compression::of(&stream::peek(self.files.open(path)?).at(&tree.path)?.0);
+        let (digest, suffix) = match compression {
+            None => (diff_id, ""),
+            Some(kind) => {
+                let plain = Compression::decoder(compression, self.files.open(path)?);
+                if plain
+                    .and_then(|plain| stream::digest_of(diff_id.algorithm(), plain, |_| {}))
+                    .ok()
+                    != Some(diff_id)
+                {
+                    return Err(ArchiveError::DigestMismatch(diff_id));
+                }
+                let digest = stream::digest_of(Algorithm::Sha256, self.files.open(path)?, |_| {})
+                    .at(&tree.path)?;
+                (
+                    digest,
+                    if kind == Compression::Gzip {
+                        "+gzip"
+                    } else {
+                        "+zstd"
+                    },
+                )
+            }
+        };
+        known.insert(digest, Location::File(path.into()));
+        let descriptor = json!({ "mediaType": format!("{LAYER}{suffix}"), "digest": digest, "size": tree.size(path) });
+        self.layers.insert(diff_id, descriptor.clone());
+        Ok(descriptor)
+    }
+}

@@ -1,0 +1,114 @@
+//! OCI image layouts. `docker save` writes one since Docker 25, and zot keeps one for each repository.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use airgap::Inventory;
+use oci::{Digest, MediaType, RepositoryName, Tag};
+use serde::Deserialize;
+
+use super::{Found, Root, Store, names};
+use crate::layout::{INDEX, MARKER, REF_NAME};
+use crate::tree::Tree;
+use crate::{ArchiveError, Result};
+
+const CONTAINERD_NAME: &str = "io.containerd.image.name";
+
+#[derive(Deserialize)]
+struct Index {
+    manifests: Option<Vec<Entry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    media_type: Option<String>,
+    digest: Digest,
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+impl Entry {
+    fn reference(&self) -> Option<&String> {
+        let annotations = self.annotations.as_ref()?;
+        annotations
+            .get(CONTAINERD_NAME)
+            .or(annotations.get(REF_NAME))
+    }
+
+    /// A reference may be a bare tag.
+    fn name(&self) -> std::result::Result<(Option<RepositoryName>, Option<Tag>), oci::ParseError> {
+        match self.reference() {
+            Some(text) if text.contains([':', '/']) => {
+                names::parse(text).map(|(repository, tag)| (Some(repository), tag))
+            }
+            Some(text) => Ok((None, Some(Tag::parse(text)?))),
+            None => Ok((None, None)),
+        }
+    }
+}
+
+pub(super) fn read(
+    tree: &Tree,
+    prefix: &str,
+    repository: Option<&RepositoryName>,
+    found: &mut Found,
+) -> Result<()> {
+    let path = format!("{prefix}{INDEX}");
+    let json = tree.files().read(&path, Inventory::MAX_BYTES)?;
+    let index: Index = serde_json::from_slice(json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))
+        .map_err(|error| {
+            ArchiveError::Damaged(format!("{path:?}: {}", error.to_string().escape_debug()))
+        })?;
+    let entries = index.manifests.unwrap_or_default();
+    // Entries without a name are referrers of the named ones.
+    let named: BTreeSet<_> = entries
+        .iter()
+        .filter_map(|entry| entry.name().ok()?.0)
+        .collect();
+    let only = named.first().filter(|_| named.len() == 1);
+    let store = Store::Layout(prefix.into());
+    for entry in entries {
+        let label = entry
+            .reference()
+            .cloned()
+            .unwrap_or_else(|| entry.digest.to_string());
+        match entry
+            .name()
+            .map(|(named, tag)| (repository.cloned().or(named).or(only.cloned()), tag))
+        {
+            Ok((Some(repository), tag)) => found.roots.push(Root {
+                repository,
+                tag,
+                digest: entry.digest,
+                media_type: entry
+                    .media_type
+                    .and_then(|text| MediaType::parse(&text).ok()),
+                store: store.clone(),
+            }),
+            Ok((None, _)) => found.skip(
+                label,
+                "the archive names no repository; give one with --repository",
+            ),
+            Err(error) => found.skip(label, error),
+        }
+    }
+    Ok(())
+}
+
+/// Layouts in subdirectories, each named as its repository.
+pub(super) fn read_nested(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
+    let directories = tree
+        .entries()
+        .filter_map(|(name, _)| name.strip_suffix(MARKER)?.strip_suffix('/'));
+    let directories = directories.filter(|directory| super::is_selected(selection, directory));
+    for directory in directories.filter(|directory| {
+        !directory
+            .split('/')
+            .any(|component| component.starts_with(['.', '_']))
+    }) {
+        match RepositoryName::parse(directory) {
+            Ok(name) => read(tree, &format!("{directory}/"), Some(&name), found)
+                .unwrap_or_else(|error| found.skip(directory, error)),
+            Err(error) => found.skip(directory, error),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The files of a snapshot, which is an OCI image layout with two more.
+
+use std::collections::BTreeSet;
+
+use airgap::{Inventory, Repository};
+use oci::{Digest, MediaType, Tag};
+use serde::Serialize;
+
+pub(crate) const MARKER: &str = "oci-layout";
+pub(crate) const MARKER_CONTENT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
+pub(crate) const INDEX: &str = "index.json";
+pub(crate) const INVENTORY: &str = "argosy/inventory.json";
+pub(crate) const SIGNATURE: &str = "argosy/signature.json";
+pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
+
+pub(crate) fn blob_path(digest: &Digest) -> String {
+    format!("blobs/{}/{}", digest.algorithm(), digest.hex())
+}
+
+/// The inverse of [`blob_path`].
+pub(crate) fn digest_of(path: &str) -> Option<Digest> {
+    Digest::parse(&path.strip_prefix("blobs/")?.replacen('/', ":", 1))
+        .ok()
+        .filter(|digest| blob_path(digest) == path)
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry<'a> {
+    media_type: &'a MediaType,
+    digest: &'a Digest,
+    size: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    annotations: Option<std::collections::BTreeMap<&'static str, String>>,
+}
+
+/// `index.json`. That of a delta is empty, because other tools could not complete its images.
+pub(crate) fn index(inventory: &Inventory) -> Vec<u8> {
+    let mut json = format!(
+        r#"{{"schemaVersion":2,"mediaType":"{}","manifests":["#,
+        oci::media_type::OCI_INDEX
+    )
+    .into_bytes();
+    let repositories = inventory
+        .repositories
+        .iter()
+        .filter(|_| inventory.base.is_none());
+    for (number, entry) in repositories
+        .flat_map(|repository| entries(inventory, repository))
+        .enumerate()
+    {
+        json.extend((number > 0).then_some(b','));
+        json.extend(serde_json::to_vec(&entry).unwrap_or_default());
+    }
+    json.extend(b"]}");
+    json
+}
+
+/// The tags as `repository:tag`, then the other manifests without a name, which is how oras finds referrers.
+fn entries<'a>(
+    inventory: &'a Inventory,
+    repository: &'a Repository,
+) -> impl Iterator<Item = Entry<'a>> {
+    let types: std::collections::BTreeMap<_, _> = repository
+        .manifests
+        .iter()
+        .map(|manifest| (&manifest.digest, &manifest.media_type))
+        .collect();
+    let tagged: BTreeSet<&Digest> = repository.tags.iter().map(|tag| &tag.digest).collect();
+    let untagged = repository
+        .manifests
+        .iter()
+        .filter(move |manifest| !tagged.contains(&manifest.digest));
+    let named = repository
+        .tags
+        .iter()
+        .map(|tag| (&tag.digest, Some(&tag.name)));
+    let all = named.chain(untagged.map(|manifest| (&manifest.digest, None::<&Tag>)));
+    all.filter_map(move |(digest, tag)| {
+        Some(Entry {
+            media_type: types.get(digest)?,
+            digest,
+            size: inventory.file(digest)?.size,
+            annotations: tag.map(|tag| [(REF_NAME, format!("{}:{tag}", repository.name))].into()),
+        })
+    })
+}

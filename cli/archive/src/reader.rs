@@ -1,0 +1,112 @@
+//! Opens a snapshot, and refuses one that differs from what was signed.
+
+use std::collections::BTreeMap;
+use std::io::BufReader;
+use std::path::Path;
+use std::sync::Arc;
+
+use airgap::{FormatError, Inventory, Signature};
+use oci::{Algorithm, Digest};
+
+use crate::content::{Archive, Location};
+use crate::encryption::Identities;
+use crate::error::At as _;
+use crate::layout::{self, INDEX, INVENTORY, MARKER, SIGNATURE};
+use crate::parts::{self, Part};
+use crate::tree::{Entry, Files, Tree};
+use crate::{ArchiveError, Result, stream};
+
+/// `path` is a directory, a tar, or a part or the common name of parts.
+pub fn open_snapshot(path: &Path, identities: &Identities) -> Result<Archive> {
+    let parts = parts::find(path)?;
+    match Tree::open(path, &parts, identities).and_then(|tree| read(tree, &parts)) {
+        Err(error @ ArchiveError::Unusable(_)) if parts.is_empty() => Err(error),
+        // Either the identity is wrong, or the header in the first part is damaged.
+        Err(error @ ArchiveError::Unusable(_)) => Err(parts::blame(&parts[..1], error)),
+        opened => opened.map_err(|error| parts::blame(&parts, error)),
+    }
+}
+
+fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
+    let is_own = |name: &str| {
+        name.starts_with("argosy/") || name.starts_with("blobs/") || !tree.is_directory()
+    };
+    let mut entries = tree
+        .entries()
+        .filter(|(name, _)| is_own(name) || ["argosy", "blobs", INDEX, MARKER].contains(name));
+    if let Some((name, _)) = entries.find(|(_, entry)| !matches!(entry, Entry::File { .. })) {
+        return Err(ArchiveError::UnsafePath(name.to_owned()));
+    }
+    drop(entries);
+    let Some(inventory_bytes) = tree.size(INVENTORY) else {
+        return Err(ArchiveError::Unusable(format!(
+            "{} is not a snapshot: it has no {INVENTORY}; for other archives use `clusterctl import`",
+            tree.path.display()
+        )));
+    };
+    Inventory::check_size(inventory_bytes)?;
+    let mut files = tree.files();
+    let file = files.read(SIGNATURE, Signature::MAX_BYTES)?;
+    let (signature, key) = Signature::verify(&file)?;
+    require_signed(&mut files, INVENTORY, &signature.inventory)?;
+    require_signed(&mut files, INDEX, &signature.index)?;
+    if files.read(MARKER, 1024)? != layout::MARKER_CONTENT {
+        return Err(ArchiveError::Damaged(format!("{MARKER} was changed")));
+    }
+    let inventory = Inventory::read(BufReader::new(files.open(INVENTORY)?), inventory_bytes)?;
+    if parts
+        .first()
+        .is_some_and(|part| part.key != key || part.trailer.snapshot != inventory.id)
+    {
+        return Err(FormatError::BadSignature.into());
+    }
+    for file in &inventory.files {
+        match tree.size(&layout::blob_path(&file.digest)) {
+            Some(size) if size == file.size => {}
+            Some(size) => {
+                return Err(ArchiveError::Damaged(format!(
+                    "{} has {size} bytes instead of {}",
+                    file.digest, file.size
+                )));
+            }
+            None => return Err(ArchiveError::Damaged(format!("{} is missing", file.digest))),
+        }
+    }
+    if let Some((name, _)) = tree
+        .entries()
+        .find(|(name, _)| is_own(name) && !is_expected(&inventory, name))
+    {
+        return Err(ArchiveError::Damaged(format!(
+            "{name:?} is not in the signed inventory"
+        )));
+    }
+    drop(files);
+    Ok(Archive {
+        inventory,
+        signature: Some((file, key)),
+        parts: parts.to_vec(),
+        tree: Arc::new(tree),
+        inventory_at: Location::File(INVENTORY.into()),
+        locations: BTreeMap::new(),
+    })
+}
+
+fn require_signed(files: &mut Files<'_>, name: &str, signed: &Digest) -> Result<()> {
+    let tree = files.tree;
+    if stream::digest_of(Algorithm::Sha256, files.open(name)?, |_| {}).at(&tree.path)? != *signed {
+        return Err(ArchiveError::Damaged(format!(
+            "{name} does not match the signature"
+        )));
+    }
+    Ok(())
+}
+
+/// Desktops add hidden files to whatever they copy.
+fn is_expected(inventory: &Inventory, name: &str) -> bool {
+    [MARKER, INDEX, INVENTORY, SIGNATURE].contains(&name)
+        || name
+            .rsplit('/')
+            .next()
+            .is_some_and(|leaf| leaf.starts_with("._") || leaf == ".DS_Store")
+        || layout::digest_of(name).is_some_and(|digest| inventory.file(&digest).is_some())
+}

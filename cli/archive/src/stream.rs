@@ -1,0 +1,253 @@
+//! The bytes of a tar, whether it is one file, split, encrypted or compressed.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use oci::{Algorithm, Digest, Hasher};
+
+use crate::encryption::{self, Identities};
+use crate::error::At as _;
+use crate::parts::Part;
+use crate::{ArchiveError, Result};
+
+const BUFFER_BYTES: usize = 64 << 10;
+/// zstd's window, which is memory: 32 MiB covers levels up to 20.
+const ZSTD_WINDOW_LOG_MAX: u32 = 25;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Compression {
+    Gzip,
+    Zstd,
+}
+
+impl Compression {
+    pub(crate) fn of(start: &[u8]) -> Option<Compression> {
+        match start {
+            [0x1f, 0x8b, ..] => Some(Compression::Gzip),
+            // pzstd starts with a skippable frame.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+                Some(Compression::Zstd)
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn decoder<'a>(
+        kind: Option<Compression>,
+        input: impl Read + 'a,
+    ) -> io::Result<Box<dyn Read + 'a>> {
+        Ok(match kind {
+            None => Box::new(input),
+            Some(Compression::Gzip) => Box::new(flate2::read::MultiGzDecoder::new(input)),
+            Some(Compression::Zstd) => {
+                let mut decoder = zstd::Decoder::new(input)?;
+                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+                Box::new(decoder)
+            }
+        })
+    }
+}
+
+/// The first bytes of `input`, and all of it again.
+pub(crate) fn peek<R: Read>(mut input: R) -> io::Result<(Vec<u8>, impl Read)> {
+    let mut start = Vec::new();
+    input.by_ref().take(32).read_to_end(&mut start)?;
+    Ok((start.clone(), io::Cursor::new(start).chain(input)))
+}
+
+pub(crate) fn digest_of(
+    algorithm: Algorithm,
+    mut input: impl Read,
+    mut progress: impl FnMut(u64),
+) -> io::Result<Digest> {
+    let (mut hasher, mut buffer) = (Hasher::new(algorithm), vec![0; BUFFER_BYTES]);
+    loop {
+        match input.read(&mut buffer)? {
+            0 => return Ok(hasher.finish()),
+            length => {
+                hasher.update(&buffer[..length]);
+                progress(length as u64);
+            }
+        }
+    }
+}
+
+enum Storage {
+    File(Arc<File>),
+    /// Opened one at a time: there may be thousands.
+    Part(PathBuf),
+}
+
+/// Any number of threads can read it, each with its own [`Cursor`].
+pub(crate) struct Stream {
+    /// Each with the offset of its end.
+    segments: Arc<Vec<(u64, Storage)>>,
+    identities: Option<Identities>,
+}
+
+impl Stream {
+    /// What cannot be read in place (standard input as `-`, a pipe, a compressed file) goes to a temporary file.
+    pub(crate) fn open(path: &Path, parts: &[Part], identities: &Identities) -> Result<Stream> {
+        let mut segments = Vec::new();
+        for part in parts {
+            let start = segments.last().map_or(0, |(end, _)| *end);
+            segments.push((start + part.trailer.size, Storage::Part(part.path.clone())));
+        }
+        if parts.is_empty() {
+            let file = seekable(path)?;
+            segments.push((
+                file.metadata().at(path)?.len(),
+                Storage::File(Arc::new(file)),
+            ));
+        }
+        let mut stream = Stream {
+            segments: Arc::new(segments),
+            identities: None,
+        };
+        let (start, _) = peek(stream.cursor()?).at(path)?;
+        stream.identities = start
+            .starts_with(encryption::MAGIC)
+            .then(|| identities.clone());
+        Ok(stream)
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.identities.is_some()
+    }
+
+    pub(crate) fn cursor(&self) -> Result<Cursor> {
+        let joined = Joined {
+            segments: self.segments.clone(),
+            position: 0,
+            open: None,
+        };
+        let buffered = BufReader::with_capacity(BUFFER_BYTES, joined);
+        let inner: Box<dyn Seekable> = match &self.identities {
+            Some(identities) => Box::new(identities.decrypt(buffered)?),
+            None => Box::new(buffered),
+        };
+        Ok(Cursor { inner, position: 0 })
+    }
+}
+
+fn seekable(path: &Path) -> Result<File> {
+    let source = if path == Path::new("-") {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    };
+    let file = File::open(source).at(path)?;
+    let (start, whole) = peek(&file).at(path)?;
+    let compression = Compression::of(&start);
+    if compression.is_none() && file.metadata().at(path)?.is_file() {
+        drop(whole);
+        return Ok(file);
+    }
+    let directory = std::env::var_os("TMPDIR").map_or(PathBuf::from("/var/tmp"), PathBuf::from);
+    let mut temporary = tempfile::tempfile_in(&directory).at(&directory)?;
+    let (mut input, mut buffer) = (
+        Compression::decoder(compression, whole).at(path)?,
+        vec![0; BUFFER_BYTES],
+    );
+    loop {
+        match input.read(&mut buffer) {
+            Ok(0) => return Ok(temporary),
+            Ok(length) => temporary.write_all(&buffer[..length]).at(&directory)?,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Err(ArchiveError::Truncated);
+            }
+            Err(error) => {
+                return Err(ArchiveError::Unusable(format!(
+                    "{}: failed to decompress: {error}",
+                    path.display()
+                )));
+            }
+        }
+    }
+}
+
+trait Seekable: Read + Seek + Send {}
+impl<T: Read + Seek + Send> Seekable for T {}
+
+pub(crate) struct Cursor {
+    inner: Box<dyn Seekable>,
+    position: u64,
+}
+
+impl Cursor {
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// A short way forward is read, because a seek empties buffers and decrypts a chunk again.
+    pub(crate) fn go_to(&mut self, position: u64) -> io::Result<()> {
+        match position.checked_sub(self.position) {
+            Some(distance) if distance <= BUFFER_BYTES as u64 => {
+                io::copy(&mut self.inner.by_ref().take(distance), &mut io::sink())?;
+            }
+            _ => {
+                self.inner.seek(SeekFrom::Start(position))?;
+            }
+        }
+        self.position = position;
+        Ok(())
+    }
+}
+
+impl Read for Cursor {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.inner.read(buffer)?;
+        self.position += length as u64;
+        Ok(length)
+    }
+}
+
+struct Joined {
+    segments: Arc<Vec<(u64, Storage)>>,
+    position: u64,
+    open: Option<(usize, Arc<File>)>,
+}
+
+impl Read for Joined {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let number = self
+            .segments
+            .partition_point(|(end, _)| *end <= self.position);
+        let Some((end, storage)) = self.segments.get(number) else {
+            return Ok(0);
+        };
+        let file = match (self.open.take(), storage) {
+            (Some((open, file)), _) if open == number => file,
+            (_, Storage::File(file)) => file.clone(),
+            (_, Storage::Part(path)) => Arc::new(File::open(path)?),
+        };
+        let start = number
+            .checked_sub(1)
+            .map_or(0, |before| self.segments[before].0);
+        let wanted = usize::try_from(end - self.position)
+            .unwrap_or(usize::MAX)
+            .min(buffer.len());
+        let length = file.read_at(&mut buffer[..wanted], self.position - start)?;
+        self.position += length as u64;
+        self.open = Some((number, file));
+        Ok(length)
+    }
+}
+
+impl Seek for Joined {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
+            SeekFrom::End(distance) => self
+                .segments
+                .last()
+                .and_then(|(end, _)| end.checked_add_signed(distance)),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}

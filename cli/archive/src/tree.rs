@@ -1,0 +1,228 @@
+//! The files of a tar or a directory, by name.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use crate::encryption::Identities;
+use crate::error::At as _;
+use crate::parts::Part;
+use crate::stream::{Cursor, Stream};
+use crate::tarball::{self, Member};
+use crate::{ArchiveError, Result};
+
+/// The list of files is held in memory.
+const NAMES_MAX_BYTES: usize = 256 << 20;
+const ENTRY_BYTES: usize = 64;
+const LINKS_MAX: usize = 8;
+/// Directories of registries that hold nothing to import. No repository has such a name.
+const IGNORED: [&str; 4] = ["_layers", "_uploads", "_blobs", "lost+found"];
+
+#[derive(Clone, Debug)]
+pub(crate) enum Entry {
+    File {
+        offset: u64,
+        size: u64,
+    },
+    /// To another name of the tree.
+    Link(Box<str>),
+    /// A device, or a link that leaves the tree.
+    Unsafe,
+}
+
+pub(crate) struct Tree {
+    pub(crate) path: PathBuf,
+    /// `None`: a directory.
+    stream: Option<Stream>,
+    entries: BTreeMap<Box<str>, Entry>,
+    listed_bytes: usize,
+}
+
+impl Tree {
+    pub(crate) fn open(path: &Path, parts: &[Part], identities: &Identities) -> Result<Tree> {
+        let mut tree = Tree {
+            path: path.to_owned(),
+            stream: None,
+            entries: BTreeMap::new(),
+            listed_bytes: 0,
+        };
+        if path.is_dir() {
+            tree.walk()?;
+        } else {
+            let stream = Stream::open(path, parts, identities)?;
+            tarball::scan(&mut stream.cursor()?, path, |name, member| {
+                tree.add(&name, member)
+            })?;
+            tree.stream = Some(stream);
+        }
+        Ok(tree)
+    }
+
+    fn walk(&mut self) -> Result<()> {
+        let mut pending = vec![String::new()];
+        while let Some(prefix) = pending.pop() {
+            let directory = self.path.join(&prefix);
+            for found in std::fs::read_dir(&directory).at(&directory)? {
+                let found = found.at(&directory)?;
+                let leaf = found.file_name().to_string_lossy().into_owned();
+                if leaf.starts_with('.') || IGNORED.contains(&leaf.as_str()) {
+                    continue;
+                }
+                let (name, metadata) = (
+                    format!("{prefix}{leaf}"),
+                    found.metadata().at(&found.path())?,
+                );
+                let member = if metadata.is_dir() {
+                    pending.push(format!("{name}/"));
+                    Member::Directory
+                } else if metadata.is_symlink() {
+                    Member::Symlink(
+                        std::fs::read_link(found.path())
+                            .at(&found.path())?
+                            .to_string_lossy()
+                            .into_owned(),
+                    )
+                } else if metadata.is_file() {
+                    Member::File {
+                        offset: 0,
+                        size: metadata.len(),
+                    }
+                } else {
+                    Member::Special
+                };
+                self.add(&name, member)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, name: &str, member: Member) -> Result<()> {
+        let normal =
+            resolve("", name).filter(|_| !name.split('/').any(|component| component == ".."));
+        let name = normal.ok_or_else(|| ArchiveError::UnsafePath(name.to_owned()))?;
+        let link = |from: &str, target: &str| {
+            resolve(from, target).map_or(Entry::Unsafe, |to| Entry::Link(to.into()))
+        };
+        let entry = match member {
+            Member::Directory => return Ok(()),
+            Member::File { offset, size } => Entry::File { offset, size },
+            Member::Symlink(target) => link(
+                name.rsplit_once('/').map_or("", |(directory, _)| directory),
+                &target,
+            ),
+            Member::HardLink(target) => link("", &target),
+            Member::Special => Entry::Unsafe,
+        };
+        self.listed_bytes += ENTRY_BYTES
+            + name.len()
+            + if let Entry::Link(to) = &entry {
+                to.len()
+            } else {
+                0
+            };
+        if self.listed_bytes > NAMES_MAX_BYTES {
+            return Err(ArchiveError::Unusable(
+                "the archive has too many files (the limit is about 1.8 million)".to_owned(),
+            ));
+        }
+        match self.entries.insert(name.as_str().into(), entry) {
+            Some(_) => Err(ArchiveError::Damaged(format!(
+                "it has two files named {name:?}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.stream.is_none()
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.stream.as_ref().is_some_and(Stream::is_encrypted)
+    }
+
+    /// Ascending by name.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &Entry)> {
+        self.entries.iter().map(|(name, entry)| (&**name, entry))
+    }
+
+    /// The name, offset and size of the file that `name` leads to.
+    fn locate(&self, name: &str) -> Option<(&str, u64, u64)> {
+        let mut found = self.entries.get_key_value(name)?;
+        for _ in 0..LINKS_MAX {
+            match found.1 {
+                Entry::File { offset, size } => return Some((found.0, *offset, *size)),
+                Entry::Link(target) => found = self.entries.get_key_value(target)?,
+                Entry::Unsafe => break,
+            }
+        }
+        None
+    }
+
+    pub(crate) fn size(&self, name: &str) -> Option<u64> {
+        self.locate(name).map(|(.., size)| size)
+    }
+
+    pub(crate) fn offset(&self, name: &str) -> Option<u64> {
+        self.locate(name).map(|(_, offset, _)| offset)
+    }
+
+    pub(crate) fn files(&self) -> Files<'_> {
+        Files {
+            tree: self,
+            cursor: None,
+        }
+    }
+}
+
+/// `path` from the directory `from`, without `.` and `..`; `None` if it leaves the root.
+pub(crate) fn resolve(from: &str, path: &str) -> Option<String> {
+    if path.starts_with('/') || path.contains('\\') {
+        return None;
+    }
+    let mut components = Vec::new();
+    for component in from.split('/').chain(path.split('/')) {
+        match component {
+            "" | "." => {}
+            ".." => drop(components.pop()?),
+            component => components.push(component),
+        }
+    }
+    Some(components.join("/"))
+}
+
+/// Reads one file after another.
+pub(crate) struct Files<'t> {
+    pub(crate) tree: &'t Tree,
+    cursor: Option<Cursor>,
+}
+
+impl Files<'_> {
+    pub(crate) fn open(&mut self, name: &str) -> Result<Box<dyn Read + '_>> {
+        let located = self.tree.locate(name);
+        let (name, offset, size) =
+            located.ok_or_else(|| ArchiveError::Damaged(format!("{name:?} is missing")))?;
+        let Some(stream) = &self.tree.stream else {
+            let path = self.tree.path.join(name);
+            return Ok(Box::new(File::open(&path).at(&path)?.take(size)));
+        };
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
+            empty => empty.insert(stream.cursor()?),
+        };
+        cursor.go_to(offset).at(&self.tree.path)?;
+        Ok(Box::new(io::Read::take(cursor, size)))
+    }
+
+    pub(crate) fn read(&mut self, name: &str, max_bytes: u64) -> Result<Vec<u8>> {
+        if self.tree.size(name).is_some_and(|size| size > max_bytes) {
+            return Err(ArchiveError::Unusable(format!(
+                "{name:?} is larger than {max_bytes} bytes"
+            )));
+        }
+        let (tree, mut bytes) = (self.tree, Vec::new());
+        self.open(name)?.read_to_end(&mut bytes).at(&tree.path)?;
+        Ok(bytes)
+    }
+}

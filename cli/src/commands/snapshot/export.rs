@@ -1,0 +1,209 @@
+//! `clusterctl snapshot export`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use airgap::{Inventory, Receipt, Selection};
+use archive::{Destination, Recipient, Writer, Written};
+use clap::Args;
+use proto::admin::{ExportRequest, FinishExportRequest};
+use serde_json::json;
+use trust::signing::SigningKey;
+
+use super::inspect::{counts, summary};
+use super::refused;
+use crate::client::{self, CommandError, Endpoints};
+use crate::commands::access::read_input;
+use crate::hold::holding;
+use crate::output::{self, Format};
+use crate::transfer::download::Cut;
+use crate::values;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// File with the private signing key.
+    #[arg(long, value_name = "FILE")]
+    key: PathBuf,
+    /// A new file that ends in .tar, or a new or empty directory.
+    #[arg(long, value_name = "PATH", required_unless_present = "dry_run")]
+    to: Option<PathBuf>,
+    /// Only repositories that match, such as 'prod/*'. Repeatable. A delta does not inherit it.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    repos: Vec<String>,
+    /// Only tags that match, such as 'v*'. Repeatable. Signatures and other attachments come along.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    tags: Vec<String>,
+    /// Export only what changed since a receipt from the far side, or since an earlier snapshot.
+    #[arg(long, value_name = "RECEIPT|ID")]
+    since: Option<String>,
+    /// Split the tar into PATH.001, PATH.002, ... of at most this size, such as 4GB.
+    #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
+    part_size: Option<u64>,
+    /// Encrypt for this age public key, or for the keys in this file. Repeatable.
+    #[arg(long, value_name = "KEY|FILE")]
+    recipient: Vec<String>,
+    /// Also export repositories that a placement rule confines to regions. The audit log records it.
+    #[arg(long)]
+    ignore_residency: bool,
+    /// Print the contents and the size, and write nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn receipt(since: Option<&str>) -> Result<Receipt, CommandError> {
+    match since {
+        None => Ok(Receipt::new(None, Vec::new())),
+        // A directory named after its snapshot is no receipt.
+        Some(id) if Inventory::is_id(id) && id != "-" && !Path::new(id).is_file() => {
+            Ok(Receipt::new(Some(id.to_owned()), Vec::new()))
+        }
+        Some(path) => Receipt::parse(&read_input(Path::new(path), Receipt::MAX_BYTES)?)
+            .map_err(|error| refused(format!("{path}: {error}"))),
+    }
+}
+
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let selection = Selection {
+        repositories: arguments.repos,
+        tags: arguments.tags,
+    };
+    selection
+        .validate()
+        .map_err(|error| CommandError::Usage(error.to_string()))?;
+    let key = Arc::new(SigningKey::load(&arguments.key).map_err(refused)?);
+    let recipients = arguments
+        .recipient
+        .iter()
+        .map(|text| Recipient::resolve(text));
+    let to = Destination {
+        path: arguments.to.clone().unwrap_or("snapshot.tar".into()),
+        part_bytes: arguments.part_size,
+        recipients: recipients.collect::<Result<Vec<_>, _>>()?.concat(),
+    };
+    if arguments.to.is_some() {
+        to.check()?
+    } else {
+        to.check_options()?
+    }
+    let receipt = receipt(arguments.since.as_deref())?;
+    let request = ExportRequest {
+        repositories: selection.repositories,
+        tags: selection.tags,
+        base: receipt.snapshot.unwrap_or_default(),
+        missing: receipt.missing.iter().map(ToString::to_string).collect(),
+        ignore_residency: arguments.ignore_residency,
+        dry_run: arguments.dry_run,
+    };
+    if arguments.dry_run {
+        let cut = Cut::take(endpoints, request).await?;
+        let (bytes, parts) = to.size(&cut.inventory, &cut.json, &key);
+        print(
+            format,
+            &cut.inventory,
+            &Written {
+                paths: Vec::new(),
+                bytes,
+            },
+            parts,
+        );
+        return Ok(());
+    }
+    let endpoints = &endpoints.with_members().await?;
+    let exported = holding(endpoints, async |_| {
+        tokio::select! {
+            exported = write(endpoints, request, &to, &key) => exported,
+            // Dropping the writer removes what it wrote.
+            _ = tokio::signal::ctrl_c() => Err(refused("interrupted")),
+        }
+    });
+    let (inventory, written) = Box::pin(exported).await?;
+    record(endpoints, &inventory.id, &to.path).await?;
+    print(
+        format,
+        &inventory,
+        &written,
+        to.part_bytes.map_or(0, |_| written.paths.len() as u64),
+    );
+    Ok(())
+}
+
+async fn record(endpoints: &Endpoints, id: &str, path: &Path) -> Result<(), CommandError> {
+    let finish = async || {
+        let request = client::request(FinishExportRequest { id: id.to_owned() });
+        Ok(client::snapshot(endpoints)
+            .await?
+            .finish_export(request)
+            .await
+            .map(drop)?)
+    };
+    client::insist_through_election(endpoints, finish)
+        .await
+        .map_err(|error| {
+            refused(format!(
+                "{} is complete, but the cluster may not keep it as a base for deltas: {error}",
+                path.display()
+            ))
+        })
+}
+
+async fn write(
+    endpoints: &Endpoints,
+    request: ExportRequest,
+    to: &Destination,
+    key: &Arc<SigningKey>,
+) -> Result<(Inventory, Written), CommandError> {
+    let mut cut = Cut::take(endpoints, request).await?;
+    let mut writer = Writer::create(to, &cut.inventory, &std::mem::take(&mut cut.json), key)?;
+    cut.write(endpoints, &mut writer).await?;
+    Ok((cut.inventory, writer.finish()?))
+}
+
+/// A dry run has no paths.
+fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
+    let paths: Vec<_> = written
+        .paths
+        .iter()
+        .map(|path| path.to_string_lossy())
+        .collect();
+    let size = format!("{} ({} bytes)", output::size(written.bytes), written.bytes);
+    let size = if parts == 0 {
+        size
+    } else {
+        format!("{size} in {parts} parts")
+    };
+    let kind = inventory
+        .base
+        .as_ref()
+        .map_or("full".to_owned(), |base| format!("changes since {base}"));
+    match (format, &paths[..]) {
+        (Format::Json, _) => {
+            let mut json = summary(
+                inventory,
+                json!({ "dry_run": paths.is_empty(), "archive_bytes": written.bytes, "parts": parts, "files": paths }),
+            );
+            if paths.is_empty() {
+                json["id"].take();
+            }
+            println!("{json:#}");
+        }
+        (Format::Table, []) => println!(
+            "would export ({kind}): {}\nwould write {size}",
+            counts(inventory)
+        ),
+        (Format::Table, [first, rest @ ..]) => {
+            let last = rest
+                .last()
+                .map(|last| format!(" to {last}"))
+                .unwrap_or_default();
+            println!(
+                "exported snapshot {} ({kind}): {}\nwrote {first}{last}, {size}",
+                inventory.id,
+                counts(inventory)
+            );
+        }
+    }
+}

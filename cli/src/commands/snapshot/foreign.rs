@@ -1,0 +1,72 @@
+//! `clusterctl import`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use airgap::Selection;
+use archive::foreign::Catalog;
+use clap::Args;
+use oci::RepositoryName;
+use proto::admin::ImportStatus;
+
+use super::{refused, report};
+use crate::client::{CommandError, Endpoints};
+use crate::output::{Format, printable};
+use crate::transfer;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// A directory, or a tar file that may be compressed with gzip or zstd; - for standard input.
+    path: PathBuf,
+    /// The repository for an OCI layout or a docker save archive, instead of the names in it.
+    #[arg(long, value_name = "NAME")]
+    repository: Option<RepositoryName>,
+    /// Only repositories that match, such as 'prod/*'. Repeatable.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    repos: Vec<String>,
+    #[command(flatten)]
+    options: report::Options,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let options = arguments.options.to_wire()?;
+    let selection = Selection {
+        repositories: arguments.repos,
+        tags: Vec::new(),
+    };
+    let catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
+    let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));
+    // A damaged blob shows only when it is sent. The next round leaves out the images that need it.
+    let (outcome, skipped) = loop {
+        let selected = catalog.select(&damaged)?;
+        let mut outcome =
+            transfer::import::run(endpoints, &Arc::new(selected.archive), options.clone()).await?;
+        sent = (sent.0 + outcome.blobs, sent.1 + outcome.bytes);
+        if outcome.damaged.is_empty() {
+            (outcome.blobs, outcome.bytes) = sent;
+            outcome.report.warnings.extend(selected.warnings);
+            break (outcome, selected.skipped);
+        }
+        damaged.append(&mut outcome.damaged);
+    };
+    for image in &skipped {
+        eprintln!(
+            "clusterctl: skipped {}: {}",
+            printable(&image.name),
+            printable(&image.reason)
+        );
+    }
+    report::print(format, &outcome, None, &skipped, arguments.options.dry_run)?;
+    match outcome.report.missing.first() {
+        Some(digest) if outcome.report.status() == ImportStatus::ContentMissing => Err(refused(
+            format!("nothing was imported: {digest} is missing"),
+        )),
+        _ if !skipped.is_empty() => Err(refused(format!("{} images were skipped", skipped.len()))),
+        _ => Ok(()),
+    }
+}

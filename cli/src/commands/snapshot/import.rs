@@ -1,0 +1,136 @@
+//! `clusterctl snapshot import`.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use airgap::Receipt;
+use clap::Args;
+use oci::Digest;
+use proto::admin::{ImportOptions, ImportReport, ImportStatus};
+
+use super::{Source, refused, report};
+use crate::client::{CommandError, Endpoints};
+use crate::commands::access::read_input;
+use crate::output::Format;
+use crate::transfer;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    source: Source,
+    /// Write a receipt, for the next `export --since` at the source. An earlier receipt in this file is replaced.
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
+    #[command(flatten)]
+    options: report::Options,
+    /// Delete the tags that the source deleted. They stay restorable.
+    #[arg(long)]
+    prune: bool,
+    /// Import a snapshot again, or after a newer one: rolls its tags back.
+    #[arg(long)]
+    allow_older: bool,
+}
+
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let options = ImportOptions {
+        prune: arguments.prune,
+        allow_older: arguments.allow_older,
+        ..arguments.options.to_wire()?
+    };
+    let dry_run = arguments.options.dry_run;
+    // Before the import, so that a wrong path does not cost its receipt.
+    arguments
+        .receipt
+        .as_deref()
+        .filter(|_| !dry_run)
+        .map(prepare)
+        .transpose()?;
+    let archive = Arc::new(arguments.source.open()?);
+    let outcome = transfer::import::run(endpoints, &archive, options).await?;
+    let (inventory, reply) = (&archive.inventory, &outcome.report);
+    report::print(format, &outcome, Some(&inventory.id), &[], dry_run)?;
+    let problem = match reply.status() {
+        ImportStatus::BaseMissing => format!(
+            "its base, snapshot {}, is missing here",
+            inventory.base.as_deref().unwrap_or_default()
+        ),
+        ImportStatus::ContentMissing => format!(
+            "{} blobs or manifests of its base are missing here, such as {}",
+            reply.missing.len(),
+            reply.missing.first().map_or("", String::as_str)
+        ),
+        _ => {
+            return arguments
+                .receipt
+                .filter(|_| !dry_run)
+                .map_or(Ok(()), |path| write_receipt(&path, reply));
+        }
+    };
+    let remedy = if dry_run {
+        "without --dry-run, a receipt is written that asks the source for it".to_owned()
+    } else {
+        let path = arguments
+            .receipt
+            .unwrap_or_else(|| format!("{}.receipt.json", inventory.id).into());
+        match write_receipt(&path, reply) {
+            Ok(()) => format!(
+                "take the receipt to the source and run `clusterctl snapshot export --since {}` there",
+                path.display()
+            ),
+            Err(error) => format!("repeat with --receipt FILE to ask the source for it ({error})"),
+        }
+    };
+    Err(refused(format!(
+        "snapshot {} was not imported: {problem}; {remedy}",
+        inventory.id
+    )))
+}
+
+/// A temporary file beside `path`, which must be free or hold a receipt.
+fn prepare(path: &Path) -> Result<tempfile::NamedTempFile, CommandError> {
+    let is_receipt = |bytes: Vec<u8>| bytes.is_empty() || Receipt::parse(&bytes).is_ok();
+    if path.exists()
+        && !(path.is_file() && read_input(path, Receipt::MAX_BYTES).is_ok_and(is_receipt))
+    {
+        return Err(refused(format!(
+            "{} exists and is not a receipt; choose another name",
+            path.display()
+        )));
+    }
+    let directory = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+    tempfile::Builder::new()
+        .permissions(permissions)
+        .tempfile_in(directory)
+        .map_err(|error| refused(format!("{}: {}", path.display(), error.kind())))
+}
+
+fn write_receipt(path: &Path, reply: &ImportReport) -> Result<(), CommandError> {
+    let snapshot = Some(reply.receipt_snapshot.clone()).filter(|id| !id.is_empty());
+    let receipt = Receipt::new(
+        snapshot,
+        reply
+            .missing
+            .iter()
+            .flat_map(|text| Digest::parse(text))
+            .collect(),
+    );
+    let mut file = prepare(path)?;
+    let written = file
+        .write_all(receipt.to_json().as_bytes())
+        .and_then(|()| file.persist(path)?.sync_all());
+    written.map_err(|error| {
+        refused(format!(
+            "failed to write the receipt {}: {error}",
+            path.display()
+        ))
+    })
+}

@@ -1,0 +1,179 @@
+//! `clusterctl snapshot inspect` and `verify`.
+
+use std::path::PathBuf;
+
+use airgap::Inventory;
+use archive::Archive;
+use archive::parts::{self, Part};
+use clap::Args;
+use serde_json::{Value, json};
+use trust::signing::PublicKey;
+
+use super::list::patterns;
+use super::{Source, refused};
+use crate::client::CommandError;
+use crate::output::{self, Format};
+use crate::progress::Progress;
+
+#[derive(Debug, Args)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    source: Source,
+    /// Require that this public key signed it.
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+}
+
+/// The keys that every command reports about a snapshot.
+pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
+    let mut summary = json!({
+        "id": inventory.id, "base": inventory.base, "created_at_unix_ms": inventory.created_unix_ms,
+        "source_cluster": inventory.source.cluster, "source_revision": inventory.source.revision,
+        "selection": inventory.selection, "repositories": inventory.repositories.len(), "tags": inventory.tag_count(),
+        "deletions": deletions(inventory), "manifests": inventory.manifests().count(), "blobs": inventory.blobs().count(),
+        "content_bytes": inventory.content_bytes(),
+    });
+    if let (Some(summary), Value::Object(more)) = (summary.as_object_mut(), more) {
+        summary.extend(more);
+    }
+    summary
+}
+
+fn deletions(inventory: &Inventory) -> usize {
+    inventory
+        .repositories
+        .iter()
+        .map(|repository| repository.deleted.len())
+        .sum()
+}
+
+pub(super) fn counts(inventory: &Inventory) -> String {
+    format!(
+        "{} repositories, {} tags, {} deletions, {} manifests, {} blobs",
+        inventory.repositories.len(),
+        inventory.tag_count(),
+        deletions(inventory),
+        inventory.manifests().count(),
+        inventory.blobs().count()
+    )
+}
+
+fn fingerprint(archive: &Archive) -> String {
+    archive
+        .signature
+        .as_ref()
+        .map(|(_, key)| key.fingerprint())
+        .unwrap_or_default()
+}
+
+pub(super) fn inspect(format: Format, source: &Source) -> Result<(), CommandError> {
+    let archive = source.open()?;
+    let inventory = &archive.inventory;
+    if format == Format::Json {
+        #[derive(serde::Serialize)]
+        struct Inspected<'a> {
+            #[serde(flatten)]
+            summary: Value,
+            contents: &'a [airgap::Repository],
+        }
+        let more = json!({ "fingerprint": fingerprint(&archive), "encrypted": archive.is_encrypted(), "parts": archive.parts.len() });
+        let inspected = Inspected {
+            summary: summary(inventory, more),
+            contents: &inventory.repositories,
+        };
+        println!(
+            "{}",
+            serde_json::to_string_pretty(&inspected).map_err(refused)?
+        );
+        return Ok(());
+    }
+    println!("snapshot:  {}", inventory.id);
+    println!(
+        "base:      {}",
+        inventory.base.as_deref().unwrap_or("none (full snapshot)")
+    );
+    println!(
+        "created:   {} UTC",
+        output::moment(inventory.created_unix_ms)
+    );
+    println!(
+        "source:    cluster {} at revision {}",
+        inventory.source.cluster, inventory.source.revision
+    );
+    println!("signed by: {}", fingerprint(&archive));
+    println!(
+        "selection: repositories {}; tags {}",
+        patterns(&inventory.selection.repositories),
+        patterns(&inventory.selection.tags)
+    );
+    println!(
+        "contents:  {}, {}\n",
+        counts(inventory),
+        output::size(inventory.content_bytes())
+    );
+    for repository in &inventory.repositories {
+        for tag in &repository.tags {
+            println!("{}  {}:{}", tag.digest, repository.name, tag.name);
+        }
+        for tag in &repository.deleted {
+            println!("{:71}  {}:{}", "deleted", repository.name, tag.name);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn verify(format: Format, arguments: &Verify) -> Result<(), CommandError> {
+    let wanted = arguments
+        .key
+        .as_deref()
+        .map(PublicKey::load)
+        .transpose()
+        .map_err(refused)?;
+    let check_key = |key: &PublicKey| match wanted {
+        Some(wanted) if wanted != *key => Err(refused(format!(
+            "it is signed by the unknown key {}, not by {}",
+            key.fingerprint(),
+            wanted.fingerprint()
+        ))),
+        _ => Ok(key.fingerprint()),
+    };
+    let path = &arguments.source.snapshot;
+    let (what, signer, json) = if parts::archive_of(path).is_some() {
+        let part = Part::open(path)?;
+        let (signer, trailer) = (check_key(&part.key)?, &part.trailer);
+        part.verify()?;
+        let json = json!({ "id": trailer.snapshot, "part": trailer.part, "last": trailer.last, "fingerprint": signer, "ok": true });
+        (
+            format!(
+                "part {}{} of snapshot {}",
+                trailer.part,
+                if trailer.last { " (the last)" } else { "" },
+                trailer.snapshot
+            ),
+            signer,
+            json,
+        )
+    } else {
+        let archive = arguments.source.open()?;
+        archive
+            .signature
+            .iter()
+            .try_for_each(|(_, key)| check_key(key).map(drop))?;
+        let (inventory, signer) = (&archive.inventory, fingerprint(&archive));
+        let progress = Progress::of_bytes("verifying", inventory.content_bytes());
+        archive.verify(&inventory.files, |bytes| progress.add_bytes(bytes))?;
+        (
+            format!("snapshot {}", inventory.id),
+            signer.clone(),
+            summary(inventory, json!({ "fingerprint": signer, "ok": true })),
+        )
+    };
+    match format {
+        Format::Json => println!("{json:#}"),
+        Format::Table if wanted.is_some() => println!("{what} is intact, signed by {signer}"),
+        Format::Table => println!(
+            "{what} is intact, signed by {signer}; give --key to check that this is the right key"
+        ),
+    }
+    Ok(())
+}

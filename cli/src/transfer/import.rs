@@ -1,0 +1,207 @@
+//! From an archive into the cluster: report, stage the needed blobs, commit. Every step can be repeated on any node.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use archive::{Archive, ArchiveError};
+use futures::{StreamExt as _, TryStreamExt as _};
+use oci::Digest;
+use proto::admin::{ImportOptions, ImportReport, ImportStatus, NeededBlob};
+use tokio::time::Instant;
+
+use super::{blocking, upload};
+use crate::client::{self, CommandError, ELECTION_TIME, Endpoints};
+use crate::hold::holding;
+use crate::progress::Progress;
+
+/// Blobs that are sent at once.
+const PARALLEL: usize = 4;
+
+/// How an import ended.
+pub(crate) struct Outcome {
+    pub(crate) report: ImportReport,
+    /// The blobs that were sent, or that a dry run would send.
+    pub(crate) blobs: u64,
+    pub(crate) bytes: u64,
+    /// Blobs that do not match their digests. If there are any, nothing was committed. A snapshot fails instead.
+    pub(crate) damaged: BTreeSet<Digest>,
+}
+
+struct Import<'a> {
+    endpoints: Endpoints,
+    archive: &'a Arc<Archive>,
+    options: ImportOptions,
+    /// The files that a node or this program has hashed.
+    checked: RefCell<BTreeSet<Digest>>,
+    damaged: RefCell<BTreeSet<Digest>>,
+    sent: Cell<(u64, u64)>,
+}
+
+/// Without `options.commit` it only reports.
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    archive: &Arc<Archive>,
+    options: ImportOptions,
+) -> Result<Outcome, CommandError> {
+    let import = Import {
+        endpoints: endpoints.with_members().await?,
+        archive,
+        options: ImportOptions {
+            signature: archive
+                .signature
+                .as_ref()
+                .map(|(file, _)| file.clone().into()),
+            inventory_bytes: archive.inventory_bytes(),
+            ..options
+        },
+        checked: RefCell::default(),
+        damaged: RefCell::default(),
+        sent: Cell::default(),
+    };
+    let report = loop {
+        // The time for an election starts at a failure, and again after progress.
+        let before = import.sent.get();
+        let attempt = match import.attempt().await {
+            Err(error) if error.may_pass() => {
+                eprintln!("clusterctl: {error}; resuming");
+                client::insist(
+                    &import.endpoints,
+                    Instant::now() + ELECTION_TIME,
+                    async || import.attempt().await,
+                )
+                .await
+            }
+            done => done,
+        };
+        match attempt {
+            Err(error) if error.may_pass() && import.sent.get() != before => {}
+            done => break done?,
+        }
+    };
+    let needed = (
+        report.needed.len() as u64,
+        report.needed.iter().map(|blob| blob.size_bytes).sum(),
+    );
+    let (blobs, bytes) = if import.options.commit {
+        import.sent.get()
+    } else {
+        needed
+    };
+    Ok(Outcome {
+        report,
+        blobs,
+        bytes,
+        damaged: import.damaged.into_inner(),
+    })
+}
+
+impl Import<'_> {
+    async fn ask(&self, commit: bool) -> Result<ImportReport, CommandError> {
+        let options = ImportOptions {
+            commit,
+            ..self.options.clone()
+        };
+        upload::ask(
+            client::snapshot(&self.endpoints).await?,
+            self.archive,
+            options,
+        )
+        .await
+    }
+
+    async fn attempt(&self) -> Result<ImportReport, CommandError> {
+        let mut report = self.ask(false).await?;
+        if !self.options.commit || report.status() != ImportStatus::Ready {
+            return Ok(report);
+        }
+        report.tags = Vec::new();
+        let parsed = |blob: NeededBlob| Some((Digest::parse(&blob.digest).ok()?, blob));
+        let needed: Vec<_> = std::mem::take(&mut report.needed)
+            .into_iter()
+            .filter_map(parsed)
+            .collect();
+        self.check_the_rest(&needed).await?;
+        let committed = holding(&self.endpoints, async |_| {
+            self.stage(needed).await?;
+            if self.damaged.borrow().is_empty() {
+                self.ask(true).await.map(Some)
+            } else {
+                Ok(None)
+            }
+        });
+        match Box::pin(committed).await? {
+            Some(report) if report.status() == ImportStatus::Ready => {
+                Err(CommandError::Unavailable(format!(
+                    "{} blobs lost a copy during the import",
+                    report.needed.len()
+                )))
+            }
+            committed => Ok(committed.unwrap_or(report)),
+        }
+    }
+
+    /// A damaged snapshot is refused whole, also if the cluster has the damaged blob already.
+    async fn check_the_rest(&self, needed: &[(Digest, NeededBlob)]) -> Result<(), CommandError> {
+        if self.archive.signature.is_none() {
+            return Ok(());
+        }
+        let needed: BTreeSet<&Digest> = needed.iter().map(|(digest, _)| digest).collect();
+        let is_left = |file: &&airgap::File| {
+            !needed.contains(&file.digest) && !self.checked.borrow().contains(&file.digest)
+        };
+        let files: Vec<airgap::File> = self
+            .archive
+            .inventory
+            .blobs()
+            .filter(is_left)
+            .copied()
+            .collect();
+        let (archive, progress) = (
+            self.archive.clone(),
+            Progress::of_bytes("verifying", files.iter().map(|file| file.size).sum()),
+        );
+        let checked = blocking(move || {
+            archive
+                .verify(&files, |bytes| progress.add_bytes(bytes))
+                .map(|()| files)
+        })
+        .await??;
+        self.checked
+            .borrow_mut()
+            .extend(checked.iter().map(|file| file.digest));
+        Ok(())
+    }
+
+    async fn stage(&self, needed: Vec<(Digest, NeededBlob)>) -> Result<(), CommandError> {
+        let progress = Progress::of_bytes(
+            "importing",
+            needed.iter().map(|(_, blob)| blob.size_bytes).sum(),
+        );
+        let mut clients = BTreeMap::new();
+        for address in BTreeSet::from_iter(needed.iter().map(|(_, blob)| &blob.grpc_address)) {
+            let node = if address.is_empty() {
+                self.endpoints.clone()
+            } else {
+                self.endpoints.at(address)
+            };
+            clients.insert(address.clone(), client::snapshot(&node).await?);
+        }
+        let staged = futures::stream::iter(needed).map(async |(digest, blob)| {
+            let (client, bytes) = (clients[&blob.grpc_address].clone(), blob.size_bytes);
+            match upload::stage(client, self.archive, (digest, blob), progress.clone()).await? {
+                Ok(()) => {
+                    self.checked.borrow_mut().insert(digest);
+                    self.sent
+                        .update(|(blobs, total)| (blobs + 1, total + bytes));
+                }
+                Err(ArchiveError::DigestMismatch(_)) if self.archive.signature.is_none() => {
+                    self.damaged.borrow_mut().insert(digest);
+                }
+                Err(error) => return Err(self.archive.blame(error).into()),
+            }
+            Ok(())
+        });
+        staged.buffer_unordered(PARALLEL).try_collect().await
+    }
+}

@@ -1,0 +1,18 @@
+//! Moves content between a cluster and an archive.
+
+pub(crate) mod download;
+pub(crate) mod import;
+mod upload;
+
+use crate::client::CommandError;
+
+/// Runs file work on a thread of its own, starting now.
+fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, CommandError>> {
+    let task = tokio::task::spawn_blocking(work);
+    async {
+        task.await
+            .map_err(|error| CommandError::Refused(error.to_string()))
+    }
+}

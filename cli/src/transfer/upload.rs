@@ -1,0 +1,135 @@
+//! The calls of an import, whose requests are read from an archive.
+
+use std::sync::Arc;
+
+use archive::{Archive, ArchiveError, Reader};
+use futures::{Stream, StreamExt as _};
+use oci::Digest;
+use proto::admin::import_request::Part;
+use proto::admin::snapshot_client::SnapshotClient;
+use proto::admin::stage_blob_request::Part as BlobPart;
+use proto::admin::{
+    ImportOptions, ImportReport, ImportRequest, ManifestBodies, NeededBlob, StageBlobRequest,
+};
+use tokio::sync::{mpsc, oneshot};
+use tonic::transport::Channel;
+
+use crate::client::CommandError;
+use crate::progress::Progress;
+
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Runs `produce` on a thread. A request stream cannot carry its error, so that is set aside before the stream ends.
+fn produced<T: Send + 'static>(
+    archive: &Arc<Archive>,
+    produce: impl FnOnce(&Archive, &mut Reader<'_>, &dyn Fn(T) -> bool) -> Result<(), ArchiveError>
+    + Send
+    + 'static,
+) -> (
+    impl Stream<Item = T> + Send + 'static,
+    oneshot::Receiver<ArchiveError>,
+) {
+    let ((sender, mut items), (failed, failure), archive) =
+        (mpsc::channel(2), oneshot::channel(), archive.clone());
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = produce(&archive, &mut archive.reader(), &|item| {
+            sender.blocking_send(item).is_ok()
+        }) {
+            let _ = failed.send(error);
+        }
+    });
+    (
+        futures::stream::poll_fn(move |context| items.poll_recv(context)),
+        failure,
+    )
+}
+
+/// Asks for a report, or for the commit.
+pub(super) async fn ask(
+    mut client: SnapshotClient<Channel>,
+    archive: &Arc<Archive>,
+    options: ImportOptions,
+) -> Result<ImportReport, CommandError> {
+    let (parts, mut failure) = produced(archive, |archive, reader, send| {
+        send(Part::Options(options));
+        reader.inventory(|piece| send(Part::Inventory(piece.into())))?;
+        let (mut bodies, mut bytes) = (Vec::new(), 0);
+        for (_, manifest) in archive.inventory.manifests() {
+            let body = reader.manifest(&manifest.digest)?;
+            bytes += body.len();
+            bodies.push(body.into());
+            if bytes >= BATCH_BYTES {
+                bytes = 0;
+                if !send(Part::Manifests(ManifestBodies {
+                    bodies: std::mem::take(&mut bodies),
+                })) {
+                    return Ok(());
+                }
+            }
+        }
+        send(Part::Manifests(ManifestBodies { bodies }));
+        Ok(())
+    });
+    let replies = client
+        .import(parts.map(|part| ImportRequest { part: Some(part) }))
+        .await;
+    let mut replies = replies
+        .map_err(|status| {
+            failure
+                .try_recv()
+                .map_or(CommandError::from(status), |error| {
+                    archive.blame(error).into()
+                })
+        })?
+        .into_inner();
+    let mut lists = ImportReport::default();
+    while let Some(reply) = replies.message().await? {
+        if reply.status != 0 {
+            return Ok(ImportReport {
+                tags: lists.tags,
+                needed: lists.needed,
+                missing: lists.missing,
+                ..reply
+            });
+        }
+        lists.tags.extend(reply.tags);
+        lists.needed.extend(reply.needed);
+        lists.missing.extend(reply.missing);
+    }
+    Err(CommandError::Unavailable(
+        "the import's report ended early".to_owned(),
+    ))
+}
+
+/// Sends one blob. The inner error means that the archive's copy is damaged.
+pub(super) async fn stage(
+    mut client: SnapshotClient<Channel>,
+    archive: &Arc<Archive>,
+    (digest, blob): (Digest, NeededBlob),
+    progress: Progress,
+) -> Result<Result<(), ArchiveError>, CommandError> {
+    let (parts, mut failure) = produced(archive, move |_, reader, send| {
+        send(BlobPart::Start(blob));
+        reader.blob(&digest, |piece| {
+            progress.add_bytes(piece.len() as u64);
+            send(BlobPart::Data(piece.into()))
+        })
+    });
+    let Err(status) = client
+        .stage_blob(parts.map(|part| StageBlobRequest { part: Some(part) }))
+        .await
+    else {
+        return Ok(Ok(()));
+    };
+    if let Ok(error) = failure.try_recv() {
+        return Ok(Err(error));
+    }
+    let (error, archive) = (CommandError::from(status), archive.clone());
+    if error.may_pass() {
+        return Err(error);
+    }
+    match super::blocking(move || archive.reader().verify(&digest, |_| {})).await? {
+        Ok(()) => Err(error),
+        damaged => Ok(damaged),
+    }
+}

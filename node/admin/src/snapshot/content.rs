@@ -1,0 +1,163 @@
+//! Which of an import's blobs and manifests the cluster lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use airgap::{Inventory, ManifestEntry, Selection};
+use metadata::command::{ManifestReference, PutManifest};
+use metadata::ids::RuleId;
+use metadata::placement::Topology;
+use metadata::query;
+use metadata::resource::Invalid;
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName};
+use registry::Prepared;
+
+use crate::Result;
+
+/// A blob that the archive has and the cluster lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NeededBlob {
+    /// Its digest.
+    pub digest: Digest,
+    /// Its length.
+    pub size_bytes: u64,
+    /// Whose placement rule its copies follow.
+    pub repository: RepositoryName,
+    /// The node that must receive it; `None`: this one.
+    pub grpc_address: Option<String>,
+}
+
+pub(super) struct Content<'a> {
+    inventory: &'a Inventory,
+    /// Where the signer may write. A blob that the archive lacks must be there: a digest alone must not open others' blobs.
+    scope: &'a Selection,
+    topology: Topology,
+    /// The manifests so far of the repository that is being checked.
+    seen: BTreeSet<Digest>,
+    pub(super) needed: BTreeMap<(Digest, RuleId), NeededBlob>,
+    /// Neither here nor in the archive.
+    pub(super) missing: BTreeSet<Digest>,
+}
+
+impl<'a> Content<'a> {
+    pub(super) fn new(
+        inventory: &'a Inventory,
+        scope: &'a Selection,
+        topology: Topology,
+    ) -> Content<'a> {
+        Content {
+            inventory,
+            scope,
+            topology,
+            seen: BTreeSet::new(),
+            needed: BTreeMap::new(),
+            missing: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.needed.is_empty() && self.missing.is_empty()
+    }
+
+    /// Notes what the manifest lacks. Returns it unless the repository has it already.
+    pub(super) fn check_manifest(
+        &mut self,
+        view: &dyn MetadataView,
+        entry: &ManifestEntry,
+        mut prepared: Prepared,
+    ) -> Result<Option<PutManifest>> {
+        for digest in std::mem::take(&mut prepared.foreign) {
+            let size_bytes = match self.inventory.file(&digest) {
+                Some(file) => Some(file.size),
+                None if self.may_reuse(view, &digest)? => {
+                    query::blob(view, &digest)?.map(|blob| blob.size_bytes)
+                }
+                None => None,
+            };
+            size_bytes
+                .into_iter()
+                .for_each(|size_bytes| prepared.keep(digest, size_bytes));
+        }
+        let mut put = prepared.put;
+        put.allows_missing_manifests = entry.sparse;
+        for blob in &put.facts.blobs {
+            self.check_blob(view, &put.repository, blob)?;
+        }
+        for child in put.facts.manifests.iter().filter(|_| !entry.sparse) {
+            self.require_manifest(view, &put.repository, &child.digest)?;
+        }
+        self.seen.insert(put.digest);
+        Ok(query::manifest(view, &put.repository, &put.digest)?
+            .is_none()
+            .then_some(put))
+    }
+
+    /// Checks what the repository's tags will point to, after all its manifests.
+    pub(super) fn finish_repository<'d>(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        mut tagged: impl Iterator<Item = &'d Digest>,
+    ) -> Result<()> {
+        tagged.try_for_each(|digest| self.require_manifest(view, name, digest))?;
+        self.seen.clear();
+        Ok(())
+    }
+
+    fn require_manifest(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<()> {
+        if !self.seen.contains(digest) && query::manifest(view, name, digest)?.is_none() {
+            self.missing.insert(*digest);
+        }
+        Ok(())
+    }
+
+    fn check_blob(
+        &mut self,
+        view: &dyn MetadataView,
+        repository: &RepositoryName,
+        blob: &ManifestReference,
+    ) -> Result<()> {
+        let (digest, rule) = (blob.digest, self.topology.rule_of(repository));
+        let (stored, carried) = (query::blob(view, &digest)?, self.inventory.file(&digest));
+        let size = carried
+            .map(|file| file.size)
+            .or(stored.as_ref().map(|stored| stored.size_bytes));
+        if size.is_some_and(|size| size != blob.size_bytes) {
+            return Err(Invalid(format!(
+                "a manifest of {repository} gives the wrong size for {digest}"
+            ))
+            .into());
+        }
+        // Without the bytes at hand, repair makes the copies that are lacking; the commit waits for that.
+        let has_copies = stored.is_some_and(|stored| match carried {
+            Some(_) => self.topology.acknowledged(rule, &stored.holders).is_met(),
+            None => !stored.holders.is_empty(),
+        });
+        if has_copies && (carried.is_some() || self.may_reuse(view, &digest)?) {
+            return Ok(());
+        }
+        if carried.is_none() {
+            self.missing.insert(digest);
+            return Ok(());
+        }
+        self.needed
+            .entry((digest, rule))
+            .or_insert_with(|| NeededBlob {
+                digest,
+                size_bytes: blob.size_bytes,
+                repository: repository.clone(),
+                grpc_address: None,
+            });
+        Ok(())
+    }
+
+    fn may_reuse(&self, view: &dyn MetadataView, digest: &Digest) -> Result<bool> {
+        Ok(self.scope.repositories.is_empty()
+            || query::is_linked_by(view, digest, |name| self.scope.has_repository(name))?)
+    }
+}

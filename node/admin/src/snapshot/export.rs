@@ -1,0 +1,287 @@
+//! Exports: the inventory and manifests of a consistent cut, and the records that later deltas build on.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use airgap::{Inventory, Selection, Source};
+use bytes::Bytes;
+use metadata::command::Command;
+use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::query;
+use metadata::resource::{self, ABSENT};
+use metadata::view::MetadataView;
+use oci::Digest;
+use proto::resource::SnapshotRecord;
+use runtime::Clock;
+use storage::state::StateCheckpoint;
+use tokio::sync::mpsc;
+
+use super::cut::{self, Cut};
+use super::kinds::{self, Exports, StateChunks};
+use super::state::{self, State};
+use super::{RECORDS_MAX, Snapshots, blocking, records};
+use crate::accounts::deletions;
+use crate::change::Plan;
+use crate::{AdminError, Change, Principal, Result, deadline};
+
+const PART_BYTES: usize = 1 << 20;
+/// The newest exports stay usable as a base, within both limits. The one that is just finished always does.
+const BASES_MAX: usize = 50;
+const BASES_MAX_BYTES: u64 = 256 << 20;
+/// An export is taken for abandoned when this many have started after it.
+const UNFINISHED_MAX: usize = 10;
+
+/// What to export.
+pub struct ExportOptions {
+    /// Which repositories and tags.
+    pub selection: Selection,
+    /// The snapshot that the far side has.
+    pub base: Option<String>,
+    /// What it has lost of that.
+    pub missing: BTreeSet<Digest>,
+    /// Export repositories that a placement rule confines to regions.
+    pub ignore_residency: bool,
+    /// Only compute the inventory.
+    pub dry_run: bool,
+}
+
+/// What an export sends, in this order.
+pub enum ExportPart {
+    /// The next bytes of the inventory.
+    Inventory(Bytes),
+    /// The bodies of its next manifests.
+    Manifests(Vec<Bytes>),
+}
+
+type Sender = mpsc::Sender<Result<ExportPart>>;
+
+impl Snapshots {
+    /// Exports `checkpoint`. The caller opened a hold before it was taken, and fetches the blobs.
+    pub async fn export(
+        &self,
+        principal: &Principal,
+        checkpoint: Box<dyn StateCheckpoint>,
+        options: ExportOptions,
+    ) -> Result<mpsc::Receiver<Result<ExportPart>>> {
+        principal.authorize()?;
+        options.selection.validate()?;
+        self.admin
+            .log
+            .require_level(RESOURCES_LEVEL, deadline())
+            .await?;
+        let turn = self.take_turn().await?;
+        let (sender, receiver) = mpsc::channel(2);
+        let (service, name) = (self.clone(), principal.name().to_owned());
+        drop(self.admin.work.spawn("export a snapshot", async move {
+            if let Err(error) = service
+                .send_export(&name, checkpoint.into(), options, &sender)
+                .await
+            {
+                let _ = sender.send(Err(error)).await;
+            }
+            drop(turn);
+        }));
+        Ok(receiver)
+    }
+
+    async fn send_export(
+        &self,
+        principal: &str,
+        checkpoint: Arc<dyn StateCheckpoint>,
+        options: ExportOptions,
+        sender: &Sender,
+    ) -> Result<()> {
+        let (dry_run, ignored_residency, view) = (
+            options.dry_run,
+            options.ignore_residency,
+            checkpoint.clone(),
+        );
+        let (inventory, json, state) = blocking(move || {
+            let (inventory, state) = read(&*view, |view| compute(view, options))?;
+            let json = Bytes::from(inventory.to_json()?);
+            Ok((inventory, json, state.encode()))
+        })
+        .await?;
+        // Before any content leaves, so that the audit log has every export.
+        if !dry_run {
+            let record = SnapshotRecord {
+                state_bytes: Some(state.len() as u64),
+                ignored_residency,
+                ..kinds::record_of(&inventory)
+            };
+            let put = resource::put::<Exports>(&inventory.id, record, Some(ABSENT))?;
+            self.admin.propose(put, principal).await?;
+            for chunk in state::chunks(&inventory.id, &state) {
+                self.admin.propose(chunk?, principal).await?;
+            }
+        }
+        let sender = sender.clone();
+        blocking(move || {
+            let send = |part| {
+                sender
+                    .blocking_send(Ok(part))
+                    .map_err(|_| AdminError::Unavailable("the caller left".to_owned()))
+            };
+            json.chunks(PART_BYTES)
+                .try_for_each(|piece| send(ExportPart::Inventory(json.slice_ref(piece))))?;
+            drop(json);
+            if dry_run {
+                return Ok(());
+            }
+            read(&*checkpoint, |view| send_manifests(view, &inventory, send))
+        })
+        .await
+    }
+
+    /// Marks an export as complete, and drops the oldest records and bases.
+    pub async fn finish_export(&self, principal: &Principal, id: &str) -> Result<Change> {
+        let planned = self.admin.change(principal, |view| {
+            let (mut plan, mut budget) = (Plan::default(), Budget::default());
+            for (age, stored) in records::<Exports>(view)?.into_iter().rev().enumerate() {
+                let mut record = stored.body;
+                if record.id == id {
+                    record.finished = true;
+                    budget.admits(&record);
+                    plan.last = Some(resource::put::<Exports>(id, record, Some(stored.revision))?);
+                } else if !budget.admits(&record) || age >= RECORDS_MAX {
+                    plan.commands.extend(deletions::<StateChunks>(
+                        view,
+                        &state::chunk_prefix(&record.id),
+                        |_| true,
+                    )?);
+                    plan.commands.push(retired(record, age)?);
+                }
+            }
+            match plan.last {
+                Some(_) => Ok(plan),
+                None => Err(AdminError::NotFound(format!("the export {id:?}"))),
+            }
+        });
+        planned.await
+    }
+}
+
+/// Counts the exports that keep their state, newest first.
+#[derive(Default)]
+struct Budget {
+    unfinished: usize,
+    bases: usize,
+    bytes: u64,
+}
+
+impl Budget {
+    fn admits(&mut self, record: &SnapshotRecord) -> bool {
+        match record.state_bytes {
+            None => true,
+            Some(_) if !record.finished => {
+                self.unfinished += 1;
+                self.unfinished <= UNFINISHED_MAX
+            }
+            Some(bytes) => {
+                (self.bases, self.bytes) = (self.bases + 1, self.bytes + bytes);
+                self.bases <= BASES_MAX && self.bytes <= BASES_MAX_BYTES
+            }
+        }
+    }
+}
+
+fn retired(record: SnapshotRecord, age: usize) -> Result<Command> {
+    let id = record.id.clone();
+    if !record.finished || age >= RECORDS_MAX {
+        return Ok(resource::delete::<Exports>(&id, None));
+    }
+    Ok(resource::put::<Exports>(
+        &id,
+        SnapshotRecord {
+            state_bytes: None,
+            ..record
+        },
+        None,
+    )?)
+}
+
+fn read<T>(
+    checkpoint: &dyn StateCheckpoint,
+    reader: impl FnOnce(&dyn MetadataView) -> Result<T>,
+) -> Result<T> {
+    let (mut reader, mut outcome) = (Some(reader), None);
+    checkpoint.read(&mut |view| {
+        outcome = reader.take().map(|reader| reader(view));
+        Ok(())
+    })?;
+    outcome.unwrap_or_else(|| {
+        Err(AdminError::Internal(
+            "the checkpoint was not read".to_owned(),
+        ))
+    })
+}
+
+fn compute(view: &dyn MetadataView, options: ExportOptions) -> Result<(Inventory, State)> {
+    let created_unix_ms = Clock::system().unix_ms();
+    let base = options
+        .base
+        .as_deref()
+        .map(|id| State::load(view, id))
+        .transpose()?;
+    let mut inventory = Inventory {
+        id: new_id(created_unix_ms),
+        created_unix_ms,
+        source: Source {
+            cluster: query::cluster(view)?
+                .map(|cluster| cluster.cluster_id)
+                .unwrap_or_default(),
+            revision: view.applied().0,
+        },
+        base: options.base,
+        resent: options.missing.iter().copied().collect(),
+        selection: options.selection,
+        ..Inventory::default()
+    };
+    let state = Cut::run(
+        view,
+        &mut inventory,
+        base.unwrap_or_default(),
+        options.missing,
+    )?;
+    if inventory.base.is_none() && inventory.repositories.is_empty() {
+        return Err(AdminError::Precondition(
+            "no image matches the selection".to_owned(),
+        ));
+    }
+    if !options.ignore_residency {
+        cut::check_residency(view, &inventory)?;
+    }
+    Ok((inventory, state))
+}
+
+/// Such as `20261225-140300-1a2b3c4d`.
+fn new_id(unix_ms: u64) -> String {
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms);
+    let time = humantime::format_rfc3339_seconds(time).to_string();
+    format!(
+        "{}-{:08x}",
+        time.replace(['-', ':', 'Z'], "").replace('T', "-"),
+        rand::random::<u32>()
+    )
+}
+
+fn send_manifests(
+    view: &dyn MetadataView,
+    inventory: &Inventory,
+    send: impl Fn(ExportPart) -> Result<()>,
+) -> Result<()> {
+    let (mut bodies, mut bytes) = (Vec::new(), 0);
+    for (repository, manifest) in inventory.manifests() {
+        let body = query::manifest_body(view, &repository.name, &manifest.digest)?;
+        let body = body.ok_or_else(|| {
+            AdminError::Internal(format!("manifest {} has no body", manifest.digest))
+        })?;
+        bytes += body.len();
+        bodies.push(body);
+        if bytes >= PART_BYTES {
+            send(ExportPart::Manifests(std::mem::take(&mut bodies)))?;
+            bytes = 0;
+        }
+    }
+    send(ExportPart::Manifests(bodies))
+}

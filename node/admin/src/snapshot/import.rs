@@ -1,0 +1,413 @@
+//! Imports. The caller asks for a report, stages the blobs that it lists, and asks again to commit.
+//!
+//! Nothing is stored between the calls but those blobs, so an interrupted import resumes by starting over.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use airgap::{FormatError, Inventory, PrefixMap, Signature};
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use metadata::command::{Command, Publish, PutManifest};
+use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::ids::LogIndex;
+use metadata::placement::Topology;
+use metadata::resource::{self, ABSENT, Invalid};
+use metadata::response::{Rejection, Response};
+use metadata::view::MetadataView;
+use metadata::{log, query};
+use oci::{Algorithm, Digest, RepositoryName};
+use proto::resource::SnapshotRecord;
+use registry::{BodyStream, Caller, Chunk, SeenState};
+use runtime::Clock;
+
+use super::content::{Content, NeededBlob};
+use super::kinds::{self, Imports};
+use super::tags::{self, OnConflict, TagChange};
+use super::verdict::{self, Job, Standing, Verdict};
+use super::{RECORDS_MAX, Snapshots, blocking, records};
+use crate::{AdminError, Principal, Result, deadline};
+
+/// One entry publishes manifests up to these limits, so that applying it takes bounded time and memory.
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_REFERENCES: usize = 10_000;
+/// The largest entry takes seconds to apply.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the commit is planned again after a concurrent change.
+const ATTEMPTS: usize = 5;
+
+/// How to import.
+pub struct ImportOptions {
+    /// False: only report.
+    pub commit: bool,
+    /// The snapshot's signature file; `None` for another kind of archive.
+    pub signature: Option<Bytes>,
+    /// `FROM=TO` prefixes.
+    pub maps: Vec<String>,
+    /// For tags that were changed here.
+    pub on_conflict: OnConflict,
+    /// Apply deletions.
+    pub prune: bool,
+    /// Import although the same or a newer snapshot was.
+    pub allow_older: bool,
+}
+
+/// How an import ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportStatus {
+    /// It can be committed once the needed blobs are staged.
+    Ready,
+    /// It was committed.
+    Imported,
+    /// It was committed before.
+    AlreadyImported,
+    /// It is a delta of a snapshot that was not imported.
+    BaseMissing,
+    /// It needs content that is neither here nor in the archive.
+    ContentMissing,
+    /// Tags were changed here.
+    Conflicts,
+}
+
+/// What an import did, or would do.
+pub struct ImportReport {
+    /// How it ended.
+    pub status: ImportStatus,
+    /// The name of the trusted key.
+    pub signer: Option<String>,
+    /// The snapshot that a receipt names.
+    pub receipt_snapshot: Option<String>,
+    /// The log index of the commit, or of the plan.
+    pub revision: LogIndex,
+    /// Tags that differ from the archive.
+    pub tags: Vec<TagChange>,
+    /// Blobs to stage.
+    pub needed: Vec<NeededBlob>,
+    /// Content to ask the source for.
+    pub missing: Vec<Digest>,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+impl ImportReport {
+    fn of(job: &Job, verdict: Verdict, status: ImportStatus) -> ImportReport {
+        ImportReport {
+            status,
+            signer: verdict.signer,
+            receipt_snapshot: if status == ImportStatus::Imported {
+                Some(job.inventory.id.clone())
+            } else {
+                verdict.previous
+            },
+            revision: verdict.planned_at,
+            tags: verdict.tags,
+            needed: Vec::new(),
+            missing: Vec::new(),
+            warnings: verdict.warnings,
+        }
+    }
+}
+
+/// Why the tags do not allow a commit.
+fn obstacle(job: &Job, verdict: &Verdict) -> Option<ImportStatus> {
+    match verdict.standing {
+        Standing::AlreadyImported => Some(ImportStatus::AlreadyImported),
+        Standing::BaseMissing => Some(ImportStatus::BaseMissing),
+        Standing::New => {
+            let fails = job.on_conflict == OnConflict::Fail
+                && verdict.tags.iter().any(|tag| tag.is_conflict);
+            fails.then_some(ImportStatus::Conflicts)
+        }
+    }
+}
+
+/// Manifests that wait for their entry.
+#[derive(Default)]
+struct Batch {
+    manifests: Vec<PutManifest>,
+    bytes: usize,
+    references: usize,
+}
+
+impl Batch {
+    /// Returns whether the batch is full.
+    fn push(&mut self, put: PutManifest) -> bool {
+        self.bytes += put.body.len();
+        self.references += 1 + put.facts.blobs.len() + put.facts.manifests.len();
+        self.manifests.push(put);
+        self.bytes >= BATCH_BYTES || self.references >= BATCH_REFERENCES
+    }
+}
+
+impl Snapshots {
+    /// Reports on an import, and with `options.commit` does it if nothing is in the way. `inventory` yields that
+    /// document, and is awaited only in this import's turn; `manifests` yields their bodies in its order.
+    pub async fn import(
+        &self,
+        principal: &Principal,
+        options: ImportOptions,
+        input: impl Future<Output = Result<(Vec<u8>, BoxStream<'static, Result<Bytes>>)>>
+        + Send
+        + 'static,
+    ) -> Result<ImportReport> {
+        self.admin.read(principal, |_| Ok(())).await?;
+        self.admin
+            .log
+            .require_level(RESOURCES_LEVEL, deadline())
+            .await?;
+        self.registry.require_changes(options.prune)?;
+        let (turn, service) = (self.take_turn().await?, self.clone());
+        let task = async move {
+            let _turn = turn;
+            let (json, manifests) = input.await?;
+            let (commit, parser) = (options.commit, service.clone());
+            let job = blocking(move || parser.job(options, &json)).await?;
+            Box::pin(service.run(Arc::new(job), manifests, commit)).await
+        };
+        self.admin.tracked(task).await
+    }
+
+    /// Only a trusted signer's inventory is parsed.
+    fn job(&self, options: ImportOptions, json: &[u8]) -> Result<Job> {
+        let key = options.signature.map(|file| {
+            let (signature, key) = Signature::verify(&file)?;
+            if signature.inventory != Digest::of(Algorithm::Sha256, json) {
+                return Err(FormatError::BadSignature.into());
+            }
+            self.look(|view| verdict::trusted(view, &key)).map(|_| key)
+        });
+        Ok(Job {
+            key: key.transpose()?,
+            inventory: Inventory::read(json, json.len() as u64)?,
+            map: PrefixMap::parse(&options.maps)?,
+            on_conflict: options.on_conflict,
+            prune: options.prune,
+            allow_older: options.allow_older,
+        })
+    }
+
+    fn look<T>(&self, query: impl FnOnce(&dyn MetadataView) -> Result<T>) -> Result<T> {
+        log::read(&*self.admin.log, |view| Ok(query(view)))?
+    }
+
+    async fn judge(&self, job: &Arc<Job>) -> Result<Verdict> {
+        let (service, job) = (self.clone(), job.clone());
+        blocking(move || service.look(|view| job.judge(view))).await
+    }
+
+    async fn run(
+        &self,
+        job: Arc<Job>,
+        mut manifests: BoxStream<'static, Result<Bytes>>,
+        commit: bool,
+    ) -> Result<ImportReport> {
+        let verdict = self.judge(&job).await?;
+        let obstacle = obstacle(&job, &verdict);
+        if let Some(status) = obstacle.filter(|status| *status != ImportStatus::Conflicts) {
+            return Ok(ImportReport::of(&job, verdict, status));
+        }
+        let (scope, subject) = (verdict.scope.clone(), verdict.subject());
+        let mut content = Content::new(
+            &job.inventory,
+            &scope,
+            self.look(|view| Ok(Topology::load(view)?))?,
+        );
+        let (commit, mut batch) = (commit && obstacle.is_none(), Batch::default());
+        for repository in &job.inventory.repositories {
+            let name = job.map.apply(&repository.name)?;
+            for entry in &repository.manifests {
+                let body = manifests.try_next().await?;
+                let body = body.ok_or_else(|| Invalid("the manifests ended early".to_owned()))?;
+                let prepared =
+                    self.registry
+                        .prepare_manifest(&name, entry.digest, &entry.media_type, body);
+                let prepared = prepared
+                    .map_err(|error| Invalid(format!("{name}@{}: {error}", entry.digest)))?;
+                let put = self.look(|view| content.check_manifest(view, entry, prepared))?;
+                if put
+                    .filter(|_| commit && content.is_complete())
+                    .is_some_and(|put| batch.push(put))
+                {
+                    let manifests = std::mem::take(&mut batch).manifests;
+                    self.publish(
+                        Publish {
+                            manifests,
+                            ..Publish::default()
+                        },
+                        &subject,
+                    )
+                    .await?;
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+            let tagged = repository.tags.iter().map(|tag| &tag.digest);
+            self.look(|view| content.finish_repository(view, &name, tagged))?;
+        }
+        if commit && content.is_complete() {
+            return self.commit(&job, batch.manifests).await;
+        }
+        let status = if content.missing.is_empty() {
+            obstacle.unwrap_or(ImportStatus::Ready)
+        } else {
+            ImportStatus::ContentMissing
+        };
+        let mut report = ImportReport::of(&job, verdict, status);
+        if status == ImportStatus::ContentMissing {
+            // The next delta starts from the same base, so it must carry these again.
+            content.missing.extend(&job.inventory.resent);
+        }
+        report.missing = content.missing.into_iter().collect();
+        report.needed = content.needed.into_values().collect();
+        if status == ImportStatus::Ready {
+            self.route(&mut report.needed).await?;
+        }
+        Ok(report)
+    }
+
+    /// Refuses early what would fill the disks, and says where each blob goes.
+    async fn route(&self, needed: &mut [NeededBlob]) -> Result<()> {
+        let bytes = needed
+            .iter()
+            .map(|blob| blob.size_bytes)
+            .fold(0, u64::saturating_add);
+        let lacking = self.registry.space_lacking(bytes).await;
+        if lacking > 0 {
+            let node = self.admin.log.node_id();
+            return Err(AdminError::NoSpace(format!(
+                "not enough disk space: node {node} needs {lacking} more bytes"
+            )));
+        }
+        for blob in needed {
+            let node = self.registry.staging_node(&blob.repository)?;
+            if node != self.admin.log.node_id() {
+                blob.grpc_address = self
+                    .look(|view| Ok(query::node(view, node)?))?
+                    .map(|node| node.grpc_address);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// The one entry that changes the tags. It is rejected, and planned again, if a tag or a resource changed meanwhile.
+    async fn commit(&self, job: &Arc<Job>, manifests: Vec<PutManifest>) -> Result<ImportReport> {
+        for _ in 0..ATTEMPTS {
+            let mut verdict = self.judge(job).await?;
+            if let Some(status) = obstacle(job, &verdict) {
+                return Ok(ImportReport::of(job, verdict, status));
+            }
+            let command = Publish {
+                manifests: manifests.clone(),
+                repositories: tags::updates(&verdict.tags),
+                planned_at: verdict.planned_at,
+                record: verdict
+                    .signer
+                    .as_ref()
+                    .map(|signer| record(job, signer, verdict.planned_at))
+                    .transpose()?,
+            };
+            let published = if command.manifests.is_empty()
+                && command.repositories.is_empty()
+                && command.record.is_none()
+            {
+                Ok(verdict.planned_at)
+            } else {
+                self.publish(command, &verdict.subject()).await
+            };
+            match published {
+                Err(AdminError::Conflict) => {}
+                published => {
+                    let revision = published?;
+                    self.forget_old_imports().await;
+                    let lagging = self.admin.peers.await_revision(revision).await.into_iter();
+                    verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
+                    return Ok(ImportReport {
+                        revision,
+                        ..ImportReport::of(job, verdict, ImportStatus::Imported)
+                    });
+                }
+            }
+        }
+        Err(AdminError::Conflict)
+    }
+
+    async fn publish(&self, command: Publish, subject: &str) -> Result<LogIndex> {
+        let proposed = self.admin.log.propose(
+            Command::Publish(command),
+            subject,
+            Instant::now() + PUBLISH_TIMEOUT,
+        );
+        let outcome = proposed.await?;
+        match outcome.response {
+            Response::Rejected(
+                Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
+            ) => Err(AdminError::Conflict),
+            // A node or garbage collection took something since it was checked. The next attempt finds out what.
+            Response::Rejected(
+                rejection @ (Rejection::TooFewCopies { .. } | Rejection::ReferencesUnknown(_)),
+            ) => Err(AdminError::Unavailable(rejection.to_string())),
+            Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
+                "the tag changes do not fit one log entry; split the snapshot with --repos"
+                    .to_owned(),
+            )
+            .into()),
+            Response::Rejected(rejection) => Err(AdminError::Precondition(rejection.to_string())),
+            _ => Ok(outcome.index),
+        }
+    }
+
+    /// The next import tries again if this fails.
+    async fn forget_old_imports(&self) {
+        let all = self.look(records::<Imports>).unwrap_or_default();
+        for stored in all.iter().rev().skip(RECORDS_MAX) {
+            let _ = self
+                .admin
+                .propose(resource::delete::<Imports>(&stored.name, None), "")
+                .await;
+        }
+    }
+
+    /// Stores a blob that a report lists as needed, with the copies of a push.
+    pub async fn stage_blob(
+        &self,
+        principal: &Principal,
+        repository: &RepositoryName,
+        digest: &Digest,
+        size_bytes: u64,
+        body: BodyStream,
+    ) -> Result<()> {
+        principal.authorize()?;
+        let caller = Caller {
+            subject: principal.name().to_owned(),
+            min_revision: None,
+            wish: None,
+            deadline: deadline(),
+            seen: SeenState::default(),
+        };
+        let chunk = Chunk {
+            range: None,
+            length_bytes: Some(size_bytes),
+            body: body.boxed(),
+        };
+        Ok(self
+            .registry
+            .stage_blob(&caller, repository, digest, chunk)
+            .await?)
+    }
+}
+
+fn record(job: &Job, signer: &str, planned_at: LogIndex) -> Result<metadata::command::PutResource> {
+    let record = SnapshotRecord {
+        signer: signer.to_owned(),
+        maps: job.map.to_strings(),
+        imported_unix_ms: Clock::system().unix_ms(),
+        ..kinds::record_of(&job.inventory)
+    };
+    let name = format!("{}/{planned_at}", job.inventory.id);
+    Ok(resource::put_command::<Imports>(
+        &name,
+        record,
+        Some(ABSENT),
+    )?)
+}

@@ -1,0 +1,121 @@
+//! What the far side has after a snapshot. The source stores it, so that a delta needs neither the log nor old content.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use metadata::command::Command;
+use metadata::resource;
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, Tag};
+use prost::Message as _;
+use proto::resource::snapshot_state::RepositoryState;
+use proto::resource::{SnapshotState, SnapshotStateChunk};
+
+use super::kinds::{Exports, StateChunks};
+use crate::{AdminError, Result};
+
+const CHUNK_BYTES: usize = resource::MAX_BODY_BYTES - 16;
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) repositories: BTreeMap<RepositoryName, Held>,
+    pub(super) blobs: BTreeSet<Digest>,
+}
+
+/// Of one repository.
+#[derive(Default)]
+pub(super) struct Held {
+    pub(super) tags: BTreeMap<Tag, Digest>,
+    pub(super) manifests: BTreeSet<Digest>,
+}
+
+impl State {
+    pub(super) fn load(view: &dyn MetadataView, id: &str) -> Result<State> {
+        let record = resource::get::<Exports>(view, id)?.map(|stored| stored.body);
+        let Some(length) = record.and_then(|record| record.state_bytes) else {
+            return Err(AdminError::Precondition(format!(
+                "snapshot {id:?} was not exported here, or is too old to be a base; export a full snapshot"
+            )));
+        };
+        let chunks = resource::list::<StateChunks>(view, &chunk_prefix(id), None, usize::MAX)?;
+        let encoded: Vec<u8> = chunks
+            .into_iter()
+            .flat_map(|chunk| chunk.body.data)
+            .collect();
+        let state = (encoded.len() as u64 == length).then(|| State::decode(encoded.into()));
+        state.flatten().ok_or_else(|| {
+            AdminError::Precondition(format!(
+                "the record of snapshot {id} is incomplete; export a full snapshot"
+            ))
+        })
+    }
+
+    fn decode(encoded: Bytes) -> Option<State> {
+        let message = SnapshotState::decode(encoded).ok()?;
+        let digests = |keys: &[Bytes]| {
+            keys.iter()
+                .map(|key| Digest::from_key(key))
+                .collect::<Option<BTreeSet<_>>>()
+        };
+        let repository = |stored: RepositoryState| {
+            let tags = stored.tags.iter().zip(&stored.tagged);
+            let held = Held {
+                tags: tags
+                    .map(|(tag, key)| Tag::parse(tag).ok().zip(Digest::from_key(key)))
+                    .collect::<Option<_>>()?,
+                manifests: digests(&stored.manifests)?,
+            };
+            Some((RepositoryName::parse(&stored.name).ok()?, held))
+        };
+        Some(State {
+            blobs: digests(&message.blobs)?,
+            repositories: message
+                .repositories
+                .into_iter()
+                .map(repository)
+                .collect::<Option<_>>()?,
+        })
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        let key = |digest: &Digest| Bytes::from(digest.to_key());
+        let repositories = self
+            .repositories
+            .into_iter()
+            .map(|(name, held)| RepositoryState {
+                name: name.to_string(),
+                tags: held.tags.keys().map(Tag::to_string).collect(),
+                tagged: held.tags.values().map(key).collect(),
+                manifests: held.manifests.iter().map(key).collect(),
+            });
+        let message = SnapshotState {
+            repositories: repositories.collect(),
+            blobs: self.blobs.iter().map(key).collect(),
+        };
+        message.encode_to_vec().into()
+    }
+}
+
+pub(super) fn chunk_prefix(id: &str) -> String {
+    format!("{id}/")
+}
+
+/// The commands that store an encoded state.
+pub(super) fn chunks<'a>(
+    id: &'a str,
+    encoded: &'a Bytes,
+) -> impl Iterator<Item = Result<Command>> + 'a {
+    encoded
+        .chunks(CHUNK_BYTES)
+        .enumerate()
+        .map(move |(number, data)| {
+            let chunk = SnapshotStateChunk {
+                data: encoded.slice_ref(data),
+            };
+            Ok(resource::put::<StateChunks>(
+                &format!("{}{number:06}", chunk_prefix(id)),
+                chunk,
+                None,
+            )?)
+        })
+}

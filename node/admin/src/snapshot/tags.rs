@@ -1,0 +1,165 @@
+//! What an import does to tags, and which of them somebody changed here.
+
+use airgap::{Inventory, PrefixMap, Selection};
+use metadata::command::{TagUpdate, TagUpdates};
+use metadata::query;
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, Tag};
+
+use crate::Result;
+
+/// What to do with a tag that was changed here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnConflict {
+    /// Import nothing.
+    Fail,
+    /// Leave the tag as it is.
+    Skip,
+    /// Do as the archive says.
+    Overwrite,
+}
+
+/// A tag that differs from the archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TagChange {
+    /// After mapping.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: Tag,
+    /// Where it points.
+    pub current: Option<Digest>,
+    /// Where it should point.
+    pub wanted: Option<Digest>,
+    /// It was changed here.
+    pub is_conflict: bool,
+    /// False for a conflict that is not overwritten, and for a deletion without pruning.
+    pub is_applied: bool,
+}
+
+pub(super) struct TagPlan<'a> {
+    pub(super) view: &'a dyn MetadataView,
+    /// The subject of this signer's earlier imports.
+    pub(super) subject: Option<&'a str>,
+    pub(super) on_conflict: OnConflict,
+    pub(super) prune: bool,
+}
+
+impl TagPlan<'_> {
+    pub(super) fn changes(
+        &self,
+        inventory: &Inventory,
+        map: &PrefixMap,
+        scope: &Selection,
+    ) -> Result<Vec<TagChange>> {
+        let mut changes = Vec::new();
+        for repository in &inventory.repositories {
+            let name = map.apply(&repository.name)?;
+            for tag in &repository.tags {
+                changes.extend(self.change(
+                    &name,
+                    &tag.name,
+                    tag.from.as_deref(),
+                    Some(tag.digest),
+                )?);
+            }
+            for tag in &repository.deleted {
+                changes.extend(self.change(&name, &tag.name, Some(&tag.from), None)?);
+            }
+        }
+        if inventory.base.is_none() && self.subject.is_some() {
+            for name in query::repositories(self.view, None, usize::MAX)? {
+                if scope.has_repository(&name) {
+                    self.add_leftovers(inventory, &name, map.origins(&name), &mut changes)?;
+                }
+            }
+        }
+        changes.sort_by(|a, b| (&a.repository, &a.tag).cmp(&(&b.repository, &b.tag)));
+        Ok(changes)
+    }
+
+    /// A full snapshot deletes the tags of its selection that this signer set earlier and that it no longer has.
+    fn add_leftovers(
+        &self,
+        inventory: &Inventory,
+        name: &RepositoryName,
+        mut origins: Vec<RepositoryName>,
+        changes: &mut Vec<TagChange>,
+    ) -> Result<()> {
+        origins.retain(|origin| inventory.selection.has_repository(origin));
+        if origins.is_empty() {
+            return Ok(());
+        }
+        let repositories = &inventory.repositories;
+        let listed = origins.iter().find_map(|origin| {
+            repositories
+                .binary_search_by_key(&origin, |one| &one.name)
+                .ok()
+        });
+        let listed = listed.map_or(&[][..], |at| &repositories[at].tags);
+        for (tag, _) in query::tags_with_prefix(self.view, name, "")? {
+            let is_listed = listed
+                .binary_search_by_key(&&tag, |entry| &entry.name)
+                .is_ok();
+            let is_attached =
+                airgap::attached_to(&tag).is_some_and(|subject| inventory.file(&subject).is_some());
+            if !is_listed
+                && (inventory.selection.has_tag(&tag) || is_attached)
+                && self.is_own(name, &tag)?
+            {
+                changes.extend(self.change(name, &tag, None, None)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn change(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        from: Option<&Digest>,
+        wanted: Option<Digest>,
+    ) -> Result<Option<TagChange>> {
+        let current = query::tag(self.view, repository, tag)?.map(|record| record.digest);
+        if current == wanted {
+            return Ok(None);
+        }
+        let is_wanted = wanted.is_some() || self.prune;
+        let is_conflict = is_wanted && current.as_ref() != from && !self.is_own(repository, tag)?;
+        Ok(Some(TagChange {
+            repository: repository.clone(),
+            tag: tag.clone(),
+            current,
+            wanted,
+            is_conflict,
+            is_applied: is_wanted && (!is_conflict || self.on_conflict == OnConflict::Overwrite),
+        }))
+    }
+
+    /// Whether an import of this signer made the tag's last change.
+    fn is_own(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool> {
+        let last = query::tag_history(self.view, repository, tag, 1)?;
+        Ok(last
+            .first()
+            .is_some_and(|change| Some(change.subject.as_str()) == self.subject))
+    }
+}
+
+/// The applied changes, which are sorted by repository.
+pub(super) fn updates(changes: &[TagChange]) -> Vec<TagUpdates> {
+    let of_repository = |changes: &[TagChange]| {
+        let applied = changes.iter().filter(|change| change.is_applied);
+        let tags: Vec<_> = applied
+            .map(|change| TagUpdate {
+                tag: change.tag.clone(),
+                digest: change.wanted,
+                exists: change.current.is_some(),
+            })
+            .collect();
+        let repository = changes.first()?.repository.clone();
+        (!tags.is_empty()).then_some(TagUpdates { repository, tags })
+    };
+    changes
+        .chunk_by(|a, b| a.repository == b.repository)
+        .filter_map(of_repository)
+        .collect()
+}

@@ -1,0 +1,252 @@
+//! Whether an inventory may be imported, and what it does to the tags, by one view of the state.
+
+use std::collections::BTreeSet;
+
+use airgap::{Inventory, PrefixMap, Selection};
+use metadata::entry::OPERATOR;
+use metadata::ids::LogIndex;
+use metadata::resource::{self, Invalid};
+use metadata::view::MetadataView;
+use oci::{RepositoryName, Tag};
+use proto::resource::SnapshotRecord;
+use trust::signing::PublicKey;
+
+use super::kinds::{self, Imports, TrustedKeys};
+use super::records;
+use super::tags::{OnConflict, TagChange, TagPlan};
+use crate::{AdminError, Result};
+
+/// An import whose signature, if it has one, is valid.
+pub(super) struct Job {
+    pub(super) inventory: Inventory,
+    /// `None` for an archive that is no snapshot.
+    pub(super) key: Option<PublicKey>,
+    pub(super) map: PrefixMap,
+    pub(super) on_conflict: OnConflict,
+    pub(super) prune: bool,
+    pub(super) allow_older: bool,
+}
+
+/// Where a snapshot stands among those imported before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    New,
+    AlreadyImported,
+    BaseMissing,
+}
+
+pub(super) struct Verdict {
+    pub(super) planned_at: LogIndex,
+    /// The name of the trusted key.
+    pub(super) signer: Option<String>,
+    /// Where the key may write.
+    pub(super) scope: Selection,
+    pub(super) standing: Standing,
+    /// The snapshot that the source should continue from, if this one is not imported.
+    pub(super) previous: Option<String>,
+    pub(super) tags: Vec<TagChange>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Verdict {
+    /// In the audit log and tag histories. Later imports recognise their own tags by it.
+    pub(super) fn subject(&self) -> String {
+        self.signer
+            .as_ref()
+            .map_or(OPERATOR.to_owned(), |signer| format!("snapshot:{signer}"))
+    }
+}
+
+/// The name and scope of a trusted key.
+pub(super) fn trusted(view: &dyn MetadataView, key: &PublicKey) -> Result<(String, Selection)> {
+    let mut keys = resource::list::<TrustedKeys>(view, "", None, usize::MAX)?.into_iter();
+    match keys.find(|stored| kinds::public_key(&stored.body).as_ref() == Some(key)) {
+        Some(stored) => Ok((stored.name, kinds::scope_of(&stored.body))),
+        None => Err(AdminError::Precondition(format!(
+            "the snapshot is signed by the unknown key {}; if it is yours, add it with `clusterctl snapshot trust add`",
+            key.fingerprint()
+        ))),
+    }
+}
+
+impl Job {
+    pub(super) fn judge(&self, view: &dyn MetadataView) -> Result<Verdict> {
+        let (signer, scope) = self
+            .key
+            .as_ref()
+            .map(|key| trusted(view, key))
+            .transpose()?
+            .unzip();
+        let mut verdict = Verdict {
+            planned_at: view.applied(),
+            signer,
+            scope: scope.unwrap_or_default(),
+            standing: Standing::New,
+            previous: None,
+            tags: Vec::new(),
+            warnings: Vec::new(),
+        };
+        self.check_names(&verdict)?;
+        let maps = self.map.to_strings();
+        let history = records::<Imports>(view)?
+            .into_iter()
+            .map(|stored| stored.body);
+        let history = history.filter(|record| Some(&record.signer) == verdict.signer.as_ref());
+        let (history, otherwise): (Vec<_>, Vec<_>) =
+            history.partition(|record| record.maps == maps);
+        self.place(&history, &otherwise, &mut verdict)?;
+        // A repetition may apply the deletions and conflicts that the first import left out.
+        let is_completed = verdict.standing == Standing::AlreadyImported
+            && verdict.previous.as_ref() == Some(&self.inventory.id)
+            && (self.prune || self.on_conflict == OnConflict::Overwrite);
+        if verdict.standing == Standing::New || is_completed {
+            let subject = verdict.signer.is_some().then(|| verdict.subject());
+            let plan = TagPlan {
+                view,
+                subject: subject.as_deref(),
+                on_conflict: self.on_conflict,
+                prune: self.prune,
+            };
+            verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.scope)?;
+            self.check_replay(&history, &verdict.tags)?;
+            self.check_replay(&otherwise, &verdict.tags)?;
+            if verdict.tags.iter().any(|tag| tag.is_applied) {
+                verdict.standing = Standing::New;
+            }
+        }
+        Ok(verdict)
+    }
+
+    fn check_names(&self, verdict: &Verdict) -> Result<()> {
+        let mut names = BTreeSet::new();
+        for repository in &self.inventory.repositories {
+            let name = self.map.apply(&repository.name)?;
+            if !verdict.scope.has_repository(&name) {
+                return Err(AdminError::Precondition(format!(
+                    "the key {} may only write to {}, not to {name}",
+                    verdict.signer.as_deref().unwrap_or_default(),
+                    verdict.scope.repositories.join(", ")
+                )));
+            }
+            if let Some(name) = names.replace(name) {
+                return Err(
+                    Invalid(format!("--map gives two repositories the name {name}")).into(),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// `history` has this signer's imports with the same map, `otherwise` those with another.
+    fn place(
+        &self,
+        history: &[SnapshotRecord],
+        otherwise: &[SnapshotRecord],
+        verdict: &mut Verdict,
+    ) -> Result<()> {
+        let inventory = &self.inventory;
+        let is_alike =
+            |record: &&SnapshotRecord| kinds::selection_of(record) == inventory.selection;
+        if !self.allow_older && history.iter().any(|record| record.id == inventory.id) {
+            verdict.previous = history
+                .iter()
+                .rfind(is_alike)
+                .map(|record| record.id.clone());
+            // Only the newest is a repetition; an earlier one is a replay.
+            self.check_replay(history, &[])?;
+            verdict.standing = Standing::AlreadyImported;
+            return Ok(());
+        }
+        let Some(base) = &inventory.base else {
+            return Ok(());
+        };
+        if let Some(at) = history.iter().rposition(|record| record.id == *base) {
+            verdict.previous = Some(base.clone());
+            match history[at + 1..].iter().rfind(is_alike) {
+                // A rollback undid the base.
+                Some(last) if last.source_cluster == history[at].source_cluster && last.source_revision < history[at].source_revision => {
+                    verdict.previous = Some(last.id.clone());
+                    verdict.standing = Standing::BaseMissing;
+                }
+                Some(last) if last.id != inventory.id => verdict.warnings.push(format!(
+                    "snapshot {} was imported after this delta's base; a tag that the source changed back since is not reverted",
+                    last.id
+                )),
+                _ => {}
+            }
+            return Ok(());
+        }
+        if let Some(record) = otherwise.iter().find(|record| record.id == *base) {
+            let maps = if record.maps.is_empty() {
+                "no --map".to_owned()
+            } else {
+                format!("--map {}", record.maps.join(" --map "))
+            };
+            return Err(AdminError::Precondition(format!(
+                "the base {base} was imported with {maps}; give the same"
+            )));
+        }
+        let of_source = history
+            .iter()
+            .filter(|record| record.source_cluster == inventory.source.cluster);
+        let nearest = of_source.max_by_key(|record| {
+            (
+                kinds::selection_of(record) == inventory.selection,
+                record.source_revision,
+            )
+        });
+        verdict.previous = nearest.map(|record| record.id.clone());
+        verdict.standing = Standing::BaseMissing;
+        Ok(())
+    }
+
+    /// Refuses to touch what a newer snapshot of the same signer has covered. Other selections are independent.
+    fn check_replay(&self, history: &[SnapshotRecord], changes: &[TagChange]) -> Result<()> {
+        let inventory = &self.inventory;
+        // A cluster has a new ID after a restore or a recovery, and its revisions may have gone back.
+        let is_newer = |record: &&SnapshotRecord| {
+            if record.source_cluster == inventory.source.cluster {
+                record.source_revision > inventory.source.revision
+            } else {
+                record.created_unix_ms > inventory.created_unix_ms
+            }
+        };
+        for record in history
+            .iter()
+            .rev()
+            .filter(is_newer)
+            .filter(|_| !self.allow_older)
+        {
+            let (covered, map) = (kinds::selection_of(record), PrefixMap::parse(&record.maps)?);
+            // Signatures travel with any selection.
+            let has_tag = |tag: &Tag| {
+                covered.has_tag(tag)
+                    || (covered == inventory.selection && airgap::attached_to(tag).is_some())
+            };
+            let listed = inventory
+                .repositories
+                .iter()
+                .filter(|repository| map == self.map && covered.has_repository(&repository.name));
+            let mut listed = listed.flat_map(|repository| {
+                let deleted = repository.deleted.iter().map(|tag| &tag.name);
+                repository.tags.iter().map(|tag| &tag.name).chain(deleted)
+            });
+            let is_covered = |name: &RepositoryName| {
+                map.origins(name)
+                    .iter()
+                    .any(|origin| covered.has_repository(origin))
+            };
+            if listed.any(has_tag)
+                || changes
+                    .iter()
+                    .any(|change| has_tag(&change.tag) && is_covered(&change.repository))
+            {
+                return Err(AdminError::Precondition(format!(
+                    "snapshot {} is older than {}, which was imported; use --allow-older to roll back",
+                    inventory.id, record.id
+                )));
+            }
+        }
+        Ok(())
+    }
+}

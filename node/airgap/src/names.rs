@@ -1,0 +1,202 @@
+//! Which names a snapshot covers, and what an import renames them to.
+
+use oci::{Digest, RepositoryName, Tag, glob_matches};
+use serde::{Deserialize, Serialize};
+
+use crate::{FormatError, malformed};
+
+const PATTERNS_MAX: usize = 100;
+
+/// Patterns in which `*` matches any characters. An empty list matches everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Selection {
+    /// Of repository names.
+    pub repositories: Vec<String>,
+    /// Of tags. Without any, untagged manifests are selected too.
+    pub tags: Vec<String>,
+}
+
+impl Selection {
+    /// Refuses a pattern that no name could match.
+    pub fn validate(&self) -> Result<(), FormatError> {
+        for (patterns, is_repository) in [(&self.repositories, true), (&self.tags, false)] {
+            let allowed = |c: char| match c {
+                'A'..='Z' => !is_repository,
+                '/' => is_repository,
+                c => c.is_ascii_alphanumeric() || "*._-".contains(c),
+            };
+            let is_wrong = |pattern: &&String| {
+                !(1..=512).contains(&pattern.len()) || !pattern.chars().all(allowed)
+            };
+            if let Some(pattern) = patterns.iter().find(is_wrong) {
+                return Err(malformed(
+                    "pattern",
+                    format!("{pattern}: use a name, with * for any characters"),
+                ));
+            }
+            if patterns.len() > PATTERNS_MAX {
+                return Err(malformed(
+                    "selection",
+                    format!("more than {PATTERNS_MAX} patterns"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the repository is selected.
+    pub fn has_repository(&self, name: &RepositoryName) -> bool {
+        any_matches(&self.repositories, name.as_str())
+    }
+
+    /// Whether the tag is selected, in a repository that is.
+    pub fn has_tag(&self, tag: &Tag) -> bool {
+        any_matches(&self.tags, tag.as_str())
+    }
+}
+
+fn any_matches(patterns: &[String], text: &str) -> bool {
+    patterns.is_empty() || patterns.iter().any(|pattern| glob_matches(pattern, text))
+}
+
+/// What the tags of cosign, and of the referrers fallback, start with for a subject.
+pub fn attachment_prefix(subject: &Digest) -> String {
+    let hex = subject.hex();
+    format!(
+        "{}-{}",
+        subject.algorithm().as_str(),
+        hex.get(..64).unwrap_or(&hex)
+    )
+}
+
+/// The subject that such a tag names.
+pub fn attached_to(tag: &Tag) -> Option<Digest> {
+    let hex = tag.as_str().strip_prefix("sha256-")?.get(..64)?;
+    Digest::parse(&format!("sha256:{hex}")).ok()
+}
+
+/// Renames repositories by whole leading path components. The longest prefix wins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrefixMap(Vec<(String, String)>);
+
+impl PrefixMap {
+    /// Reads `FROM=TO` pairs, in which either side may be empty.
+    pub fn parse(pairs: &[String]) -> Result<PrefixMap, FormatError> {
+        let side = |text: &str| {
+            let text = text.trim_end_matches('*').trim_matches('/');
+            (text.is_empty() || RepositoryName::parse(text).is_ok()).then(|| text.to_owned())
+        };
+        let pair = |text: &String| {
+            let sides = text
+                .split_once('=')
+                .and_then(|(from, to)| side(from).zip(side(to)));
+            sides.ok_or_else(|| {
+                malformed(
+                    "--map",
+                    format!("{text}: use FROM=TO, such as prod=hq/prod"),
+                )
+            })
+        };
+        let mut pairs = pairs.iter().map(pair).collect::<Result<Vec<_>, _>>()?;
+        pairs.sort();
+        if pairs.len() > PATTERNS_MAX || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(malformed(
+                "--map",
+                format!("give at most {PATTERNS_MAX} different prefixes"),
+            ));
+        }
+        Ok(PrefixMap(pairs))
+    }
+
+    /// The pairs in one spelling and order.
+    pub fn to_strings(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .map(|(from, to)| format!("{from}={to}"))
+            .collect()
+    }
+
+    /// The new name.
+    pub fn apply(&self, name: &RepositoryName) -> Result<RepositoryName, FormatError> {
+        // Sorted, so that the last prefix that fits is the longest.
+        match self
+            .0
+            .iter()
+            .rev()
+            .find_map(|(from, to)| replaced(name.as_str(), from, to))
+        {
+            Some(text) => RepositoryName::parse(&text)
+                .map_err(|error| malformed("--map", format!("{name} gets no valid name: {error}"))),
+            None => Ok(name.clone()),
+        }
+    }
+
+    /// The names that [`PrefixMap::apply`] turns into `name`.
+    pub fn origins(&self, name: &RepositoryName) -> Vec<RepositoryName> {
+        let candidates = self
+            .0
+            .iter()
+            .filter_map(|(from, to)| replaced(name.as_str(), to, from));
+        let candidates = candidates
+            .flat_map(|text| RepositoryName::parse(&text))
+            .chain([name.clone()]);
+        candidates
+            .filter(|origin| self.apply(origin).as_ref() == Ok(name))
+            .collect()
+    }
+}
+
+fn replaced(name: &str, from: &str, to: &str) -> Option<String> {
+    let rest = name
+        .strip_prefix(from)
+        .filter(|rest| from.is_empty() || rest.is_empty() || rest.starts_with('/'))?;
+    Some(
+        format!("{to}/{}", rest.trim_start_matches('/'))
+            .trim_matches('/')
+            .to_owned(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn name(text: &str) -> RepositoryName {
+        RepositoryName::parse(text).unwrap()
+    }
+
+    #[test]
+    fn the_longest_prefix_of_whole_components_is_renamed() {
+        let map =
+            PrefixMap::parse(&["prod/*=hq/*", "prod/db/=", "=other"].map(str::to_owned)).unwrap();
+        for (from, to) in [
+            ("prod/app", "hq/app"),
+            ("prod", "hq"),
+            ("prod/db/pg", "pg"),
+            ("production", "other/production"),
+        ] {
+            assert_eq!(map.apply(&name(from)), Ok(name(to)));
+        }
+        assert!(map.apply(&name("prod/db")).is_err());
+        for wrong in [vec!["prod"], vec!["A=b"], vec!["a=b", "a/=c"]] {
+            assert!(
+                PrefixMap::parse(&Vec::from_iter(wrong.into_iter().map(str::to_owned))).is_err()
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_name_is_among_the_origins_of_its_new_name(
+            pairs in proptest::collection::vec("([ab](/[ab])?)?=([ab](/[ab])?)?", 0..4),
+            text in "[ab]{1,2}(/[ab]){0,2}",
+        ) {
+            if let Ok(map) = PrefixMap::parse(&pairs) && let Ok(renamed) = map.apply(&name(&text)) {
+                prop_assert!(map.origins(&renamed).contains(&name(&text)));
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! `Publish`: many changes that become visible together.
+
+use super::{Refusal, Scope, index, manifest, resource, review, tag};
+use crate::changes::Overlay;
+use crate::command::{Publish, PutManifest, TagUpdates};
+use crate::ids::{LogIndex, RepositoryId};
+use crate::key;
+use crate::record::BlobRecord;
+use crate::response::{Rejection, Response};
+
+/// Its parts depend on each other, so they run on an overlay of their own, which a rejection discards.
+pub(super) fn publish(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<Response, Refusal> {
+    let mut trial = Overlay::new(&*scope.state);
+    let mut inner = Scope {
+        state: &mut trial,
+        at: scope.at,
+        now: scope.now,
+        entry: scope.entry,
+        totals: None,
+        new_repositories: 0,
+    };
+    run(&mut inner, command)?;
+    inner.save_totals();
+    let changes = trial.into_changes();
+    scope.state.extend(changes);
+    Ok(Response::Done)
+}
+
+fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
+    if command.manifests.len() as u64 > RepositoryId::PER_ENTRY {
+        return Err(Rejection::OutOfBounds.into());
+    }
+    if let Some(record) = &command.record {
+        let current = crate::resource::revision(scope.state)?;
+        if current > command.planned_at {
+            return Err(Rejection::StaleResource { current }.into());
+        }
+        resource::put(scope, record)?;
+    }
+    for put in &command.manifests {
+        link_blobs(scope, put)?;
+        manifest::put(scope, put)?;
+    }
+    let mut repositories = command.repositories.iter();
+    repositories.try_for_each(|updates| update_tags(scope, updates, command.planned_at))
+}
+
+/// A blob that the cluster lacks is left for the manifest's own check to name.
+fn link_blobs(scope: &mut Scope<'_, '_>, put: &PutManifest) -> Result<(), Refusal> {
+    let rule = scope.rule_of(&put.repository)?;
+    let repository = scope.repository_or_new(&put.repository)?;
+    for digest in put.facts.blobs.iter().map(|blob| &blob.digest) {
+        if !scope.exists(&key::link(repository, digest))?
+            && let Some(before) = scope.load::<BlobRecord>(&key::blob(digest))?
+        {
+            let mut after = before.clone();
+            review::link(scope, repository, rule, digest, &mut after)?;
+            index::put_blob(scope, digest, Some(&before), &after)?;
+        }
+    }
+    Ok(())
+}
+
+fn update_tags(
+    scope: &mut Scope<'_, '_>,
+    updates: &TagUpdates,
+    planned_at: LogIndex,
+) -> Result<(), Refusal> {
+    let repository = scope.known_repository(&updates.repository)?;
+    for update in &updates.tags {
+        let before = tag::load(scope, repository, &update.tag)?;
+        if before.is_some() != update.exists
+            || before.is_some_and(|before| before.index > planned_at)
+        {
+            let current = before.map(|before| before.digest);
+            return Err(Rejection::PreconditionFailed { current }.into());
+        }
+        if let Some(digest) = &update.digest
+            && !scope.exists(&key::manifest(repository, digest))?
+        {
+            return Err(Rejection::ReferencesUnknown(vec![*digest]).into());
+        }
+        index::put_tag(scope, repository, &update.tag, before, update.digest)?;
+    }
+    Ok(())
+}

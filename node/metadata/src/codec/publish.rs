@@ -1,0 +1,56 @@
+//! The `Publish` command.
+
+use proto::log as pb;
+
+use super::command::{decode_put_manifest, encode_put_manifest};
+use super::{CodecError, optional_digest, optional_digest_bytes, repository, resource, tag};
+use crate::command::{Publish, TagUpdate, TagUpdates};
+use crate::ids::LogIndex;
+
+pub(super) fn encode(command: &Publish) -> pb::Publish {
+    let update = |update: &TagUpdate| pb::TagUpdate {
+        tag: update.tag.to_string(),
+        digest: optional_digest_bytes(update.digest.as_ref()),
+        exists: update.exists,
+    };
+    let repositories = command.repositories.iter().map(|updates| pb::TagUpdates {
+        repository: updates.repository.to_string(),
+        tags: updates.tags.iter().map(update).collect(),
+    });
+    pb::Publish {
+        manifests: command.manifests.iter().map(encode_put_manifest).collect(),
+        repositories: repositories.collect(),
+        planned_at: command.planned_at.0,
+        record: command.record.as_ref().map(resource::encode_put),
+    }
+}
+
+pub(super) fn decode(message: pb::Publish) -> Result<Publish, CodecError> {
+    let update = |update: &pb::TagUpdate| {
+        Ok(TagUpdate {
+            tag: tag(&update.tag)?,
+            digest: optional_digest("digest", &update.digest)?,
+            exists: update.exists,
+        })
+    };
+    let repositories = message.repositories.iter().map(|updates| {
+        Ok(TagUpdates {
+            repository: repository(&updates.repository)?,
+            tags: updates
+                .tags
+                .iter()
+                .map(update)
+                .collect::<Result<_, CodecError>>()?,
+        })
+    });
+    Ok(Publish {
+        repositories: repositories.collect::<Result<_, CodecError>>()?,
+        manifests: message
+            .manifests
+            .into_iter()
+            .map(decode_put_manifest)
+            .collect::<Result<_, _>>()?,
+        planned_at: LogIndex(message.planned_at),
+        record: message.record.map(resource::decode_put),
+    })
+}

@@ -1,0 +1,39 @@
+//! Many manifests and tags of many repositories in one entry.
+
+use oci::{Digest, RepositoryName, Tag};
+
+use super::{PutManifest, PutResource};
+use crate::ids::LogIndex;
+
+/// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Publish {
+    /// Without tags; children before their indexes.
+    pub manifests: Vec<PutManifest>,
+    /// Applied after the manifests.
+    pub repositories: Vec<TagUpdates>,
+    /// The state that the proposer decided on. None of the tags may have changed since.
+    pub planned_at: LogIndex,
+    /// Written with the rest. With it, no resource may have changed since `planned_at` either.
+    pub record: Option<PutResource>,
+}
+
+/// Changes to the tags of one repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TagUpdates {
+    /// Where.
+    pub repository: RepositoryName,
+    /// Each tag once.
+    pub tags: Vec<TagUpdate>,
+}
+
+/// Sets or deletes a tag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TagUpdate {
+    /// Which.
+    pub tag: Tag,
+    /// `None` deletes it.
+    pub digest: Option<Digest>,
+    /// Whether it existed at `planned_at`.
+    pub exists: bool,
+}

@@ -1,0 +1,282 @@
+//! The gRPC adapter for air-gap snapshots.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use admin::AdminError;
+use admin::snapshot::{
+    self as service, ExportOptions, ExportPart, ImportOptions, ImportStatus, OnConflict, Snapshots,
+};
+use airgap::{Inventory, Selection};
+use bytes::Bytes;
+use consensus::RaftNode;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use metadata::resource::Invalid;
+use oci::{Digest, RepositoryName};
+use proto::admin as wire;
+use proto::admin::export_reply::Part as Exported;
+use proto::admin::import_request::Part as Imported;
+use proto::admin::snapshot_server::{Snapshot, SnapshotServer};
+use proto::admin::stage_blob_request::Part as Staged;
+use registry::BodyError;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::access::{OPERATOR, Reply, changed};
+use super::status::of_admin;
+
+const CUT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A caller that sends nothing for this long gives up its turn.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A receipt's digests, or the largest manifest with a batch of others.
+const MESSAGE_MAX_BYTES: usize = 32 << 20;
+/// List items in one reply.
+const PAGE: usize = 2000;
+
+pub(super) struct SnapshotService {
+    snapshots: Snapshots,
+    raft: Arc<RaftNode>,
+}
+
+pub(super) fn service(
+    snapshots: Snapshots,
+    raft: Arc<RaftNode>,
+) -> SnapshotServer<SnapshotService> {
+    SnapshotServer::new(SnapshotService { snapshots, raft })
+        .max_decoding_message_size(MESSAGE_MAX_BYTES)
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+#[tonic::async_trait]
+impl Snapshot for SnapshotService {
+    type ExportStream = BoxStream<'static, Result<wire::ExportReply, Status>>;
+    type ImportStream = BoxStream<'static, Result<wire::ImportReport, Status>>;
+
+    async fn export(&self, request: Request<wire::ExportRequest>) -> Reply<Self::ExportStream> {
+        let wanted = request.into_inner();
+        let missing = wanted.missing.iter().map(|text| Digest::parse(text));
+        let options = ExportOptions {
+            missing: missing.collect::<Result<_, _>>().map_err(invalid)?,
+            selection: Selection {
+                repositories: wanted.repositories,
+                tags: wanted.tags,
+            },
+            base: Some(wanted.base).filter(|base| !base.is_empty()),
+            ignore_residency: wanted.ignore_residency,
+            dry_run: wanted.dry_run,
+        };
+        let checkpoint = self.raft.checkpoint(Instant::now() + CUT_TIMEOUT).await;
+        let checkpoint = checkpoint.map_err(|error| of_admin(error.into()))?;
+        let parts = self
+            .snapshots
+            .export(OPERATOR, checkpoint, options)
+            .await
+            .map_err(of_admin)?;
+        let replies =
+            ReceiverStream::new(parts)
+                .map_err(of_admin)
+                .map_ok(|part| wire::ExportReply {
+                    part: Some(match part {
+                        ExportPart::Inventory(bytes) => Exported::Inventory(bytes),
+                        ExportPart::Manifests(bodies) => {
+                            Exported::Manifests(wire::ManifestBodies { bodies })
+                        }
+                    }),
+                });
+        Ok(Response::new(replies.boxed()))
+    }
+
+    async fn finish_export(
+        &self,
+        request: Request<wire::FinishExportRequest>,
+    ) -> Reply<wire::AccessChange> {
+        changed(
+            self.snapshots
+                .finish_export(OPERATOR, &request.get_ref().id)
+                .await,
+        )
+    }
+
+    async fn import(
+        &self,
+        request: Request<Streaming<wire::ImportRequest>>,
+    ) -> Reply<Self::ImportStream> {
+        let mut parts = request.into_inner();
+        let Some(Imported::Options(wanted)) = next_part(&mut parts).await.map_err(of_admin)? else {
+            return Err(invalid("the first message must be the options"));
+        };
+        let input = receive(parts, wanted.inventory_bytes);
+        let options = ImportOptions {
+            on_conflict: match wanted.on_conflict() {
+                wire::OnConflict::Fail => OnConflict::Fail,
+                wire::OnConflict::Skip => OnConflict::Skip,
+                wire::OnConflict::Overwrite => OnConflict::Overwrite,
+            },
+            commit: wanted.commit,
+            signature: wanted.signature,
+            maps: wanted.maps,
+            prune: wanted.prune,
+            allow_older: wanted.allow_older,
+        };
+        let report = self
+            .snapshots
+            .import(OPERATOR, options, input)
+            .await
+            .map_err(of_admin)?;
+        Ok(Response::new(replies(report).map(Ok).boxed()))
+    }
+
+    async fn stage_blob(
+        &self,
+        request: Request<Streaming<wire::StageBlobRequest>>,
+    ) -> Reply<wire::StageBlobReply> {
+        let mut parts = request.into_inner();
+        let Some(Staged::Start(blob)) = parts.message().await?.and_then(|request| request.part)
+        else {
+            return Err(invalid("the first message must name the blob"));
+        };
+        let repository = RepositoryName::parse(&blob.repository).map_err(invalid)?;
+        let digest = Digest::parse(&blob.digest).map_err(invalid)?;
+        let body =
+            tokio_stream::StreamExt::timeout(parts, IDLE_TIMEOUT).map(|part| match part??.part {
+                Some(Staged::Data(bytes)) => Ok(bytes),
+                _ => Err(BodyError::from("data is missing")),
+            });
+        let staged = self.snapshots.stage_blob(
+            OPERATOR,
+            &repository,
+            &digest,
+            blob.size_bytes,
+            body.boxed(),
+        );
+        staged.await.map_err(of_admin)?;
+        Ok(Response::new(wire::StageBlobReply {}))
+    }
+
+    async fn list_snapshots(
+        &self,
+        _request: Request<wire::ListSnapshotsRequest>,
+    ) -> Reply<wire::ListSnapshotsReply> {
+        let (exported, imported) = self.snapshots.list(OPERATOR).await.map_err(of_admin)?;
+        Ok(Response::new(wire::ListSnapshotsReply {
+            exported,
+            imported,
+        }))
+    }
+
+    async fn trust_key(
+        &self,
+        request: Request<wire::TrustKeyRequest>,
+    ) -> Reply<wire::AccessChange> {
+        let wanted = request.into_inner();
+        changed(
+            self.snapshots
+                .trust(
+                    OPERATOR,
+                    &wanted.name,
+                    wanted.key.unwrap_or_default(),
+                    wanted.replace,
+                )
+                .await,
+        )
+    }
+
+    async fn distrust_key(
+        &self,
+        request: Request<wire::DistrustKeyRequest>,
+    ) -> Reply<wire::AccessChange> {
+        changed(
+            self.snapshots
+                .distrust(OPERATOR, &request.get_ref().name)
+                .await,
+        )
+    }
+}
+
+async fn next_part(parts: &mut Streaming<wire::ImportRequest>) -> admin::Result<Option<Imported>> {
+    match tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await {
+        Ok(Ok(request)) => Ok(request.and_then(|request| request.part)),
+        _ => Err(AdminError::Unavailable(
+            "the import's request was interrupted".to_owned(),
+        )),
+    }
+}
+
+/// The inventory, and the manifests that follow it.
+async fn receive(
+    mut parts: Streaming<wire::ImportRequest>,
+    inventory_bytes: u64,
+) -> admin::Result<(Vec<u8>, BoxStream<'static, admin::Result<Bytes>>)> {
+    Inventory::check_size(inventory_bytes)?;
+    let mut json = Vec::with_capacity(usize::try_from(inventory_bytes).unwrap_or(0));
+    while (json.len() as u64) < inventory_bytes {
+        let Some(Imported::Inventory(bytes)) = next_part(&mut parts).await? else {
+            return Err(Invalid("the inventory ended early".to_owned()).into());
+        };
+        json.extend_from_slice(&bytes);
+    }
+    let batches = stream::try_unfold(parts, async |mut parts| {
+        match next_part(&mut parts).await? {
+            Some(Imported::Manifests(batch)) => {
+                Ok::<_, AdminError>(Some((stream::iter(batch.bodies).map(Ok), parts)))
+            }
+            _ => Ok(None),
+        }
+    });
+    Ok((json, batches.try_flatten().boxed()))
+}
+
+/// The lists in pages, and then the rest.
+fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::ImportReport> {
+    let text = |digest: Option<Digest>| digest.map(|digest| digest.to_string()).unwrap_or_default();
+    let tags = stream::iter(report.tags).map(move |change| wire::ImportedTag {
+        repository: change.repository.to_string(),
+        tag: change.tag.to_string(),
+        current: text(change.current),
+        wanted: text(change.wanted),
+        conflict: change.is_conflict,
+        applied: change.is_applied,
+    });
+    let needed = stream::iter(report.needed).map(|blob| wire::NeededBlob {
+        digest: blob.digest.to_string(),
+        size_bytes: blob.size_bytes,
+        repository: blob.repository.to_string(),
+        grpc_address: blob.grpc_address.unwrap_or_default(),
+    });
+    let missing = stream::iter(report.missing).map(|digest| digest.to_string());
+    let status = match report.status {
+        ImportStatus::Ready => wire::ImportStatus::Ready,
+        ImportStatus::Imported => wire::ImportStatus::Imported,
+        ImportStatus::AlreadyImported => wire::ImportStatus::AlreadyImported,
+        ImportStatus::BaseMissing => wire::ImportStatus::BaseMissing,
+        ImportStatus::ContentMissing => wire::ImportStatus::ContentMissing,
+        ImportStatus::Conflicts => wire::ImportStatus::Conflicts,
+    };
+    let empty = wire::ImportReport::default;
+    let last = wire::ImportReport {
+        status: status.into(),
+        signer: report.signer.unwrap_or_default(),
+        receipt_snapshot: report.receipt_snapshot.unwrap_or_default(),
+        revision: report.revision.0,
+        warnings: report.warnings,
+        ..empty()
+    };
+    let tags = tags
+        .chunks(PAGE)
+        .map(move |tags| wire::ImportReport { tags, ..empty() });
+    tags.chain(
+        needed
+            .chunks(PAGE)
+            .map(move |needed| wire::ImportReport { needed, ..empty() }),
+    )
+    .chain(
+        missing
+            .chunks(PAGE)
+            .map(move |missing| wire::ImportReport { missing, ..empty() }),
+    )
+    .chain(stream::iter([last]))
+}

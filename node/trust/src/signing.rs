@@ -1,0 +1,106 @@
+//! Ed25519 keys that sign snapshots, in the PEM forms that OpenSSL reads and writes.
+
+use std::fmt;
+use std::path::Path;
+
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use sha2::{Digest as _, Sha256};
+
+use crate::credentials::PKCS8_PREFIX;
+use crate::error::TrustError;
+use crate::pem;
+use crate::secret::{read_private, write_private};
+
+/// What precedes the 32 bytes of a key in a SubjectPublicKeyInfo (RFC 8410, section 4).
+const SPKI_PREFIX: [u8; 12] = [
+    0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
+];
+
+/// A private key.
+pub struct SigningKey(Ed25519KeyPair);
+
+/// A public key. It prints as its base64.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicKey(pub [u8; 32]);
+
+impl SigningKey {
+    /// Writes a new key to a new file that only its owner may read.
+    pub fn create(path: &Path) -> Result<SigningKey, TrustError> {
+        let der = [PKCS8_PREFIX.as_slice(), &rand::random::<[u8; 32]>()].concat();
+        write_private(path, &armored("PRIVATE KEY", &der))?;
+        SigningKey::load(path)
+    }
+
+    /// Refuses a file that others may read.
+    pub fn load(path: &Path) -> Result<SigningKey, TrustError> {
+        let der = pem::private_key(read_private(path)?.as_bytes())
+            .map_err(|error| error.in_file(path))?;
+        let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_der());
+        pair.map(SigningKey)
+            .map_err(|_| TrustError::malformed(path, "not an Ed25519 key"))
+    }
+
+    /// Its other half.
+    pub fn public(&self) -> PublicKey {
+        PublicKey(std::array::from_fn(|at| self.0.public_key().as_ref()[at]))
+    }
+
+    /// The signature, in base64.
+    pub fn sign(&self, message: &str) -> String {
+        STANDARD.encode(self.0.sign(message.as_bytes()))
+    }
+}
+
+impl PublicKey {
+    /// Reads a `PUBLIC KEY` block.
+    pub fn load(path: &Path) -> Result<PublicKey, TrustError> {
+        let der =
+            pem::block(&pem::read(path)?, "PUBLIC KEY").map_err(|error| error.in_file(path))?;
+        let key = der.and_then(|der| der.strip_prefix(&SPKI_PREFIX)?.try_into().ok());
+        key.map(PublicKey).ok_or_else(|| {
+            TrustError::malformed(path, "not an Ed25519 public key in PEM; use the .pub file")
+        })
+    }
+
+    /// The inverse of `Display`.
+    pub fn parse(text: &str) -> Option<PublicKey> {
+        STANDARD.decode(text).ok()?.try_into().ok().map(PublicKey)
+    }
+
+    /// What [`PublicKey::load`] reads.
+    pub fn to_pem(&self) -> String {
+        armored("PUBLIC KEY", &[SPKI_PREFIX.as_slice(), &self.0].concat())
+    }
+
+    /// Short enough to read out over a telephone.
+    pub fn fingerprint(&self) -> String {
+        Sha256::digest(self.0)[..16]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    }
+
+    /// Whether this key made `signature` of `message`.
+    pub fn verify(&self, message: &str, signature: &str) -> bool {
+        let key = UnparsedPublicKey::new(&ED25519, self.0);
+        STANDARD
+            .decode(signature)
+            .is_ok_and(|signature| key.verify(message.as_bytes(), &signature).is_ok())
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&STANDARD.encode(self.0))
+    }
+}
+
+/// Both kinds of key fit one line.
+fn armored(label: &str, der: &[u8]) -> String {
+    format!(
+        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+        STANDARD.encode(der)
+    )
+}

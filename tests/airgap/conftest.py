@@ -1,0 +1,43 @@
+import secrets
+
+import pytest
+
+from harness.cluster import binary
+from harness.repeatable import STABLE_LEADER
+from harness.shell import run
+from harness.sites import site
+
+
+@pytest.fixture(scope="session")
+def key(tmp_path_factory):
+    path = tmp_path_factory.mktemp("keys") / "hq"
+    run(binary("clusterctl"), "snapshot", "keygen", "--out", path)
+    return path
+
+
+@pytest.fixture(scope="package")
+def source():
+    with site(1, **STABLE_LEADER, ARGOSY__NODE__REGION="eu") as source:
+        yield source
+
+
+@pytest.fixture(scope="package")
+def far(key):
+    with site(1, **STABLE_LEADER) as far:
+        far.admin("snapshot", "trust", "add", "hq", f"{key}.pub")
+        yield far
+
+
+@pytest.fixture
+def name(tmp_path, monkeypatch):
+    """A repository prefix of this test alone, which runs in its own directory."""
+    monkeypatch.chdir(tmp_path)
+    return f"t{secrets.token_hex(4)}"
+
+
+@pytest.fixture
+def export(source, key, name):
+    def export(to, *words, repos="*"):
+        return source.admin("snapshot", "export", "--key", key, "--to", to, "--repos", f"{name}/{repos}", *words)
+
+    return export
