@@ -137,7 +137,8 @@ def test_a_full_snapshot_and_two_deltas_cross_the_gap(key, name):
 
 
 def test_an_export_keeps_its_cut_while_images_are_replaced_and_collected(key, name):
-    with site(1, "[gc]\ninterval_ms = 100\ngrace_ms = 5000\nquarantine_ms = 100\nundelete_ms = 100\n") as source:
+    quick = "[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 100\ngrace_ms = 5000\nquarantine_ms = 100\nundelete_ms = 100\n"
+    with site(1, quick) as source:
         registry = source.registry
         images = in_parallel(lambda number: registry.image("app", f"v{number}", layers=9), range(8), 4)
 
@@ -146,7 +147,7 @@ def test_an_export_keeps_its_cut_while_images_are_replaced_and_collected(key, na
                 expect(registry.request("DELETE", f"/v2/app/manifests/{image.digest}"), 202)
                 registry.image("app", f"v{number}")
             digest = descriptor(OCI_LAYER, images[0].layers[0])["digest"]
-            wait_for(lambda: registry.blob("app", digest, "HEAD").status == 404, "unlinked blobs", 60)
+            wait_for(lambda: registry.blob("app", digest).status == 404, "unlinked blobs", 60)
 
         command = source.command("snapshot", "export", "--key", key, "--to", "x.tar")
         interrupted(command, lambda: any(Path().glob("x.tar*")), replace)

@@ -23,7 +23,9 @@ def timed(*command: object) -> tuple[float, int]:
     """Seconds, including the flush of what it wrote, and peak MiB."""
     os.sync()
     started = time.monotonic()
-    process = subprocess.Popen([str(word) for word in command], stdout=subprocess.DEVNULL, env=environment())
+    process = subprocess.Popen(
+        [str(word) for word in command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=environment()
+    )
     _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise RuntimeError(f"{command} failed")

@@ -20,6 +20,7 @@ import tempfile
 import time
 import urllib.request
 
+import servers as _  # First: it puts tests/ on the path.
 import airgap
 import edges
 import following

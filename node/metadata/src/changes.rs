@@ -37,8 +37,9 @@ impl<'a> Overlay<'a> {
     }
 
     /// Takes over the changes of an overlay on top of this one.
-    pub fn extend(&mut self, changes: Changes) {
-        self.changes.extend(changes);
+    pub fn extend(&mut self, mut changes: Changes) {
+        // A merge in one pass: they can be hundreds of thousands.
+        self.changes.append(&mut changes);
     }
 
     /// The changes, to be committed as one batch.

@@ -34,6 +34,8 @@ pub(super) struct Content<'a> {
     topology: Topology,
     /// The manifests so far of the repository that is being checked.
     seen: BTreeSet<Digest>,
+    /// Its blobs so far, with the sizes that they were given: images share layers.
+    checked: BTreeSet<(Digest, u64)>,
     pub(super) needed: BTreeMap<(Digest, RuleId), NeededBlob>,
     /// Neither here nor in the archive.
     pub(super) missing: BTreeSet<Digest>,
@@ -50,6 +52,7 @@ impl<'a> Content<'a> {
             scope,
             topology,
             seen: BTreeSet::new(),
+            checked: BTreeSet::new(),
             needed: BTreeMap::new(),
             missing: BTreeSet::new(),
         }
@@ -81,7 +84,9 @@ impl<'a> Content<'a> {
         let mut put = prepared.put;
         put.allows_missing_manifests = entry.sparse;
         for blob in &put.facts.blobs {
-            self.check_blob(view, &put.repository, blob)?;
+            if self.checked.insert((blob.digest, blob.size_bytes)) {
+                self.check_blob(view, &put.repository, blob)?;
+            }
         }
         for child in put.facts.manifests.iter().filter(|_| !entry.sparse) {
             self.require_manifest(view, &put.repository, &child.digest)?;
@@ -101,6 +106,7 @@ impl<'a> Content<'a> {
     ) -> Result<()> {
         tagged.try_for_each(|digest| self.require_manifest(view, name, digest))?;
         self.seen.clear();
+        self.checked.clear();
         Ok(())
     }
 

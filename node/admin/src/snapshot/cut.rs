@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, TagEntry};
 use metadata::placement::Topology;
 use metadata::query;
+use metadata::record::{ManifestRecord, ReferencesRecord};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 
@@ -17,7 +18,8 @@ struct Selected {
     tags: BTreeMap<Tag, Digest>,
     /// Children before their indexes.
     order: Vec<Digest>,
-    manifests: BTreeSet<Digest>,
+    /// With their records, so that each is read once.
+    manifests: BTreeMap<Digest, (ManifestRecord, ReferencesRecord)>,
 }
 
 pub(super) struct Cut<'a> {
@@ -83,9 +85,7 @@ impl<'a> Cut<'a> {
         // The far side cannot name the children of an index that it lost.
         for digest in selected.order.iter().rev() {
             if self.missing.contains(digest) {
-                let references = query::references(self.view, &name, digest)?;
-                self.missing
-                    .extend(references.unwrap_or_default().manifests);
+                self.missing.extend(&selected.manifests[digest].1.manifests);
             }
         }
         let mut changes = Repository::new(name.clone());
@@ -93,7 +93,7 @@ impl<'a> Cut<'a> {
             let is_known = before.manifests.contains(digest);
             changes
                 .manifests
-                .extend(self.manifest(&name, digest, is_known, &selected)?);
+                .extend(self.manifest(digest, is_known, &selected)?);
         }
         for (tag, digest) in &selected.tags {
             let from = before.tags.get(tag);
@@ -107,7 +107,7 @@ impl<'a> Cut<'a> {
         }
         let mut after = Held {
             tags: selected.tags,
-            manifests: selected.manifests,
+            manifests: selected.manifests.into_keys().collect(),
         };
         let mut kept = Vec::new();
         for (tag, from) in before
@@ -156,15 +156,13 @@ impl<'a> Cut<'a> {
         {
             if has_children_done {
                 selected.order.push(digest);
-            } else if !selected.manifests.contains(&digest)
-                && query::manifest(view, name, &digest)?.is_some()
+            } else if !selected.manifests.contains_key(&digest)
+                && let Some(record) = query::manifest(view, name, &digest)?
             {
-                selected.manifests.insert(digest);
+                let references = query::references(view, name, &digest)?.unwrap_or_default();
                 stack.push((digest, true));
-                let children = query::references(view, name, &digest)?
-                    .unwrap_or_default()
-                    .manifests;
-                stack.extend(children.into_iter().map(|child| (child, false)));
+                stack.extend(references.manifests.iter().map(|child| (*child, false)));
+                selected.manifests.insert(digest, (record, references));
                 if !is_whole {
                     roots.extend(query::manifest_digests(view, name, Some(&digest))?);
                     let attached =
@@ -180,12 +178,11 @@ impl<'a> Cut<'a> {
     /// Carries what the far side lacks of a manifest, and returns its entry if that includes the manifest.
     fn manifest(
         &mut self,
-        name: &RepositoryName,
         digest: &Digest,
         is_known: bool,
         selected: &Selected,
     ) -> Result<Option<ManifestEntry>> {
-        let references = query::references(self.view, name, digest)?.unwrap_or_default();
+        let (record, references) = &selected.manifests[digest];
         let is_missing = self.missing.contains(digest);
         // It is sent again with a lost blob, so that the far side looks at that blob.
         let mut is_carried = !is_known || is_missing;
@@ -200,17 +197,17 @@ impl<'a> Cut<'a> {
                 self.certain.insert(*blob);
             }
         }
-        let Some(record) = query::manifest(self.view, name, digest)?.filter(|_| is_carried) else {
+        if !is_carried {
             return Ok(None);
-        };
+        }
         self.files.insert(*digest, record.size_bytes);
         Ok(Some(ManifestEntry {
             digest: *digest,
-            media_type: record.media_type,
+            media_type: record.media_type.clone(),
             sparse: references
                 .manifests
                 .iter()
-                .any(|child| !selected.manifests.contains(child)),
+                .any(|child| !selected.manifests.contains_key(child)),
         }))
     }
 
