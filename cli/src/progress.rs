@@ -59,7 +59,8 @@ impl Progress {
         }
     }
 
+    /// For a bar of blobs.
     pub(crate) fn add_blob(&self) {
-        self.bar.inc(u64::from(self.bytes.is_some()));
+        self.bar.inc(1);
     }
 }

@@ -20,6 +20,28 @@ pub(crate) enum Location {
     Generated(Arc<[u8]>),
 }
 
+impl Location {
+    /// `None` if the tree has no such file.
+    pub(crate) fn size(&self, tree: &Tree) -> Option<u64> {
+        match self {
+            Location::File(name) => tree.size(name),
+            Location::Generated(bytes) => Some(bytes.len() as u64),
+        }
+    }
+
+    /// The manifest that is here, checked against its digest.
+    pub(crate) fn manifest(&self, files: &mut Files<'_>, digest: &Digest) -> Result<Vec<u8>> {
+        let body = match self {
+            Location::File(name) => files.read(name, Inventory::MANIFEST_MAX_BYTES)?,
+            Location::Generated(bytes) => bytes.to_vec(),
+        };
+        if Digest::of(digest.algorithm(), &body) != *digest {
+            return Err(ArchiveError::DigestMismatch(*digest));
+        }
+        Ok(body)
+    }
+}
+
 /// An opened archive. Its structure and signature are checked, its content is not yet.
 pub struct Archive {
     /// What it contains.
@@ -41,10 +63,7 @@ impl Archive {
 
     /// The length of the inventory's JSON.
     pub fn inventory_bytes(&self) -> u64 {
-        match &self.inventory_at {
-            Location::File(name) => self.tree.size(name).unwrap_or(0),
-            Location::Generated(bytes) => bytes.len() as u64,
-        }
+        self.inventory_at.size(&self.tree).unwrap_or(0)
     }
 
     /// One for each thread.
@@ -123,14 +142,7 @@ impl Reader<'_> {
 
     /// A manifest, checked against its digest.
     pub fn manifest(&mut self, digest: &Digest) -> Result<Vec<u8>> {
-        let body = match self.location(digest) {
-            Location::File(name) => self.files.read(&name, Inventory::MANIFEST_MAX_BYTES)?,
-            Location::Generated(bytes) => bytes.to_vec(),
-        };
-        if Digest::of(digest.algorithm(), &body) != *digest {
-            return Err(ArchiveError::DigestMismatch(*digest));
-        }
-        Ok(body)
+        self.location(digest).manifest(&mut self.files, digest)
     }
 
     /// Checks a file against its digest.

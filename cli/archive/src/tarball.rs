@@ -108,9 +108,7 @@ pub(crate) fn scan(
         let link = link
             .or_else(|| header.link_name_bytes().map(|bytes| text(&bytes)))
             .unwrap_or_default();
-        let end = offset
-            .checked_add(size)
-            .filter(|end| i64::try_from(*end).is_ok_and(|end| end < 1 << 60));
+        let end = offset.checked_add(size).filter(|end| *end < 1 << 60);
         let end = end
             .filter(|_| name.len().max(link.len()) <= NAME_MAX_BYTES)
             .ok_or_else(damaged)?;

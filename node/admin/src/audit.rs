@@ -2,12 +2,11 @@
 
 use metadata::command::{Command, RecordEvent};
 use metadata::event::{self, ChainFault, Event, EventChain, EventRetention};
-use metadata::log;
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
 use oci::glob_matches;
 
-use crate::{Admin, AdminError, Principal, Result};
+use crate::{Admin, AdminError, Principal, Result, blocking};
 
 const PAGE_MAX: usize = 1000;
 /// Events that one page looks at, however few match.
@@ -91,12 +90,8 @@ impl Admin {
         anchor: Option<(u64, Vec<u8>)>,
     ) -> Result<Verified> {
         self.read(principal, |_| Ok(())).await?;
-        let log = self.log.clone();
-        let verified =
-            tokio::task::spawn_blocking(move || log::read(&*log, |view| Ok(verify(view, anchor))));
-        verified
-            .await
-            .map_err(|error| AdminError::Internal(error.to_string()))??
+        let admin = self.clone();
+        blocking(move || admin.look(|view| verify(view, anchor))).await
     }
 
     /// Changes the given limits, and returns both.

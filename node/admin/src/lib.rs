@@ -102,8 +102,21 @@ impl Admin {
     ) -> Result<T> {
         principal.authorize()?;
         self.log.barrier(deadline()).await?;
+        self.look(query)
+    }
+
+    /// A read of what this node has applied.
+    fn look<T>(&self, query: impl FnOnce(&dyn MetadataView) -> Result<T>) -> Result<T> {
         log::read(&*self.log, |view| Ok(query(view)))?
     }
+}
+
+/// For reads of the whole state.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| AdminError::Internal(error.to_string()))?
 }
 
 fn deadline() -> Instant {

@@ -79,17 +79,17 @@ impl Acme {
     /// After a change of domains the previous certificate serves until the leader has ordered the new one.
     fn servable(&self) -> Result<(LogIndex, Option<Arc<CertifiedKey>>), TlsError> {
         let wanted = self.stored(&self.certificate_name)?;
-        match self.vault.newest(CERTIFICATES)? {
-            Some(previous) if wanted.1.is_none() => self.stored(&previous),
-            _ => Ok(wanted),
+        if wanted.1.is_none()
+            && let Some(previous) = self.vault.newest(CERTIFICATES)?
+        {
+            return self.stored(&previous);
         }
+        Ok(wanted)
     }
 
     fn stored(&self, name: &str) -> Result<(LogIndex, Option<Arc<CertifiedKey>>), TlsError> {
         let slot = self.vault.get(name)?;
-        let key = slot
-            .value
-            .map(|text| server::pair(pem::certificates(&text)?, pem::private_key(&text)?));
+        let key = slot.value.map(|text| pair_of(&text));
         Ok((slot.revision, key.transpose()?))
     }
 
@@ -154,10 +154,7 @@ impl Acme {
         }
         let key = order.finalize().await?;
         let text = key + &order.poll_certificate(&retries).await?;
-        server::pair(
-            pem::certificates(text.as_bytes())?,
-            pem::private_key(text.as_bytes())?,
-        )?;
+        pair_of(text.as_bytes())?;
         self.vault
             .put(&self.certificate_name, text.as_bytes(), replaced, "")
             .await?;
@@ -231,4 +228,9 @@ async fn failures(order: &mut Order) -> Result<String, TlsError> {
         }
     }
     Ok(text)
+}
+
+/// A key and its chain, as they are stored.
+fn pair_of(text: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
+    server::pair(pem::certificates(text)?, pem::private_key(text)?)
 }

@@ -9,7 +9,7 @@ use oci::{Digest, Manifest, MediaType, RepositoryName, Tag};
 use super::{Found, Root, Selected, Skipped, Store, distribution};
 use crate::content::{Archive, Location};
 use crate::tree::{Files, Tree};
-use crate::{Result, layout};
+use crate::{ArchiveError, Result, layout};
 
 const DEPTH_MAX: usize = 8;
 
@@ -175,10 +175,9 @@ impl Walk<'_> {
             )),
             Store::Known => self.found.known.get(digest).cloned(),
         };
-        let size = location.as_ref().and_then(|location| match location {
-            Location::File(name) => self.files.tree.size(name),
-            Location::Generated(bytes) => Some(bytes.len() as u64),
-        });
+        let size = location
+            .as_ref()
+            .and_then(|location| location.size(self.files.tree));
         location.zip(size).ok_or(Problem::Missing(*digest))
     }
 
@@ -189,16 +188,10 @@ impl Walk<'_> {
         hint: Option<&MediaType>,
     ) -> std::result::Result<Manifest, Problem> {
         let invalid = |error: &dyn ToString| Problem::Invalid(digest, error.to_string());
-        let body = match location {
-            Location::File(name) => self
-                .files
-                .read(name, Inventory::MANIFEST_MAX_BYTES)
-                .map_err(|error| invalid(&error))?,
-            Location::Generated(bytes) => bytes.to_vec(),
+        let body = match location.manifest(&mut self.files, &digest) {
+            Err(ArchiveError::DigestMismatch(_)) => return Err(Problem::Damaged(digest)),
+            read => read.map_err(|error| invalid(&error))?,
         };
-        if Digest::of(digest.algorithm(), &body) != digest {
-            return Err(Problem::Damaged(digest));
-        }
         // The body need not name its type, and Docker's registry does not store it.
         let guesses = [
             hint.cloned(),

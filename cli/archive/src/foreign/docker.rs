@@ -8,7 +8,7 @@ use oci::{Algorithm, Digest, RepositoryName};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Found, Root, Store, names};
+use super::{Found, Root, Store, names, parse};
 use crate::content::Location;
 use crate::error::At as _;
 use crate::stream::{self, Compression};
@@ -107,12 +107,6 @@ pub(super) fn read(
         }
     }
     Ok(())
-}
-
-fn parse<T: serde::de::DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> {
-    serde_json::from_slice(json).map_err(|error| {
-        ArchiveError::Damaged(format!("{name:?}: {}", error.to_string().escape_debug()))
-    })
 }
 
 fn inside(path: &str) -> Result<String> {

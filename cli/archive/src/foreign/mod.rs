@@ -64,6 +64,12 @@ impl Found {
     }
 }
 
+fn parse<T: serde::de::DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| {
+        ArchiveError::Damaged(format!("{name:?}: {}", error.to_string().escape_debug()))
+    })
+}
+
 /// An invalid name is selected, so that it is reported.
 fn is_selected(selection: &Selection, repository: &str) -> bool {
     RepositoryName::parse(repository)

@@ -6,10 +6,10 @@ use airgap::Inventory;
 use oci::{Digest, MediaType, RepositoryName, Tag};
 use serde::Deserialize;
 
-use super::{Found, Root, Store, names};
+use super::{Found, Root, Store, names, parse};
+use crate::Result;
 use crate::layout::{INDEX, MARKER, REF_NAME};
 use crate::tree::Tree;
-use crate::{ArchiveError, Result};
 
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
 
@@ -54,10 +54,7 @@ pub(super) fn read(
 ) -> Result<()> {
     let path = format!("{prefix}{INDEX}");
     let json = tree.files().read(&path, Inventory::MAX_BYTES)?;
-    let index: Index = serde_json::from_slice(json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))
-        .map_err(|error| {
-            ArchiveError::Damaged(format!("{path:?}: {}", error.to_string().escape_debug()))
-        })?;
+    let index: Index = parse(&path, json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))?;
     let entries = index.manifests.unwrap_or_default();
     // Entries without a name are referrers of the named ones.
     let named: BTreeSet<_> = entries

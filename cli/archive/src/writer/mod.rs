@@ -3,6 +3,7 @@
 mod directory;
 mod volumes;
 
+use std::borrow::Cow;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -105,14 +106,7 @@ impl Destination {
 
     /// The length and the number of parts that [`Writer`] would write; with encryption, up to 2 KiB for each recipient more.
     pub fn size(&self, inventory: &Inventory, json: &[u8], key: &SigningKey) -> (u64, u64) {
-        let (index, signature) = documents(inventory, json, key);
-        let documents = [
-            (MARKER, MARKER_CONTENT),
-            (INVENTORY, json),
-            (SIGNATURE, &signature),
-            (INDEX, &index),
-        ];
-        let documents = documents
+        let documents = documents(inventory, json, key)
             .into_iter()
             .map(|(name, bytes)| (name.to_owned(), bytes.len() as u64));
         let files = documents.chain(
@@ -148,15 +142,24 @@ fn parent_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// The index and the signature.
-fn documents(inventory: &Inventory, json: &[u8], key: &SigningKey) -> (Vec<u8>, Vec<u8>) {
+/// The files that precede the content, in their order.
+fn documents<'a>(
+    inventory: &Inventory,
+    json: &'a [u8],
+    key: &SigningKey,
+) -> [(&'static str, Cow<'a, [u8]>); 4] {
     let index = layout::index(inventory);
     let signature = Signature::create(
         key,
         Digest::of(Algorithm::Sha256, json),
         Digest::of(Algorithm::Sha256, &index),
     );
-    (index, signature)
+    [
+        (MARKER, MARKER_CONTENT.into()),
+        (INVENTORY, json.into()),
+        (SIGNATURE, signature.into()),
+        (INDEX, index.into()),
+    ]
 }
 
 enum Output {
@@ -197,15 +200,9 @@ impl Writer {
             current: (0, 0),
             files_left: inventory.files.len(),
         };
-        let (index, signature) = documents(inventory, json, key);
-        for (name, bytes) in [
-            (MARKER, MARKER_CONTENT),
-            (INVENTORY, json),
-            (SIGNATURE, &signature),
-            (INDEX, &index),
-        ] {
+        for (name, bytes) in documents(inventory, json, key) {
             writer.begin(name, bytes.len() as u64).at(&to.path)?;
-            writer.write(bytes)?;
+            writer.write(&bytes)?;
         }
         Ok(writer)
     }

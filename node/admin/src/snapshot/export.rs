@@ -19,10 +19,10 @@ use tokio::sync::mpsc;
 use super::cut::{self, Cut};
 use super::kinds::{self, Exports, StateChunks};
 use super::state::{self, State};
-use super::{RECORDS_MAX, Snapshots, blocking, records};
+use super::{RECORDS_MAX, Snapshots, records};
 use crate::accounts::deletions;
 use crate::change::Plan;
-use crate::{AdminError, Change, Principal, Result, deadline};
+use crate::{AdminError, Change, Principal, Result, blocking, deadline};
 
 const PART_BYTES: usize = 1 << 20;
 /// The newest exports stay usable as a base, within both limits. The one that is just finished always does.

@@ -13,10 +13,9 @@ use metadata::command::{Command, Publish, PutManifest};
 use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::ids::LogIndex;
 use metadata::placement::Topology;
+use metadata::query;
 use metadata::resource::{self, ABSENT, Invalid};
 use metadata::response::{Rejection, Response};
-use metadata::view::MetadataView;
-use metadata::{log, query};
 use oci::{Algorithm, Digest, RepositoryName};
 use proto::resource::SnapshotRecord;
 use registry::{BodyStream, Caller, Chunk, SeenState};
@@ -26,8 +25,8 @@ use super::content::{Content, NeededBlob};
 use super::kinds::{self, Imports};
 use super::tags::{self, OnConflict, TagChange};
 use super::verdict::{self, Job, Standing, Verdict};
-use super::{RECORDS_MAX, Snapshots, blocking, records};
-use crate::{AdminError, Principal, Result, deadline};
+use super::{RECORDS_MAX, Snapshots, records};
+use crate::{AdminError, Principal, Result, blocking, deadline};
 
 /// One entry publishes manifests up to these limits, so that applying it takes bounded time and memory.
 const BATCH_BYTES: usize = 1 << 20;
@@ -175,7 +174,9 @@ impl Snapshots {
             if signature.inventory != Digest::of(Algorithm::Sha256, json) {
                 return Err(FormatError::BadSignature.into());
             }
-            self.look(|view| verdict::trusted(view, &key)).map(|_| key)
+            self.admin
+                .look(|view| verdict::trusted(view, &key))
+                .map(|_| key)
         });
         Ok(Job {
             key: key.transpose()?,
@@ -187,13 +188,9 @@ impl Snapshots {
         })
     }
 
-    fn look<T>(&self, query: impl FnOnce(&dyn MetadataView) -> Result<T>) -> Result<T> {
-        log::read(&*self.admin.log, |view| Ok(query(view)))?
-    }
-
     async fn judge(&self, job: &Arc<Job>) -> Result<Verdict> {
         let (service, job) = (self.clone(), job.clone());
-        blocking(move || service.look(|view| job.judge(view))).await
+        blocking(move || service.admin.look(|view| job.judge(view))).await
     }
 
     async fn run(
@@ -211,7 +208,7 @@ impl Snapshots {
         let mut content = Content::new(
             &job.inventory,
             &scope,
-            self.look(|view| Ok(Topology::load(view)?))?,
+            self.admin.look(|view| Ok(Topology::load(view)?))?,
         );
         let (commit, mut batch) = (commit && obstacle.is_none(), Batch::default());
         for repository in &job.inventory.repositories {
@@ -224,7 +221,9 @@ impl Snapshots {
                         .prepare_manifest(&name, entry.digest, &entry.media_type, body);
                 let prepared = prepared
                     .map_err(|error| Invalid(format!("{name}@{}: {error}", entry.digest)))?;
-                let put = self.look(|view| content.check_manifest(view, entry, prepared))?;
+                let put = self
+                    .admin
+                    .look(|view| content.check_manifest(view, entry, prepared))?;
                 if put
                     .filter(|_| commit && content.is_complete())
                     .is_some_and(|put| batch.push(put))
@@ -242,7 +241,8 @@ impl Snapshots {
                 tokio::task::coop::consume_budget().await;
             }
             let tagged = repository.tags.iter().map(|tag| &tag.digest);
-            self.look(|view| content.finish_repository(view, &name, tagged))?;
+            self.admin
+                .look(|view| content.finish_repository(view, &name, tagged))?;
         }
         if commit && content.is_complete() {
             return self.commit(&job, batch.manifests).await;
@@ -250,13 +250,11 @@ impl Snapshots {
         let status = if content.missing.is_empty() {
             obstacle.unwrap_or(ImportStatus::Ready)
         } else {
+            // The next delta starts from the same base, so it must carry these again.
+            content.missing.extend(&job.inventory.resent);
             ImportStatus::ContentMissing
         };
         let mut report = ImportReport::of(&job, verdict, status);
-        if status == ImportStatus::ContentMissing {
-            // The next delta starts from the same base, so it must carry these again.
-            content.missing.extend(&job.inventory.resent);
-        }
         report.missing = content.missing.into_iter().collect();
         report.needed = content.needed.into_values().collect();
         if status == ImportStatus::Ready {
@@ -282,6 +280,7 @@ impl Snapshots {
             let node = self.registry.staging_node(&blob.repository)?;
             if node != self.admin.log.node_id() {
                 blob.grpc_address = self
+                    .admin
                     .look(|view| Ok(query::node(view, node)?))?
                     .map(|node| node.grpc_address);
             }
@@ -359,7 +358,7 @@ impl Snapshots {
 
     /// The next import tries again if this fails.
     async fn forget_old_imports(&self) {
-        let all = self.look(records::<Imports>).unwrap_or_default();
+        let all = self.admin.look(records::<Imports>).unwrap_or_default();
         for stored in all.iter().rev().skip(RECORDS_MAX) {
             let _ = self
                 .admin

@@ -123,11 +123,3 @@ fn records<K: Kind<Body = SnapshotRecord>>(
     records.sort_by_key(|stored| stored.created);
     Ok(records)
 }
-
-/// For reads of the whole state.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| AdminError::Internal(error.to_string()))?
-}
