@@ -27,7 +27,7 @@ use crate::config::{BlobDuty, Config};
 use crate::grpc;
 use crate::local_socket::LocalSocket;
 use crate::security::Security;
-use crate::{credentials, descriptors, floors, fronts, probes};
+use crate::{credentials, descriptors, floors, fronts, otlp, probes};
 
 /// Time for tasks, consensus and the gRPC front to end, each.
 const STOP_TIME: Duration = Duration::from_secs(10);
@@ -247,6 +247,18 @@ async fn listen(key: &'static str, address: &str) -> Result<TcpListener, Startup
     })
 }
 
+async fn http_listeners(config: &Config) -> Result<fronts::Listeners, StartupError> {
+    let address = &config.raw.telemetry.metrics_listen;
+    Ok(fronts::Listeners {
+        main: listen("http.listen", &config.raw.http.listen).await?,
+        metrics: if address.is_empty() {
+            None
+        } else {
+            Some(listen("telemetry.metrics_listen", address).await?)
+        },
+    })
+}
+
 impl Node {
     /// Opens the disk, starts every floor and both fronts, and begins to take part in the cluster. Returns as soon
     /// as the fronts answer; the node is ready when `/readyz` says so. `joined` resolves when it takes part.
@@ -258,7 +270,7 @@ impl Node {
         let opening = config.clone();
         let stores = tokio::task::spawn_blocking(move || open_stores(&opening));
         let stores = stores.await.map_err(|_| StartupError::Interrupted)??;
-        let http_listener = listen("http.listen", &raw.http.listen).await?;
+        let listeners = http_listeners(config).await?;
         let grpc_listener = listen("grpc.listen", &raw.grpc.listen).await?;
         let socket = LocalSocket::open(config)?;
         let credentials = credentials::of(config, &stores.directory.disk_id()).await?;
@@ -285,11 +297,13 @@ impl Node {
             registry: &upper.registry,
             blobs: &stores.blobs,
         };
-        let probes = probes::of(&parts, &stopping, &credentials);
+        let collector = parts.collector(&credentials);
+        otlp::export_metrics(collector.clone(), &work);
+        let probes = probes::of(&parts, &stopping, collector);
         let services = fronts::services(&parts, upper.blob_server, &keeper, work.token());
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = CancellationToken::new();
-        let http = fronts::serve_http(&parts, http_listener, probes, clients, http_stop.clone());
+        let http = fronts::serve_http(&parts, listeners, probes, clients, http_stop.clone());
         say_started(config);
         Ok(Node {
             raft,

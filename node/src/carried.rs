@@ -11,15 +11,18 @@ use runtime::{RequestScope, Visit};
 /// What a body can carry.
 pub(crate) trait Carried: Unpin + Send + 'static {
     /// Has a frame made.
-    fn around<T>(&self, make: impl FnOnce() -> T) -> T;
-}
-
-/// The client is served for as long as the body lives.
-impl Carried for Visit {
     fn around<T>(&self, make: impl FnOnce() -> T) -> T {
         make()
     }
+
+    /// Sees the length of each frame.
+    fn count(&mut self, _bytes: usize) {}
 }
+
+/// The client is served for as long as the body lives.
+impl Carried for Visit {}
+
+impl Carried for runtime::trace::Span {}
 
 /// Frames are made as part of the request.
 impl Carried for RequestScope {
@@ -30,12 +33,15 @@ impl Carried for RequestScope {
 
 /// `response`, whose body carries `carried`.
 pub(crate) fn carry(carried: impl Carried, response: Response) -> Response {
-    response.map(|body| {
-        if body.is_end_stream() {
-            return body;
-        }
-        Body::new(Carrying { body, carried })
-    })
+    response.map(|body| wrap(carried, body))
+}
+
+/// `body`, carrying `carried` unless it is empty.
+pub(crate) fn wrap(carried: impl Carried, body: Body) -> Body {
+    if body.is_end_stream() {
+        return body;
+    }
+    Body::new(Carrying { body, carried })
 }
 
 /// A body that hands its frames on as they are: placeholders of files are known by their address.
@@ -53,7 +59,11 @@ impl<C: Carried> HttpBody for Carrying<C> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Carrying { body, carried } = &mut *self;
-        carried.around(|| Pin::new(body).poll_frame(context))
+        let polled = carried.around(|| Pin::new(body).poll_frame(context));
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            carried.count(frame.data_ref().map_or(0, Bytes::len));
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

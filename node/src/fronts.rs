@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin::snapshot::Snapshots;
 use consensus::RaftNode;
+use futures::future::OptionFuture;
 use metadata::ids::NodeId;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
@@ -12,7 +13,7 @@ use runtime::Clients;
 use storage::blob::DirectoryBlobs;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use trust::Dialer;
+use trust::{Dialer, LiveCredentials};
 
 use crate::certificates::Keeper;
 use crate::config::Config;
@@ -20,8 +21,17 @@ use crate::descriptors;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
-use crate::http::{self, Front, FrontOptions, Https, Locations, Probes, ServeOptions};
+use crate::http::{self, Front, FrontOptions, Https, Locations, Probes, ServeOptions, Site};
+use crate::metrics::Collector;
 use crate::security::Security;
+
+/// Connections on the metrics port.
+const SCRAPERS_MAX: usize = 64;
+
+pub(crate) struct Listeners {
+    pub(crate) main: TcpListener,
+    pub(crate) metrics: Option<TcpListener>,
+}
 
 /// What the services stand on.
 pub(crate) struct Parts<'a> {
@@ -30,6 +40,18 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
+}
+
+impl Parts<'_> {
+    pub(crate) fn collector(&self, credentials: &LiveCredentials) -> Collector {
+        Collector {
+            raft: self.raft.clone(),
+            registry: self.registry.clone(),
+            blobs: self.blobs.clone(),
+            credentials: credentials.clone(),
+            tls: self.security.tls.clone(),
+        }
+    }
 }
 
 /// All services of this node. `stop` ends long reads.
@@ -70,7 +92,7 @@ pub(crate) fn services(
 /// The HTTP server, until `stop`.
 pub(crate) fn serve_http(
     parts: &Parts<'_>,
-    listener: TcpListener,
+    listeners: Listeners,
     probes: Probes,
     clients: Clients,
     stop: CancellationToken,
@@ -88,7 +110,33 @@ pub(crate) fn serve_http(
         plain: front.clone().plain_router(tls.clone()),
         tls,
     });
-    http::serve_either(listener, front.router(), https, serve_options(config), stop)
+    let options = serve_options(config);
+    let site = Site {
+        serves_metrics: listeners.metrics.is_none(),
+    };
+    let metrics = listeners.metrics.map(|listener| {
+        let options = ServeOptions {
+            connections_max: SCRAPERS_MAX,
+            read_buffers_bytes: 0,
+            ..options
+        };
+        http::serve(
+            listener,
+            front.clone().metrics_router(),
+            options,
+            stop.clone(),
+        )
+    });
+    let main = http::serve_either(
+        listeners.main,
+        front.site_router(site),
+        https,
+        options,
+        stop,
+    );
+    async move {
+        tokio::join!(main, OptionFuture::from(metrics));
+    }
 }
 
 fn front_options(config: &Config) -> FrontOptions {

@@ -18,6 +18,7 @@ pub mod grpc;
 pub mod http;
 mod local_socket;
 mod metrics;
+pub mod otlp;
 pub mod preflight;
 mod probes;
 pub mod readiness;

@@ -346,6 +346,10 @@ fn serve(loaded: &Loaded) -> ExitCode {
         Ok(runtime) => runtime,
         Err(code) => return code,
     };
+    let exporters = match node::otlp::Exporters::start(&loaded.config, runtime.handle()) {
+        Ok(exporters) => exporters,
+        Err(error) => return refuse(&error),
+    };
     let code = match runtime.block_on(run(loaded)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -362,6 +366,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
             ExitCode::FAILURE
         }
     };
+    exporters.stop();
     // A thread that a disk holds for ever must not keep whoever watches the process from starting it again.
     runtime.shutdown_timeout(EXIT_TIME);
     code

@@ -27,6 +27,10 @@ pub fn check(config: &Config) -> Result<(), StartupError> {
         let error = io::Error::new(ErrorKind::AddrInUse, "http.listen has the same port");
         return Err(refused("grpc.listen", &raw.grpc.listen)(error));
     }
+    let metrics = &raw.telemetry.metrics_listen;
+    if !metrics.is_empty() {
+        bindable(metrics).map_err(refused("telemetry.metrics_listen", metrics))?;
+    }
     check_socket(&raw.grpc.socket_file)
 }
 

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use trust::LiveCredentials;
-
 use crate::fronts::Parts;
-use crate::http::{Metrics, Probes, Readiness};
-use crate::{metrics, readiness};
+use crate::http::{Probes, Readiness};
+use crate::metrics::Collector;
+use crate::readiness;
 
 /// What a node is to be ready for.
 #[derive(Clone, Copy)]
@@ -16,39 +15,15 @@ enum Purpose {
     Pulls,
 }
 
-pub(crate) fn of(
-    parts: &Parts<'_>,
-    stopping: &Arc<AtomicBool>,
-    credentials: &LiveCredentials,
-) -> Probes {
+pub(crate) fn of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, collector: Collector) -> Probes {
     Probes {
         ready: readiness_of(parts, stopping, Purpose::All),
         ready_for_pulls: readiness_of(parts, stopping, Purpose::Pulls),
-        metrics: metrics_of(parts, credentials),
+        metrics: Arc::new(move || {
+            let collector = collector.clone();
+            Box::pin(async move { collector.text().await })
+        }),
     }
-}
-
-fn metrics_of(parts: &Parts<'_>, credentials: &LiveCredentials) -> Metrics {
-    let (raft, registry, blobs) = (
-        parts.raft.clone(),
-        parts.registry.clone(),
-        parts.blobs.clone(),
-    );
-    let (credentials, tls) = (credentials.clone(), parts.security.tls.clone());
-    Arc::new(move || {
-        let (raft, registry, blobs) = (raft.clone(), registry.clone(), blobs.clone());
-        let (credentials, tls) = (credentials.get(), tls.clone());
-        Box::pin(async move {
-            metrics::page(
-                &raft,
-                &registry,
-                blobs.as_ref(),
-                &credentials,
-                tls.as_deref(),
-            )
-            .await
-        })
-    })
 }
 
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {

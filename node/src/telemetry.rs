@@ -21,7 +21,8 @@ pub struct FilterError(String);
 /// Two parts of openraft log errors where nothing is wrong: calls that come too late for a node that stops in order, and
 /// heartbeats that outlive the leadership they were sent under.
 const LIBRARIES: &str = "openraft=error,openraft::raft::raft_inner=off,\
-    openraft::core::heartbeat::worker=off,h2=error,hyper=error,hyper_util=error,tonic=error,tower=error,rustls=error";
+    openraft::core::heartbeat::worker=off,h2=error,hyper=error,hyper_util=error,tonic=error,tower=error,rustls=error,\
+    opentelemetry=warn,reqwest=error";
 
 /// The configured level, which may name libraries, too.
 fn filter(level: &str) -> Result<EnvFilter, FilterError> {

@@ -32,6 +32,8 @@ const ROOMS: &[Room] = &[
         libraries: Some(&[
             "bytes",
             "prost",
+            "serde",
+            "utoipa",
             "tonic",
             "tonic-prost",
             "protox",
@@ -44,7 +46,15 @@ const ROOMS: &[Room] = &[
         ..room("oci", &[])
     },
     Room {
-        libraries: Some(&["rand", "tokio", "tokio-util", "tracing"]),
+        libraries: Some(&[
+            "opentelemetry",
+            "opentelemetry_sdk",
+            "prometheus",
+            "rand",
+            "tokio",
+            "tokio-util",
+            "tracing",
+        ]),
         ..room("runtime", &[])
     },
     Room {
@@ -59,6 +69,8 @@ const ROOMS: &[Room] = &[
             "hyper-util",
             "rand",
             "rcgen",
+            "reqwest",
+            "rustls-native-certs",
             "rustls-pki-types",
             "rustls-webpki",
             "sha2",
@@ -67,6 +79,7 @@ const ROOMS: &[Room] = &[
             "tokio",
             "tokio-rustls",
             "tonic",
+            "webpki-root-certs",
             "x509-parser",
         ]),
         ..room("trust", &[])
@@ -92,12 +105,16 @@ const ROOMS: &[Room] = &[
     ),
     room("access", &["oci", "metadata", "runtime", "trust", "proto"]),
     room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
+    room(
+        "webhook",
+        &["oci", "metadata", "runtime", "trust", "proto", "access"],
+    ),
     room("airgap", &["oci", "trust"]),
     room(
         "admin",
         &[
             "oci", "metadata", "runtime", "trust", "proto", "storage", "registry", "access",
-            "airgap",
+            "airgap", "webhook",
         ],
     ),
     room("archive", &["oci", "trust", "airgap"]),
@@ -123,7 +140,8 @@ const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 14] = [
+const ALL_OF_THE_NODE: [&str; 15] = [
+    "webhook",
     "airgap",
     "oci",
     "runtime",
@@ -185,7 +203,7 @@ const HOMES: &[(&str, &[&str])] = &[
         "http",
         &["node", "consensus", "replication", "mirror", "cli"],
     ),
-    ("reqwest", &["mirror", "access"]),
+    ("reqwest", &["mirror", "access", "trust", "webhook", "node"]),
     ("object_store", &["cli"]),
     ("clap", &["node", "cli"]),
     ("toml", &["node", "cli"]),

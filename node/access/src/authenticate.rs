@@ -23,7 +23,7 @@ use crate::sources::Sources;
 use crate::subject::{Name, Subject};
 use crate::throttle::{self, FailedLogins, Limiter, Pool};
 use crate::vault::Vault;
-use crate::{jwt, password, personal};
+use crate::{jwt, password};
 
 const IDENTITIES_BYTES: u64 = 16 << 20;
 const PERMISSIONS_BYTES: u64 = 32 << 20;
@@ -189,19 +189,12 @@ impl Access {
 
     /// Refuses what cannot be a local user's password.
     pub fn check_password(password: &str) -> Result<(), Invalid> {
-        if password.is_empty()
-            || password.len() > password::MAX_BYTES
-            || password.chars().any(char::is_control)
-        {
-            return Err(Invalid(format!(
-                "a password is one line of 1 to {} bytes",
-                password::MAX_BYTES
-            )));
-        }
-        if personal::id_of(password).is_some() {
-            return Err(Invalid("a token cannot be used as a password".to_owned()));
-        }
-        Ok(())
+        password::check(password)
+    }
+
+    /// The configured first password of the user `admin`.
+    pub fn admin_password(&self) -> Option<String> {
+        self.sources().admin_password.clone()
     }
 
     /// Counts a request against the rate limit of its principal; anonymous callers count by address.

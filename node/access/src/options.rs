@@ -18,6 +18,8 @@ pub struct AccessOptions {
     pub htpasswd_role: Option<Role>,
     /// Further CAs for OIDC issuers.
     pub oidc_ca_file: Option<PathBuf>,
+    /// The password with which the user `admin` is created when this node turns authentication on.
+    pub admin_password_file: Option<PathBuf>,
     /// Whether a verified client certificate logs in as the user that its CN names.
     pub certificate_login: bool,
     /// Users in a directory.
@@ -34,6 +36,7 @@ impl Default for AccessOptions {
             htpasswd_file: None,
             htpasswd_role: None,
             oidc_ca_file: None,
+            admin_password_file: None,
             certificate_login: false,
             ldap: None,
             token_server: None,
@@ -46,6 +49,7 @@ impl AccessOptions {
     pub fn sources(&self) -> Vec<&'static str> {
         let sources = [
             ("htpasswd", self.htpasswd_file.is_some()),
+            ("admin password", self.admin_password_file.is_some()),
             ("ldap", self.ldap.is_some()),
             ("token server", self.token_server.is_some()),
             ("client certificates", self.certificate_login),

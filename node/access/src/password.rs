@@ -53,3 +53,16 @@ pub(crate) fn check_hash(hash: &str) -> Result<(), Invalid> {
         ))
     }
 }
+
+/// Refuses what cannot be a local user's password.
+pub(crate) fn check(password: &str) -> Result<(), Invalid> {
+    if password.is_empty() || password.len() > MAX_BYTES || password.chars().any(char::is_control) {
+        return Err(Invalid(format!(
+            "a password is one line of 1 to {MAX_BYTES} bytes"
+        )));
+    }
+    if crate::personal::id_of(password).is_some() {
+        return Err(Invalid("a token cannot be used as a password".to_owned()));
+    }
+    Ok(())
+}

@@ -8,11 +8,13 @@ use crate::htpasswd::{self, Htpasswd};
 use crate::ldap::Ldap;
 use crate::oidc::Oidc;
 use crate::options::AccessOptions;
+use crate::password;
 use crate::token_server::TokenServer;
 
 pub(crate) struct Sources {
     /// New with each load: logins that were cached under another one are checked again.
     pub(crate) generation: u64,
+    pub(crate) admin_password: Option<String>,
     pub(crate) htpasswd: Option<Htpasswd>,
     pub(crate) ldap: Option<Ldap>,
     pub(crate) oidc: Oidc,
@@ -33,6 +35,11 @@ impl Sources {
         };
         Ok(Sources {
             generation: rand::random(),
+            admin_password: options
+                .admin_password_file
+                .as_deref()
+                .map(read_password)
+                .transpose()?,
             htpasswd: options
                 .htpasswd_file
                 .as_deref()
@@ -68,6 +75,17 @@ impl AccessOptions {
         ];
         files.into_iter().flatten().cloned().collect()
     }
+}
+
+/// One line, as an editor or `echo` saves it.
+pub(crate) fn read_password(path: &Path) -> Result<String, SourceError> {
+    let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
+    let text = String::from_utf8(bytes).map_err(|_| SourceError::malformed(path, "not UTF-8"))?;
+    let line = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n']);
+    password::check(line).map_err(|error| SourceError::malformed(path, error))?;
+    Ok(line.to_owned())
 }
 
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {

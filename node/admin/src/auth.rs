@@ -164,7 +164,7 @@ impl Admin {
         loop {
             let mode = self.access.mode().ok();
             let outcome = if mode == Some(Mode::Pending) && self.log.has_quorum() {
-                self.enable_auth(&Principal::Cluster).await.map(|change| {
+                self.bootstrap().await.map(|change| {
                     change
                         .warnings
                         .iter()
@@ -192,6 +192,23 @@ impl Admin {
             })
             .await;
         }
+    }
+
+    /// The administrator comes first, so that an interrupted start never leaves a cluster that nobody can log in to.
+    async fn bootstrap(&self) -> Result<Change> {
+        let cluster = &Principal::Cluster;
+        // A node that is still catching up must not bring back a removed administrator.
+        if let Some(password) = self.access.admin_password()
+            && !self.auth_status(cluster).await?.is_enabled
+        {
+            match self.add_user(cluster, "admin", password).await {
+                Ok(_) | Err(AdminError::Exists(_)) => {}
+                Err(error) => return Err(error),
+            }
+            self.add_grants(cluster, "user:admin", "admin", &["*".to_owned()])
+                .await?;
+        }
+        self.enable_auth(cluster).await
     }
 
     async fn maintain_secrets(&self, mode: Option<Mode>) -> Result<()> {

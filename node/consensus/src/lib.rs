@@ -28,6 +28,7 @@ mod log_store;
 mod membership;
 mod network;
 mod node;
+mod observe;
 mod obstacle;
 mod options;
 mod peer_claims;

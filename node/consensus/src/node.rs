@@ -359,7 +359,10 @@ impl MetadataLog for RaftNode {
         let _turn = turn
             .map_err(|_| LogError::QuorumLost)?
             .map_err(|_| LogError::ShuttingDown)?;
-        let outcome = self.propose_entry(encoded, deadline).await?;
+        let proposal = crate::observe::Proposal::start();
+        let outcome = self.propose_entry(proposal.mark(encoded), deadline).await;
+        proposal.finish(&outcome);
+        let outcome = outcome?;
         if outcome.response != Response::Rejected(Rejection::RequestTooOld) {
             return Ok(outcome);
         }

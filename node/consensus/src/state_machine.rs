@@ -134,6 +134,7 @@ fn apply_and_commit(
         };
         responders.push((responder, is_command));
     }
+    let _spans = crate::observe::apply_spans(&commands);
     let (changes, outcomes) = apply_commands(state, known_level, commands)?;
     let applied = Applied {
         index: LogIndex(last.index),

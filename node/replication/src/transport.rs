@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metadata::ids::NodeId;
 use proto::blob::blob_service_client::BlobServiceClient;
-use runtime::{REQUEST_ID_HEADER, RequestScope};
+use runtime::RequestScope;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Status};
@@ -80,8 +80,10 @@ pub(crate) fn client(
 
 /// The peer's log lines shall carry the same id.
 fn name_request(mut call: Request<()>) -> Result<Request<()>, Status> {
-    if let Some(id) = RequestScope::current().and_then(|request| request.id().parse().ok()) {
-        call.metadata_mut().insert(REQUEST_ID_HEADER, id);
+    for (name, value) in RequestScope::current_headers() {
+        if let Ok(value) = value.parse() {
+            call.metadata_mut().insert(name, value);
+        }
     }
     Ok(call)
 }

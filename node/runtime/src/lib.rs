@@ -1,4 +1,4 @@
-//! Tasks and time.
+//! Tasks, time, and the instruments that every layer records metrics and spans with.
 //!
 //! Promises: a task that was spawned through a [`Shutdown`] is either finished when the door closes or named in
 //! the log; every wait between two tries of the same thing is jittered and bounded; a test can hold the clock
@@ -10,9 +10,11 @@
 mod backoff;
 mod clients;
 mod clock;
+pub mod metrics;
 mod pacer;
 mod request_scope;
 mod shutdown;
+pub mod trace;
 
 pub use backoff::Backoff;
 pub use clients::{Clients, Visit};

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use tracing::{Instrument as _, Span};
 
+use crate::trace::TraceContext;
+
 /// The header with the id of a request, in HTTP and between the nodes.
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
 
@@ -22,28 +24,51 @@ tokio::task_local! {
 pub struct RequestScope {
     id: Arc<str>,
     span: Span,
+    trace: Option<Arc<TraceContext>>,
 }
 
 impl RequestScope {
     /// The request that a client or another node names, if the name is harmless in logs and headers: 1 to 64 letters,
     /// digits and `-_.`.
     pub fn named(id: &str) -> Option<RequestScope> {
-        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        let is_harmless = !id.is_empty() && id.len() <= ID_MAX_BYTES && id.bytes().all(allowed);
-        is_harmless.then(|| RequestScope::new(id))
+        is_harmless(id).then(|| RequestScope::traced(Some(id), None))
     }
 
     /// A request that nobody has named.
     pub fn fresh() -> RequestScope {
-        RequestScope::new(&format!("{:016x}", rand::random::<u64>()))
+        RequestScope::traced(None, None)
     }
 
-    fn new(id: &str) -> RequestScope {
+    /// A request within a trace, with a fresh ID unless `id` is harmless.
+    pub fn traced(id: Option<&str>, trace: Option<&TraceContext>) -> RequestScope {
+        let fresh = || format!("{:016x}", rand::random::<u64>()).into();
+        let id: Arc<str> = id
+            .filter(|id| is_harmless(id))
+            .map_or_else(fresh, Arc::from);
+        let trace_id = trace.map(|trace| tracing::field::display(trace.trace_id()));
         RequestScope {
-            id: id.into(),
             // As important as the gravest line in it: whatever is logged at all carries the id.
-            span: tracing::error_span!("request", request_id = id),
+            span: tracing::error_span!("request", request_id = &*id, trace_id),
+            trace: trace.cloned().map(Arc::new),
+            id,
         }
+    }
+
+    /// The span of the current request.
+    pub fn current_trace() -> Option<TraceContext> {
+        let trace = CURRENT.try_with(|scope| scope.as_ref()?.trace.as_deref().cloned());
+        trace.ok().flatten()
+    }
+
+    /// The headers of a call to another node for the current request.
+    pub fn current_headers() -> Vec<(&'static str, String)> {
+        let Some(scope) = RequestScope::current() else {
+            return Vec::new();
+        };
+        let trace = scope.trace.iter().flat_map(|trace| trace.headers());
+        trace
+            .chain([(REQUEST_ID_HEADER, scope.id().to_owned())])
+            .collect()
     }
 
     /// The request that the running code belongs to; none for work that no request asked for.
@@ -74,6 +99,11 @@ impl RequestScope {
             .scope(RequestScope::current(), work)
             .in_current_span()
     }
+}
+
+fn is_harmless(id: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !id.is_empty() && id.len() <= ID_MAX_BYTES && id.bytes().all(allowed)
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ pub struct AuthSection {
     pub htpasswd_role: String,
     /// Further CAs for OIDC issuers.
     pub oidc_ca_file: PathBuf,
+    /// The first password of the user `admin`; empty: none is created.
+    pub admin_password_file: PathBuf,
 }
 
 impl Default for AuthSection {
@@ -39,6 +41,7 @@ impl Default for AuthSection {
             htpasswd_file: PathBuf::new(),
             htpasswd_role: "none".into(),
             oidc_ca_file: PathBuf::new(),
+            admin_password_file: PathBuf::new(),
         }
     }
 }
@@ -142,6 +145,7 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         htpasswd_file: file(&auth.htpasswd_file),
         htpasswd_role,
         oidc_ca_file: file(&auth.oidc_ca_file),
+        admin_password_file: file(&auth.admin_password_file),
         certificate_login: raw.tls.client_certificate_login,
         ldap: ldap(&raw.ldap)?,
         token_server: token_server(&raw.token_server)?,

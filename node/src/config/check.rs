@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use metadata::profile::MAX_PLACE_BYTES;
 
-use super::{Config, RawConfig, edge, heal, log_filter};
+use super::{Config, RawConfig, edge, heal};
 
 /// Largest `limits.manifest_max_bytes`: a manifest must fit one log entry and one gRPC message.
 const MANIFEST_CEILING_BYTES: u64 = 8 << 20;
@@ -71,7 +71,10 @@ pub(super) fn invalid<T>(
 impl TryFrom<RawConfig> for Config {
     type Error = ConfigError;
 
-    fn try_from(raw: RawConfig) -> Result<Config, ConfigError> {
+    fn try_from(mut raw: RawConfig) -> Result<Config, ConfigError> {
+        if !raw.node.pod_name.is_empty() {
+            raw.node.id = node_id_of_pod(&raw.node.pod_name)?;
+        }
         let members = check_members(&raw)?;
         let (copies, write_copies) = check_copies(&raw, members)?;
         check_place("region", &raw.node.region)?;
@@ -81,9 +84,7 @@ impl TryFrom<RawConfig> for Config {
         check_limits(&raw)?;
         check_external_url(&raw.http.external_url)?;
         check_times(&raw)?;
-        if let Err(message) = log_filter::normalized(&raw.telemetry.level) {
-            return invalid("telemetry", "level", message);
-        }
+        raw.telemetry.check()?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
         let prefetch = edge::check(&raw)?;
@@ -101,6 +102,20 @@ impl TryFrom<RawConfig> for Config {
             http_advertise,
             grpc_advertise,
         })
+    }
+}
+
+fn node_id_of_pod(name: &str) -> Result<u64, ConfigError> {
+    match name
+        .rsplit_once('-')
+        .map(|(_, ordinal)| ordinal.parse::<u32>())
+    {
+        Some(Ok(ordinal)) => Ok(u64::from(ordinal) + 1),
+        _ => invalid(
+            "node",
+            "pod_name",
+            format!("must end in an ordinal, such as argosy-0, not {name:?}"),
+        ),
     }
 }
 

@@ -84,6 +84,9 @@ pub fn load(
             origin: "configuration".into(),
             message: explained(error.to_string()),
         })?;
+    if !raw.node.pod_name.is_empty() && sources.contains_key("node.id") {
+        return super::check::invalid("node", "pod_name", "cannot be set together with node.id");
+    }
     Ok(Loaded {
         config: Config::try_from(raw)?,
         sources,

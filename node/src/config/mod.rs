@@ -11,6 +11,7 @@ mod limits;
 mod load;
 pub(crate) mod log_filter;
 mod sections;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -25,10 +26,10 @@ pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
 pub use load::{Loaded, Source, load};
 pub use sections::{
-    AccessLog, BlobDuty, ClusterSection, GrpcSection, HttpSection, LogFormat, Member, NodeSection,
-    RaftSection, RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
-    TelemetrySection,
+    BlobDuty, ClusterSection, GrpcSection, HttpSection, Member, NodeSection, RaftSection,
+    RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
 };
+pub use telemetry::{AccessLog, LogFormat, TelemetrySection};
 
 use metadata::profile::NodeProfile;
 

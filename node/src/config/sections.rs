@@ -52,8 +52,8 @@ pub struct RawConfig {
     pub gc: GcSection,
     /// Bounds.
     pub limits: LimitsSection,
-    /// Logs.
-    pub telemetry: TelemetrySection,
+    /// Logs, metrics and traces.
+    pub telemetry: super::telemetry::TelemetrySection,
 }
 
 /// `[node]`
@@ -62,6 +62,8 @@ pub struct RawConfig {
 pub struct NodeSection {
     /// Number of this node in its cluster, from 1. Never give a number to another disk.
     pub id: u64,
+    /// The name of a StatefulSet's pod, instead of `id`: the node ID is its ordinal plus one.
+    pub pod_name: String,
     /// Everything this node stores.
     pub data_dir: PathBuf,
     /// Where it stands; empty: in no region.
@@ -93,6 +95,7 @@ impl Default for NodeSection {
     fn default() -> Self {
         NodeSection {
             id: 1,
+            pod_name: String::new(),
             data_dir: PathBuf::from("argosy-data"),
             region: String::new(),
             zone: String::new(),
@@ -412,50 +415,4 @@ pub enum ReadLevel {
     Local,
     /// `Linearizable` while a quorum responds, and `Local` while none does.
     Available,
-}
-
-/// `[telemetry]`
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TelemetrySection {
-    /// `human` or `json`.
-    #[serde(deserialize_with = "values::choice")]
-    pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,consensus=debug`.
-    pub level: String,
-    /// Which requests the access log shows.
-    #[serde(deserialize_with = "values::choice")]
-    pub access_log: AccessLog,
-}
-
-impl Default for TelemetrySection {
-    fn default() -> Self {
-        TelemetrySection {
-            format: LogFormat::Human,
-            level: "info".into(),
-            access_log: AccessLog::Auto,
-        }
-    }
-}
-
-/// Which requests the access log shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum AccessLog {
-    /// None.
-    Off,
-    /// While authentication is on: manifests, logins and refusals.
-    Auto,
-    /// Every request under `/v2/`.
-    All,
-}
-
-/// How log lines look.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// For people.
-    Human,
-    /// One JSON object a line.
-    Json,
 }

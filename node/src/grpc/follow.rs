@@ -5,21 +5,37 @@ use std::time::Instant;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
+use runtime::trace::{Span, SpanKind, TraceContext};
 use runtime::{REQUEST_ID_HEADER, RequestScope};
 
+use crate::carried::carry;
 use crate::scoped;
 
 /// Serves a call, within the scope of the request that it names, if it names one.
 pub(super) async fn follow(call: Request, next: Next) -> Response {
-    let id = call.headers().get(REQUEST_ID_HEADER);
-    let scope = id.and_then(|id| RequestScope::named(id.to_str().ok()?));
-    let Some(scope) = scope else {
+    let headers = call.headers();
+    let header = |name: &str| headers.get(name)?.to_str().ok();
+    let (id, parent) = (header(REQUEST_ID_HEADER), TraceContext::of_headers(header));
+    if id.is_none() && parent.is_none() {
         return next.run(call).await;
-    };
+    }
     let started = Instant::now();
     let path = call.uri().path().to_owned();
+    let mut span = Span::child(
+        path.trim_start_matches('/').to_owned(),
+        SpanKind::Server,
+        parent,
+    );
+    span.set("rpc.system.name", || "grpc");
+    let scope = RequestScope::traced(id, span.context());
     let response = scoped::answer(scope.clone(), call, next).await;
     let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     scope.enter(|| tracing::debug!(path, elapsed_ms, "peer request"));
-    response
+    // A failure in the middle of a stream is in its trailers, and shows in the caller's span.
+    if let Some(status) = tonic::Status::from_header_map(response.headers())
+        .filter(|status| status.code() != tonic::Code::Ok)
+    {
+        span.fail(status.code());
+    }
+    carry(span, response)
 }

@@ -10,6 +10,7 @@ use registry::error::RegistryError;
 use serde_json::{Value, json};
 
 use super::headers::{DOCKER_CONTENT_DIGEST, value};
+use super::measure::Failure;
 
 /// Seconds a client should wait before it tries again.
 const RETRY_AFTER_SECONDS: u64 = 1;
@@ -105,6 +106,9 @@ impl HttpError {
     pub(super) fn into_response(self, request_id: &str) -> Response {
         let mut response = Response::new(Body::from(self.body(request_id)));
         *response.status_mut() = self.status;
+        if let Some((code, ..)) = self.errors.first() {
+            response.extensions_mut().insert(Failure(code.as_str()));
+        }
         let headers = response.headers_mut();
         headers.insert(
             CONTENT_TYPE,

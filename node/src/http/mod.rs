@@ -11,6 +11,7 @@ mod headers;
 mod lists;
 mod location;
 mod manifests;
+mod measure;
 mod peer;
 mod probes;
 mod ranges;
@@ -84,6 +85,12 @@ pub struct Front {
     gate: Option<Gate>,
 }
 
+/// What the main port serves besides `/v2/`.
+pub struct Site {
+    /// False when `/metrics` has a port of its own.
+    pub serves_metrics: bool,
+}
+
 /// What `/readyz` and `/metrics` report.
 pub struct Probes {
     /// `/readyz`: the node can serve every request.
@@ -130,8 +137,18 @@ impl Front {
 
     /// Everything the front answers. Names with slashes are not the router's business: one fallback takes `/v2`.
     pub fn router(self: Arc<Front>) -> Router {
-        probes::router()
-            .route("/metrics", get(probes::metrics))
+        self.site_router(Site {
+            serves_metrics: true,
+        })
+    }
+
+    /// [`Front::router`] with more or less than the probes.
+    pub fn site_router(self: Arc<Front>, site: Site) -> Router {
+        let mut router = probes::router();
+        if site.serves_metrics {
+            router = router.route("/metrics", get(probes::metrics));
+        }
+        router
             .fallback(distribution)
             .layer(axum::middleware::from_fn(trace::trace))
             .with_state(self)

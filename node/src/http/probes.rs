@@ -23,6 +23,11 @@ pub(super) fn router() -> Router<Arc<Front>> {
 }
 
 impl Front {
+    /// What a port for monitoring serves.
+    pub fn metrics_router(self: Arc<Front>) -> Router {
+        router().route("/metrics", get(metrics)).with_state(self)
+    }
+
     /// What a TLS port serves in plain HTTP, so that health checks and ACME need no second port.
     pub fn plain_router(self: Arc<Front>, tls: Arc<Tls>) -> Router {
         let challenge = async move |Path(token): Path<String>| {

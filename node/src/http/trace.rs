@@ -9,7 +9,8 @@ use http::Request;
 use runtime::RequestScope;
 
 use super::error::HttpError;
-use super::headers::{REQUEST_ID, value};
+use super::headers::{self, REQUEST_ID, value};
+use super::measure::Measurement;
 use crate::scoped;
 
 /// So much of an upload's id is logged: owner and ticket, by which the lines of one upload are found. Who knows the
@@ -17,20 +18,23 @@ use crate::scoped;
 const UPLOAD_ID_SHOWN: usize = 20;
 
 /// Gives the request an id (the client's, when it is harmless), a span, and an access line.
-pub(super) async fn trace(request: Request<Body>, next: Next) -> Response {
-    let named = request.headers().get(REQUEST_ID);
-    let scope = named
-        .and_then(|id| RequestScope::named(id.to_str().ok()?))
-        .unwrap_or_else(RequestScope::fresh);
+pub(super) async fn trace(mut request: Request<Body>, next: Next) -> Response {
+    let mut measurement = Measurement::start(&mut request);
+    let named = headers::text(request.headers(), REQUEST_ID);
+    let scope = RequestScope::traced(named, measurement.span.context());
     let started = Instant::now();
     let method = request.method().clone();
     let path = loggable(request.uri().path());
+    measurement.span.set("url.path", || path.clone());
+    measurement
+        .span
+        .set("argosy.request.id", || scope.id().to_owned());
     let mut response = scoped::answer(scope.clone(), request, next).await;
     let status = response.status().as_u16();
     let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     scope.enter(|| tracing::debug!(%method, path, status, elapsed_ms, "request"));
     response.headers_mut().insert(REQUEST_ID, value(scope.id()));
-    response
+    measurement.finish(response)
 }
 
 /// A path without the secret part of an upload's id. Otherwise it names repositories, tags and digests. The query is

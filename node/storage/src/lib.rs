@@ -14,6 +14,7 @@ pub mod contract;
 pub mod durable;
 pub mod error;
 pub mod failpoints;
+mod fsync;
 pub mod layout;
 pub mod log;
 pub mod memory;

@@ -49,14 +49,6 @@ impl TlsError {
 
 impl From<instant_acme::Error> for TlsError {
     fn from(error: instant_acme::Error) -> TlsError {
-        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
-            error.source()
-        });
-        TlsError::Acme(
-            causes
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(": "),
-        )
+        TlsError::Acme(trust::web::describe(&error))
     }
 }

@@ -19,6 +19,7 @@ mod seal;
 mod secret;
 pub mod signing;
 mod token;
+pub mod web;
 pub mod x509;
 
 pub use bearer::{ANY_NODE, Bearer};

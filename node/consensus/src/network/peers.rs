@@ -8,7 +8,7 @@ use std::time::Duration;
 use metadata::ids::NodeId;
 use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
-use runtime::{REQUEST_ID_HEADER, RequestScope};
+use runtime::RequestScope;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Status};
@@ -196,8 +196,10 @@ impl Peers {
                 .insert(CLUSTER_HEADER, cluster.clone());
         }
         // The target's log lines shall carry the id of the request, if this is done for one.
-        if let Some(id) = RequestScope::current().and_then(|caller| caller.id().parse().ok()) {
-            request.metadata_mut().insert(REQUEST_ID_HEADER, id);
+        for (name, value) in RequestScope::current_headers() {
+            if let Ok(value) = value.parse() {
+                request.metadata_mut().insert(name, value);
+            }
         }
         let disks = self.disks.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(disk) = disks.get(&target.0) {

@@ -184,7 +184,8 @@ impl Spool {
             return Ok(());
         };
         if self.synced_bytes < self.written_bytes {
-            let synced = failpoints::hit("tmp_before_fsync").and_then(|()| file.sync_data());
+            let synced = failpoints::hit("tmp_before_fsync")
+                .and_then(|()| crate::fsync::timed("blob", || file.sync_data()));
             if let Err(error) = synced {
                 self.is_lost = true;
                 return Err(self.target.disk.sync_failed(self.path(), error));

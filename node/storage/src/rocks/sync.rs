@@ -215,7 +215,10 @@ impl SyncThread {
         }
         self.syncs.fetch_add(1, Ordering::Relaxed);
         let synced = failpoints::hit("raft_before_sync")
-            .and_then(|()| self.database.flush_wal(true).map_err(std::io::Error::other))
+            .and_then(|()| {
+                crate::fsync::timed("log", || self.database.flush_wal(true))
+                    .map_err(std::io::Error::other)
+            })
             .and_then(|()| failpoints::hit("raft_after_sync"));
         if let Err(error) = synced {
             self.failure = Some(format!("failed to sync the log: {error}"));

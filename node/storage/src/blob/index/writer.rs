@@ -214,7 +214,9 @@ impl Target {
         }
         self.hit("index_before_sync")?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        let Err(error) = self.database.write_opt(batch, &self.synced) else {
+        let Err(error) =
+            crate::fsync::timed("index", || self.database.write_opt(batch, &self.synced))
+        else {
             if let Some((mark, _)) = &self.keeping {
                 mark.reached(self.database.latest_sequence_number());
             }

@@ -1,0 +1,252 @@
+//! Gauges and counters that are read when they are scraped. Latencies and requests are recorded where they happen, with
+//! `runtime::metrics`.
+//!
+//! Names are `argosy_<layer>_<noun>_<unit>`. Only the capped `argosy_heal_broken_image` has names of repositories in labels.
+
+mod heal;
+mod page;
+
+use std::sync::Arc;
+
+use consensus::{RaftNode, Role};
+use metadata::log;
+use metadata::query;
+use prometheus::TextEncoder;
+use prometheus::proto::MetricFamily;
+use registry::{ReadLevel, Registry};
+use storage::blob::{BlobStore, DirectoryBlobs};
+use trust::{Credentials, LiveCredentials};
+
+use self::heal::{broken_images, repair, scrub};
+use self::page::Page;
+use crate::certificates;
+
+/// Reads the metrics of a node's parts.
+#[derive(Clone)]
+pub(crate) struct Collector {
+    pub(crate) raft: Arc<RaftNode>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) blobs: Arc<DirectoryBlobs>,
+    pub(crate) credentials: LiveCredentials,
+    pub(crate) tls: Option<Arc<tls::Tls>>,
+}
+
+impl Collector {
+    /// Fails if the state cannot be read.
+    pub(crate) async fn gather(&self) -> Result<Vec<MetricFamily>, String> {
+        let mut page = Page::default();
+        let version = [([env!("CARGO_PKG_VERSION").to_owned()], 1_u8)];
+        page.gauges(
+            "argosy_build_info",
+            "Always 1, with the version as a label.",
+            ["version"],
+            version,
+        );
+        consensus(&mut page, &self.raft);
+        expiries(&mut page, &self.credentials.get(), self.tls.as_deref());
+        collection(&mut page, &self.raft, &self.registry)?;
+        reads(&mut page, &self.registry);
+        cache(&mut page, &self.registry);
+        // A disk that fails must not take with it what tells so.
+        if let Err(error) = blob_directory(&mut page, &self.registry, self.blobs.as_ref()).await {
+            tracing::warn!(%error, "failed to collect some metrics");
+        }
+        Ok([page.0.gather(), prometheus::gather()].concat())
+    }
+
+    /// In the text format of Prometheus.
+    pub(crate) async fn text(&self) -> Result<String, String> {
+        let text = TextEncoder::new().encode_to_string(&self.gather().await?);
+        text.map_err(|error| error.to_string())
+    }
+}
+
+fn expiries(page: &mut Page, credentials: &Credentials, tls: Option<&tls::Tls>) {
+    if let Some((left, not_after_ms)) =
+        certificates::left(credentials).zip(credentials.not_after_ms())
+    {
+        let help =
+            "Milliseconds until this node's certificate expires; absent if it does not expire.";
+        page.gauge("argosy_trust_certificate_left_ms", help, left.as_millis());
+        let help =
+            "Unix time at which this node's certificate expires; absent if it does not expire.";
+        page.gauge(
+            "argosy_trust_certificate_expiry_timestamp_seconds",
+            help,
+            not_after_ms / 1000,
+        );
+    }
+    if let Some(tls) = tls {
+        let help = "Unix time at which the HTTP port's certificate expires; 0 until ACME has delivered one.";
+        let expiry = tls.certificate().map_or(0, |leaf| leaf.not_after_ms / 1000);
+        page.gauge(
+            "argosy_tls_certificate_expiry_timestamp_seconds",
+            help,
+            expiry,
+        );
+    }
+}
+
+/// What the blob directory is asked for, up to what it does not answer. Its health comes first.
+async fn blob_directory(
+    page: &mut Page,
+    registry: &Registry,
+    blobs: &dyn BlobStore,
+) -> Result<(), String> {
+    repair(page, registry).await?;
+    disk(page, blobs).await?;
+    scrub(page, registry).await?;
+    broken_images(page, registry).await
+}
+
+fn consensus(page: &mut Page, raft: &RaftNode) {
+    let status = raft.status();
+    page.gauge("argosy_consensus_term", "Raft term.", status.term);
+    let help = "1 if this node is in contact with a quorum.";
+    page.gauge(
+        "argosy_consensus_has_quorum",
+        help,
+        u8::from(status.has_quorum),
+    );
+    let leads = u8::from(status.role == Role::Leader && status.has_quorum);
+    page.gauge(
+        "argosy_consensus_leader",
+        "1 if this node is the Raft leader and has a quorum.",
+        leads,
+    );
+    let index = |index: Option<metadata::ids::LogIndex>| index.map_or(0, |index| index.0);
+    let last = index(status.last_log_index);
+    page.gauge(
+        "argosy_consensus_last_log_index",
+        "Index of the last Raft log entry.",
+        last,
+    );
+    let committed = index(status.committed);
+    page.gauge(
+        "argosy_consensus_committed_index",
+        "Index of the last committed entry.",
+        committed,
+    );
+    page.gauge(
+        "argosy_consensus_applied_index",
+        "Index of the last applied entry.",
+        status.applied.0,
+    );
+}
+
+async fn disk(page: &mut Page, blobs: &dyn BlobStore) -> Result<(), String> {
+    let usage = blobs.usage().await.map_err(|error| error.to_string())?;
+    let total = "Size of the blob file system in bytes.";
+    page.gauge("argosy_storage_disk_total_bytes", total, usage.total_bytes);
+    let free = "Free bytes on the blob file system.";
+    page.gauge("argosy_storage_disk_free_bytes", free, usage.free_bytes);
+    let trash = blobs
+        .trash_usage()
+        .await
+        .map_err(|error| error.to_string())?;
+    let help = "Bytes of deleted blobs still in the trash.";
+    page.gauge("argosy_storage_trash_bytes", help, trash.bytes);
+    Ok(())
+}
+
+fn collection(page: &mut Page, raft: &RaftNode, registry: &Registry) -> Result<(), String> {
+    let read = log::read(raft, |view| Ok((query::stats(view)?, query::gc(view)?)));
+    let (stats, gc) = read.map_err(|error| error.to_string())?;
+    page.gauge(
+        "argosy_metadata_repositories",
+        "Repositories.",
+        stats.repositories,
+    );
+    page.gauge("argosy_metadata_manifests", "Manifests.", stats.manifests);
+    page.gauge("argosy_metadata_blobs", "Blobs.", stats.blobs);
+    page.gauge(
+        "argosy_metadata_blob_bytes",
+        "Total size of all blobs in bytes, before replication.",
+        stats.blob_bytes,
+    );
+    let paused = u8::from(gc.paused.is_some());
+    page.gauge(
+        "argosy_gc_paused",
+        "1 while garbage collection is paused.",
+        paused,
+    );
+    let collected = gc.collected;
+    page.counter(
+        "argosy_gc_blobs_deleted",
+        "Blobs deleted by garbage collection.",
+        collected.blobs,
+    );
+    let help = "Bytes freed by garbage collection, over all copies.";
+    page.counter("argosy_gc_freed_bytes", help, collected.copy_bytes);
+    page.counter(
+        "argosy_gc_links_removed",
+        "Blob links removed by garbage collection.",
+        collected.links,
+    );
+    page.counter(
+        "argosy_gc_manifests_purged",
+        "Manifests purged by garbage collection.",
+        collected.manifests,
+    );
+    let (rounds, busy_rounds) = registry.gc_rounds();
+    let help = "Garbage collection rounds finished by this node since it started.";
+    page.counter("argosy_gc_rounds", help, rounds);
+    let help = "Garbage collection rounds on this node that found work.";
+    page.counter("argosy_gc_busy_rounds", help, busy_rounds);
+    Ok(())
+}
+
+fn reads(page: &mut Page, registry: &Registry) {
+    let counts = [
+        ("linearizable", ReadLevel::Linearizable),
+        ("available", ReadLevel::Available),
+        ("bounded", ReadLevel::Bounded),
+        ("local", ReadLevel::Local),
+    ]
+    .map(|(name, level)| ([name.to_owned()], registry.read_count(level)));
+    let reads = counts.clone().map(|(level, count)| (level, count.reads));
+    page.counters(
+        "argosy_registry_reads",
+        "Reads by read level.",
+        ["level"],
+        reads,
+    );
+    let help = "Reads below linearizable that the node's own state could not serve.";
+    let asked = counts.map(|(level, count)| (level, count.asked));
+    page.counters("argosy_registry_reads_asked", help, ["level"], asked);
+    let help = "Bytes reserved from limits.request_memory_bytes for bodies.";
+    page.gauge(
+        "argosy_registry_request_memory_bytes",
+        help,
+        registry.memory().used_bytes(),
+    );
+}
+
+fn cache(page: &mut Page, registry: &Registry) {
+    let help = "Blob fetches started from other nodes; concurrent readers share one.";
+    page.counter("argosy_replication_transfers", help, registry.transfers());
+    let Some(cache) = registry.cache_status() else {
+        return;
+    };
+    page.gauge(
+        "argosy_cache_blobs",
+        "Blobs in the edge cache.",
+        cache.blobs,
+    );
+    page.gauge(
+        "argosy_cache_bytes",
+        "Bytes in the edge cache.",
+        cache.bytes,
+    );
+    page.gauge(
+        "argosy_cache_max_bytes",
+        "Size limit of the edge cache in bytes.",
+        cache.max_bytes,
+    );
+    let help = "Blob reads served from the edge cache.";
+    page.counter("argosy_cache_hits", help, cache.hits);
+    let help = "Blob reads that missed the edge cache.";
+    page.counter("argosy_cache_misses", help, cache.misses);
+    let help = "Blobs evicted from the edge cache.";
+    page.counter("argosy_cache_evictions", help, cache.evictions);
+}

@@ -1,0 +1,51 @@
+//! What clients of other people's HTTPS servers share: identity providers, webhooks and collectors.
+
+use std::sync::LazyLock;
+
+pub use rustls_pki_types::CertificateDer;
+use rustls_pki_types::TrustAnchor;
+
+/// The system's CAs, or Mozilla's where it has none, as in the container image.
+static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
+    let system = rustls_native_certs::load_native_certs().certs;
+    if system.is_empty() {
+        webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec()
+    } else {
+        system
+    }
+});
+
+/// The public CAs and `more`, for tonic.
+pub fn anchors(more: &[CertificateDer<'static>]) -> Vec<TrustAnchor<'static>> {
+    let anchors = ROOTS
+        .iter()
+        .chain(more)
+        .flat_map(webpki::anchor_from_trusted_cert);
+    anchors.map(|anchor| anchor.to_owned()).collect()
+}
+
+/// The public CAs and `more`, for reqwest.
+pub fn certificates(more: &[CertificateDer<'static>]) -> Vec<reqwest::Certificate> {
+    ROOTS
+        .iter()
+        .chain(more)
+        .flat_map(|der| reqwest::Certificate::from_der(der))
+        .collect()
+}
+
+/// A client that also trusts `more`, and follows no redirect.
+pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .user_agent(concat!("argosy/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_certs_only(certificates(more))
+}
+
+/// An error with its causes: libraries keep those, such as an unknown CA, out of their own message.
+pub fn describe(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
+}
