@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from harness import pki
+from harness import kubernetes, pki
 from harness.cluster import Cluster, binary, wait_for
 from harness.daemons import daemon
 from harness.logins import add_user, basic, bearer, caller, ping, token_response
@@ -247,35 +247,13 @@ def test_an_external_token_server_decides(tmp_path):
 
 @pytest.mark.full
 def test_a_kubernetes_service_account_logs_in(cluster, tmp_path):
-    etcd, peer, port = free_ports(3)
-    key, url = tmp_path / "key", f"https://127.0.0.1:{port}"
-    run("openssl", "genrsa", "-out", key)
-    (tmp_path / "tokens").write_text("secret,admin,1,system:masters\n")
-    store = ["etcd", "--data-dir", tmp_path / "etcd", "--listen-peer-urls", f"http://127.0.0.1:{peer}"]
-    store += [f"--{name}-client-urls=http://127.0.0.1:{etcd}" for name in ("listen", "advertise")]
-    api = [
-        "kube-apiserver",
-        f"--etcd-servers=http://127.0.0.1:{etcd}",
-        f"--secure-port={port}",
-        f"--cert-dir={tmp_path}",
-    ]
-    api += ["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none"]
-    api += [f"--token-auth-file={tmp_path}/tokens", "--service-account-issuer=https://kubernetes.test"]
-    api += [f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}"]
-    api += ["--service-cluster-ip-range=10.96.0.0/24"]
-
-    def kubectl(*words):
-        return run("kubectl", "-s", url, "--token=secret", f"--certificate-authority={tmp_path}/apiserver.crt", *words)
-
     node = cluster.nodes[0]
-    with (
-        daemon(tmp_path / "etcd.log", ("127.0.0.1", etcd), *store),
-        daemon(tmp_path / "log", ("127.0.0.1", port), *api),
-    ):
-        wait_for(lambda: kubectl("create", "serviceaccount", "builder"), "the API", 60)
+    with kubernetes.api_server(tmp_path) as api:
+        kubectl = api.kubectl
+        kubectl("create", "serviceaccount", "builder")
         kubectl("create", "serviceaccount", "other")
         (tmp_path / "jwks").write_text(kubectl("get", "--raw", "/openid/v1/jwks"))
-        trust = ["--oidc-issuer=https://kubernetes.test", "--oidc-audience=registry", f"--jwks-file={tmp_path}/jwks"]
+        trust = [f"--oidc-issuer={kubernetes.ISSUER}", "--oidc-audience=registry", f"--jwks-file={tmp_path}/jwks"]
         admin(node, "robot", "add", "k8s", *trust, "--claim", "/kubernetes.io/serviceaccount/name=builder")
         for account, status in [("builder", 200), ("other", 401)]:
             login = basic("k8s", kubectl("create", "token", account, "--audience=registry"))

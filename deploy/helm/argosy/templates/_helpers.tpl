@@ -1,0 +1,69 @@
+{{/* 47 characters leave room for suffixes, such as the revision hash in a pod's labels. */}}
+{{- define "argosy.name" -}}
+{{- $name := contains "argosy" .Release.Name | ternary .Release.Name (printf "%s-argosy" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 47 | trimSuffix "-" -}}
+{{- end }}
+
+{{- define "argosy.selector" -}}
+app.kubernetes.io/name: argosy
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "argosy.labels" -}}
+{{ include "argosy.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "argosy.domain" -}}
+{{ include "argosy.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "argosy.clusterSecret" -}}
+{{ .Values.cluster.existingSecret | default (printf "%s-cluster" (include "argosy.name" .)) }}
+{{- end }}
+
+{{- define "argosy.adminSecret" -}}
+{{ .Values.auth.existingSecret | default (printf "%s-admin" (include "argosy.name" .)) }}
+{{- end }}
+
+{{- define "argosy.scheme" -}}
+{{ if or .Values.tls.existingSecret (dig "acme" "domains" "" .Values.config) }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{/* The settings that must agree with the pod spec, as YAML. */}}
+{{- define "argosy.settings" -}}
+node.data_dir: /data
+http.listen: "{{ .Values.listenAddress }}:5000"
+grpc.listen: "{{ .Values.listenAddress }}:5100"
+grpc.socket_file: /run/argosy/admin.sock
+telemetry.metrics_listen: "{{ .Values.listenAddress }}:9090"
+cluster.secret_file: /etc/argosy/cluster/secret
+limits.stop_notice_ms: "{{ mul .Values.shutdown.noticeSeconds 1000 }}"
+limits.drain_ms: "{{ mul .Values.shutdown.drainSeconds 1000 }}"
+{{- if .Values.auth.enabled }}
+auth.admin_password_file: /etc/argosy/admin/password
+{{- end }}
+{{- if .Values.tls.existingSecret }}
+tls.certificate_file: /etc/argosy/tls/tls.crt
+tls.key_file: /etc/argosy/tls/tls.key
+{{- end }}
+{{- end }}
+
+{{/* One TOML value. Helm's toToml writes the integers of a values file as floats. */}}
+{{- define "argosy.toml" -}}
+{{- $items := list -}}
+{{- if kindIs "map" . -}}
+  {{- range $key, $value := . -}}
+    {{- $items = append $items (printf "%s = %s" (toJson $key) (include "argosy.toml" $value)) -}}
+  {{- end -}}
+  { {{ join ", " $items }} }
+{{- else if kindIs "slice" . -}}
+  {{- range . }}{{ $items = append $items (include "argosy.toml" .) }}{{ end -}}
+  [{{ join ", " $items }}]
+{{- else -}}
+  {{ toJson . }}
+{{- end -}}
+{{- end }}

@@ -1,0 +1,30 @@
+{{- /*
+One file per pod. Only pod 0 may bootstrap, and only when all other pods report empty volumes, so no change of
+`replicas` can form a second cluster. The others wait for pod 0 or for `clusterctl member add`.
+*/ -}}
+{{- $name := include "argosy.name" . }}
+{{- $members := list }}
+{{- range until (int .Values.replicas) }}
+  {{- $pod := printf "%s-%d" $name . }}
+  {{- $id := get $.Values.nodeIds $pod | default (add1 .) }}
+  {{- $members = append $members (dict "id" $id "grpc" (printf "%s.%s:5100" $pod (include "argosy.domain" $))) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "argosy.labels" . | nindent 4 }}
+data:
+  {{- range $ordinal, $member := $members }}
+  {{- $pod := printf "%s-%d" $name $ordinal }}
+  {{- $node := hasKey $.Values.nodeIds $pod | ternary (dict "id" $member.id) (dict "pod_name" $pod) }}
+  {{- $own := dict "node" $node "cluster" (dict "members" $members "wait_for_init" (gt $ordinal 0)) }}
+  {{ $pod }}.toml: |
+    {{- range $section, $keys := mergeOverwrite (deepCopy $.Values.config) $own }}
+    [{{ $section }}]
+    {{- range $key, $value := $keys }}
+    {{ $key }} = {{ include "argosy.toml" $value }}
+    {{- end }}
+    {{- end }}
+  {{- end }}

@@ -1,0 +1,139 @@
+# The guide is deploy/docs/kubernetes.md.
+
+image:
+  # Required. Build the image with deploy/build/image, and keep it in another registry than this one.
+  repository: ""
+  # Empty: the chart's appVersion.
+  tag: ""
+  # Overrides the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Empty: the release name, with "-argosy" appended unless it contains that. Cannot change after the install.
+fullnameOverride: ""
+clusterDomain: cluster.local
+# "[::]" in an IPv6 cluster.
+listenAddress: 0.0.0.0
+
+# 1, 3, 5, 7 or 9. Changing it later also takes `clusterctl member add` or `remove`.
+replicas: 3
+# Set this to the lower value of `replicas` to confirm that the surplus members have been removed.
+scaleDownTo: 0
+# Node IDs by pod name, such as {argosy-1: 102}, for pods with a replaced volume. Default: the ordinal plus one.
+nodeIds: {}
+
+cluster:
+  # A Secret whose key `secret` holds the output of `clusterctl certs new`. Empty: generated at install.
+  existingSecret: ""
+
+auth:
+  # Create the user `admin` and turn authentication on.
+  enabled: true
+  # A Secret whose key `password` holds the first password of `admin`. Empty: generated at install.
+  existingSecret: ""
+
+tls:
+  # A kubernetes.io/tls Secret for the registry port, reloaded when it changes. Empty: plain HTTP.
+  existingSecret: ""
+
+# Any keys of deploy/docs/configuration.md, by section. Keys that the chart sets are refused.
+config:
+  registry:
+    # Keeps pulls working without a quorum. A tag may then be stale.
+    read_level: available
+  telemetry:
+    format: json
+
+# Cannot change after the install.
+persistence:
+  size: 100Gi
+  # Empty: the default class. Use block storage or local disks.
+  storageClass: ""
+
+service:
+  type: ClusterIP
+  port: 5000
+  annotations: {}
+  # More fields of the Service's spec, such as externalTrafficPolicy.
+  spec: {}
+
+ingress:
+  enabled: false
+  className: ""
+  host: ""
+  # A kubernetes.io/tls Secret for the host.
+  tlsSecret: ""
+  # Turn off the controller's body size limit and request buffering here.
+  annotations: {}
+
+networkPolicy:
+  # Restricts ingress. The gRPC port is then open only to the pods of this release.
+  enabled: false
+  # NetworkPolicy peers that may reach the registry and metrics ports. Empty: any.
+  registryFrom: []
+  metricsFrom: []
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  interval: 30s
+  labels: {}
+
+# The termination grace period is the sum of both plus 15 seconds.
+shutdown:
+  # A stopping pod accepts requests for this long, while Services stop routing to it.
+  noticeSeconds: 5
+  # It then waits this long for transfers in flight.
+  drainSeconds: 20
+
+startupProbe:
+  httpGet: {path: /healthz, port: registry}
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 300
+livenessProbe:
+  httpGet: {path: /healthz, port: registry}
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: "/readyz?for=pull", port: registry}
+  # A restarted node passes this probe until the leader finds it, and DNS caches keep its old address for up to 30
+  # seconds. With a shorter delay, a rollout or a drain could stop the next pod before this one has caught up.
+  initialDelaySeconds: 35
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 3
+
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+  limits: {memory: 2Gi}
+
+# "required": one pod per machine. "preferred" allows several, for a trial.
+podAntiAffinity: required
+# "DoNotSchedule" enforces an even spread over zones, and needs a zone label on the machines.
+zoneSpread: ScheduleAnyway
+nodeAffinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  # Otherwise every start changes the owner of every blob.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+podLabels: {}
+podAnnotations: {}
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

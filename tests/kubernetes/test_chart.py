@@ -1,0 +1,191 @@
+"""The chart against a real API server and StatefulSet controller."""
+
+import json
+import re
+import tomllib
+
+import pytest
+
+from harness.cluster import wait_for
+from harness.registry import Unexpected
+from harness.shell import run
+from kubernetes.release import CHART, IMAGE
+
+pytestmark = pytest.mark.full
+
+PEERS = [{"namespaceSelector": {"matchLabels": {"team": "ci"}}}]
+EVERYTHING = {
+    "image": {"digest": "sha256:" + "0" * 64},
+    "imagePullSecrets": [{"name": "pull"}],
+    "listenAddress": "[::]",
+    "replicas": 5,
+    "cluster": {"existingSecret": "own-cluster"},
+    "auth": {"existingSecret": "own-admin"},
+    "tls": {"existingSecret": "own-tls"},
+    "persistence": {"size": "1Ti", "storageClass": "fast"},
+    "service": {"type": "LoadBalancer", "annotations": {"a": "b"}, "spec": {"externalTrafficPolicy": "Local"}},
+    "ingress": {"enabled": True, "className": "c", "host": "registry.example.com", "tlsSecret": "t"},
+    "networkPolicy": {"enabled": True, "registryFrom": PEERS, "metricsFrom": PEERS},
+    "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
+    "podAntiAffinity": "preferred",
+    "zoneSpread": "DoNotSchedule",
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "storage", "operator": "Exists"}],
+    "priorityClassName": "system-cluster-critical",
+    "podLabels": {"team": "platform"},
+    "podAnnotations": {"a": "b"},
+    "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/roots/ca.crt"}],
+    "extraVolumes": [{"name": "roots", "configMap": {"name": "roots"}}],
+    "extraVolumeMounts": [{"name": "roots", "mountPath": "/etc/roots"}],
+}
+# Stands in for the Prometheus Operator's definition, and accepts any fields.
+SERVICE_MONITOR = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {plural: servicemonitors, kind: ServiceMonitor}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+"""
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
+def test_lint(values):
+    run("helm", "lint", "--strict", CHART, IMAGE, "--values=-", stdin=json.dumps(values))
+
+
+def test_the_chart_names_this_version():
+    version = tomllib.loads((CHART.parents[2] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert f"appVersion: {version}" in run("helm", "show", "chart", CHART).splitlines()
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("image.repository=", "image.repository is required"),
+        ("replicas=0", "replicas"),
+        ("replicas=4", "replicas"),
+        ("replicas=5,scaleDownTo=3", "reset it to 0"),
+        ("replicaCount=3", "replicaCount"),
+        ("persistence.size=100", "size"),
+        ("config.read_level=local", "read_level"),
+        ("config.node.id=1", "config.node.id is set by the chart"),
+        ("config.cluster.members=1=a:1", "config.cluster.members is set by the chart"),
+        ("config.limits.drain_ms=90000", "config.limits.drain_ms is set by the chart"),
+        ("nodeIds.argosy-1=3", "argosy-1"),
+        ("nodeIds.other-1=102", "not a pod of this release"),
+        ("nodeIds.argosy-0=100,nodeIds.argosy-1=100", "the same ID"),
+        ("ingress.enabled=true", "ingress.host is required"),
+    ],
+)
+def test_bad_values_are_refused(setting, message):
+    refused = run("helm", "template", "argosy", CHART, IMAGE, "--set", setting, check=False)
+    assert refused.returncode != 0
+    assert message in refused.stderr
+
+
+def test_secrets_and_claims_survive_upgrade_rollback_and_reinstall(release, tmp_path):
+    def kept():
+        return release.secret("argosy-cluster"), release.secret("argosy-admin"), release.uids("pvc")
+
+    def template():
+        return release.api.get("statefulset", "argosy")["spec"]["template"]
+
+    release.apply()
+    release.wait_pods(3)
+    before, first = kept(), template()
+    assert set(release.uids("pvc")) == {"data-argosy-0", "data-argosy-1", "data-argosy-2"}
+    wait_for(lambda: release.api.get("pdb", "argosy")["status"]["expectedPods"] == 3, "the budget covers the pods", 30)
+    assert release.api.get("service", "argosy-peers")["spec"]["publishNotReadyAddresses"]
+
+    release.api.helm("package", CHART, "--version=9.0.0", "--app-version=9.0.0", "--destination", tmp_path)
+    release.api.helm("upgrade", "argosy", tmp_path / "argosy-9.0.0.tgz", IMAGE, "--set=shutdown.drainSeconds=100")
+    assert template()["spec"]["containers"][0]["image"].endswith(":9.0.0")
+    assert template()["spec"]["terminationGracePeriodSeconds"] == 120
+    assert kept() == before
+
+    release.api.helm("rollback", "argosy", "1")
+    assert (template(), kept()) == (first, before)
+
+    release.api.helm("uninstall", "argosy")
+    release.wait_pods(0)
+    release.apply()
+    release.wait_pods(3)
+    assert kept() == before
+
+
+def test_a_configuration_change_replaces_one_pod_at_a_time(release):
+    def report_ready(name):
+        status = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
+        release.api.kubectl("patch", "pod", name, "--subresource=status", "--patch", json.dumps(status))
+
+    def replaced():
+        return {name for name, uid in release.uids("pods").items() if uid != old[name]}
+
+    release.apply()
+    release.wait_pods(3)
+    old, expected = release.uids("pods"), set()
+    for name in old:
+        report_ready(name)
+    release.apply(config={"telemetry": {"level": "debug"}})
+    for name in sorted(old, reverse=True):
+        expected.add(name)
+        wait_for(lambda: replaced() == expected, f"only {expected} are replaced", 30)
+        report_ready(name)
+
+
+def test_scaling_keeps_the_pod_template_and_scaling_down_needs_confirmation(release):
+    release.apply()
+    template = release.api.get("statefulset", "argosy")["spec"]["template"]
+    notes = release.apply(replicas=5, nodeIds={"argosy-4": 105})
+    assert re.findall(r"member add (\d+=[\w-]+)", notes) == ["4=argosy-3", "105=argosy-4"]
+    release.wait_pods(5)
+    assert release.api.get("statefulset", "argosy")["spec"]["template"] == template
+    with pytest.raises(Unexpected, match="then set scaleDownTo=3"):
+        release.apply(replicas=3)
+    release.apply(replicas=3, scaleDownTo=3)
+    release.wait_pods(3)
+    assert len(release.uids("pvc")) == 5
+
+
+def test_the_cluster_secret_is_never_regenerated(release):
+    release.apply()
+    without_lookup = release.api.helm("template", "argosy", CHART, IMAGE, "--show-only=templates/secrets.yaml")
+    with pytest.raises(Unexpected, match="immutable"):
+        release.api.kubectl("apply", "--filename=-", stdin=without_lookup)
+    release.api.kubectl("delete", "secret", "argosy-cluster")
+    with pytest.raises(Unexpected, match="Secret argosy-cluster is missing"):
+        release.apply()
+
+
+def test_volumes_grow_after_the_statefulset_is_orphaned(release):
+    release.apply()
+    release.wait_pods(3)
+    pods = release.uids("pods")
+    with pytest.raises(Unexpected, match="Forbidden"):
+        release.apply(persistence={"size": "200Gi"})
+    release.api.kubectl("delete", "statefulset", "argosy", "--cascade=orphan")
+    release.apply(persistence={"size": "200Gi"})
+    wait_for(lambda: release.api.get("statefulset", "argosy")["status"]["replicas"] == 3, "the pods are adopted", 30)
+    assert release.uids("pods") == pods
+
+
+def test_every_option_is_accepted_by_the_api_server(release):
+    release.api.kubectl("apply", "--filename=-", stdin=SERVICE_MONITOR)
+    wait_for(lambda: release.api.get("servicemonitors"), "ServiceMonitors are served", 30)
+    release.apply(**EVERYTHING)
+    release.wait_pods(5)
+    assert release.api.get("ingress,networkpolicy,servicemonitor", "argosy")["items"]
+    assert not [name for name in release.uids("secrets") if name.startswith("argosy")]
+
+
+def test_the_namespace_refuses_a_pod_that_is_not_restricted(release):
+    release.apply(securityContext={"allowPrivilegeEscalation": True})
+    wait_for(lambda: "violates PodSecurity" in release.api.kubectl("get", "events"), "the pod is refused", 30)
+    assert not release.uids("pods")
