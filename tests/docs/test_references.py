@@ -23,7 +23,7 @@ def test_configuration_reference_lists_every_key():
 
 
 def test_metrics_reference_lists_every_metric_with_its_type():
-    documented = re.findall(r"^\| `(argosy_\w+)` \| (\w+)", page("metrics.md"), re.M)
+    documented = re.findall(r"^\| `((?:argosy|process)_\w+)` \| (\w+)", page("metrics.md"), re.M)
     served = {name for name in surface.names() if name.startswith("metric ") and "{" not in name}
     assert {f"metric {name} {kind}" for name, kind in documented} == served
 

@@ -1,0 +1,314 @@
+# Prometheus alert rules for Argosy; see deploy/docs/monitoring.md.
+#
+# Give each cluster its own scrape job, with a name that starts with "argosy". Every node reports the cluster-wide
+# metrics, so their rules take the maximum by job and fire once per cluster.
+groups:
+  - name: argosy-availability
+    rules:
+      - alert: ArgosyClusterUnreachable
+        expr: max by (job) (up{job=~"argosy.*"}) == 0 or absent(up{job=~"argosy.*"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus cannot scrape any node of {{ or $labels.job "Argosy" }}.
+          description: Run `clusterctl status`. If the nodes are up, check the scrape job; its name must start with "argosy".
+          runbook: deploy/docs/monitoring.md#scrape-the-nodes
+
+      - alert: ArgosyNodeUnreachable
+        expr: up{job=~"argosy.*"} == 0 and on (job) up == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}.
+          description: Read the node's log and start it. If it was removed from the cluster, remove it from the scrape job.
+          runbook: deploy/docs/troubleshooting.md#a-node-does-not-start
+
+      - alert: ArgosyNoQuorum
+        expr: max by (job) (argosy_consensus_has_quorum) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Cluster {{ $labels.job }} has no quorum.
+          description: >-
+            Pushes fail, and so do pulls at the linearizable read level. Start or reconnect a majority of the voters.
+            If they are gone for good, use `clusterctl recover`.
+          runbook: deploy/docs/recovery.md#recover-from-quorum-loss
+
+      - alert: ArgosyNodeIsolated
+        expr: argosy_consensus_has_quorum == 0 and on (job) argosy_consensus_has_quorum == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} is cut off from the quorum.
+          description: It rejects pushes, and any pulls that it serves can be stale. Check its log and its gRPC connectivity.
+          runbook: deploy/docs/recovery.md#behaviour-without-a-quorum
+
+      - alert: ArgosyMemberDown
+        expr: max by (job, node) (argosy_heal_node_state{state="down"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} has marked node {{ $labels.node }} down.
+          description: Its copies no longer count. Restart it, or replace it with `clusterctl member replace`.
+          runbook: deploy/docs/membership.md#replace-a-dead-node
+
+      - alert: ArgosyFrequentElections
+        expr: max by (job) (changes(argosy_consensus_term[15m])) > 5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} changed its Raft term {{ $value }} times in 15 minutes.
+          description: Check the voters' fsync latency and network. On slow links, raise the election timeouts.
+          runbook: deploy/docs/configuration.md#raft
+
+      # Compares with an older commit index, because nodes are scraped at different times.
+      - alert: ArgosyNodeLagging
+        expr: |
+          argosy_consensus_applied_index
+            < on (job) group_left max by (job) (argosy_consensus_committed_index offset 5m)
+          and argosy_consensus_has_quorum == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} is more than 5 minutes behind the cluster.
+          description: Watch its lag in `clusterctl status`. If that does not shrink, check its disk and its link to the leader.
+          runbook: deploy/docs/monitoring.md#check-the-cluster
+
+  - name: argosy-requests
+    rules:
+      # Leaves out probes: /readyz returns 503 by design, and successful probes would hide errors on a quiet node.
+      - alert: ArgosyHighErrorRate
+        expr: |
+          sum by (job, instance) (rate(argosy_http_requests_total{operation!="probe", status=~"5.."}[5m]))
+            / sum by (job, instance) (rate(argosy_http_requests_total{operation!="probe"}[5m]))
+            > 0.05
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests with 5xx.
+          description: Find the operation and the error code in argosy_http_errors_total, then the cause in the node's log.
+          runbook: deploy/docs/troubleshooting.md#requests-fail
+
+      # Blob transfers are left out: their duration depends on the blob's size and the client's link.
+      - alert: ArgosySlowManifestReads
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(argosy_http_request_duration_seconds_bucket{operation=~"manifest_get|manifest_head"}[5m])
+          )) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The 99th percentile of manifest reads on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+          description: Check the node's CPU and its round-trip time to the leader. A weaker read level saves the round trip.
+          runbook: deploy/docs/http.md#read-levels
+
+      - alert: ArgosySlowCommits
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(argosy_consensus_commit_duration_seconds_bucket[5m])
+          )) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The 99th percentile of commits through {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+          description: Check the voters' log fsync latency, and the round-trip times between this node, the leader and the voters.
+          runbook: deploy/docs/metrics.md#consensus
+
+      - alert: ArgosyBoundedReadsNotLocal
+        expr: |
+          rate(argosy_registry_reads_asked{level="bounded"}[15m]) / rate(argosy_registry_reads{level="bounded"}[15m]) > 0.9
+        for: 30m
+        labels:
+          severity: info
+        annotations:
+          summary: Node {{ $labels.instance }} needs the leader for {{ $value | humanizePercentage }} of its bounded reads.
+          description: Raise registry.bounded_ms or registry.bounded_entries.
+          runbook: deploy/docs/http.md#read-levels
+
+      # A full cache evicts about one blob per miss, which is a problem only if most reads miss.
+      - alert: ArgosyEdgeCacheThrashing
+        expr: |
+          rate(argosy_cache_evictions[30m]) > 0.9 * rate(argosy_cache_misses[30m])
+          and rate(argosy_cache_misses[30m]) > rate(argosy_cache_hits[30m])
+        for: 1h
+        labels:
+          severity: info
+        annotations:
+          summary: The cache of edge {{ $labels.instance }} is full and most reads miss it.
+          description: Raise storage.cache_max_bytes, or narrow edge.prefetch.
+          runbook: deploy/docs/edges.md#how-an-edge-behaves
+
+  - name: argosy-data
+    rules:
+      - alert: ArgosyBlobsLost
+        expr: max by (job) (argosy_heal_lost_blobs) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Cluster {{ $labels.job }} has no copy of {{ $value }} blobs.
+          description: >-
+            `clusterctl repair status` lists the broken images. Salvage a data directory, fill the blobs in from a
+            backup, or push the images again.
+          runbook: deploy/docs/recovery.md#lost-blobs
+
+      - alert: ArgosyBlobsUnavailable
+        expr: max by (job) (argosy_heal_unavailable_blobs) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Cluster {{ $labels.job }} has {{ $value }} blobs only on nodes that are down.
+          description: "`clusterctl repair status` lists the broken images. Start those nodes, or salvage their data directories."
+          runbook: deploy/docs/recovery.md#lost-blobs
+
+      - alert: ArgosyBlobsUnrecoverable
+        expr: argosy_scrub_unrecoverable_blobs > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The last copy of {{ $value }} blobs, on {{ $labels.instance }}, is corrupt.
+          description: "`clusterctl repair status` lists the broken images. Fill the blobs in from a backup, or push the images again."
+          runbook: deploy/docs/recovery.md#lost-blobs
+
+      - alert: ArgosyManifestsDamaged
+        expr: argosy_scrub_damaged_manifests > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The metadata of {{ $labels.instance }} has {{ $value }} corrupt manifests.
+          description: Check the disk and replace the node.
+          runbook: deploy/docs/recovery.md#replace-a-node-in-place
+
+      - alert: ArgosyCopiesMissing
+        expr: max by (job) (argosy_heal_missing_copies) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} lacks {{ $value }} blob copies.
+          description: Check the progress in `clusterctl repair status`. Repair needs enough holders that are up and have free space.
+          runbook: deploy/docs/recovery.md#repair-and-scrub
+
+      - alert: ArgosyCopiesDamaged
+        expr: increase(argosy_heal_copies_damaged[1h]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} found corrupt or missing blob files in the last hour.
+          description: Repair replaces them from other nodes. Check the disk, and run `clusterctl scrub start` to find any others.
+          runbook: deploy/docs/recovery.md#repair-and-scrub
+
+      - alert: ArgosyGarbageCollectionPaused
+        expr: max by (job) (argosy_gc_paused) == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: Garbage collection is paused in cluster {{ $labels.job }}.
+          description: >-
+            `clusterctl gc status` shows the reason. If an operator paused it, run `clusterctl gc resume`. If it paused
+            itself, leave it paused and report the bug.
+          runbook: deploy/docs/garbage-collection.md#if-collection-pauses-itself
+
+  - name: argosy-resources
+    rules:
+      - alert: ArgosyDiskSpaceLow
+        expr: argosy_storage_disk_free_bytes / argosy_storage_disk_total_bytes < 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The blob file system of {{ $labels.instance }} has {{ $value | humanizePercentage }} free.
+          description: Grow the disk, add a node or delete images. Below storage.min_free_bytes the node rejects pushes.
+          runbook: deploy/docs/troubleshooting.md#free-a-full-disk
+
+      - alert: ArgosyStorageUnhealthy
+        expr: argosy_storage_health{health!="healthy"} == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The blob directory of {{ $labels.instance }} is in the state "{{ $labels.health }}".
+          description: The node rejects uploads. Free space or fix the disk; after I/O errors, also restart the node.
+          runbook: deploy/docs/troubleshooting.md#disk-failures
+
+      # Blob syncs are left out: their duration depends on the blob's size.
+      - alert: ArgosySlowFsync
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(argosy_storage_fsync_duration_seconds_bucket{target="log"}[5m])
+          )) > 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The 99th percentile of Raft log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+          description: Slow syncs delay commits. Check the disk for errors and for other load.
+          runbook: deploy/docs/troubleshooting.md#disk-failures
+
+      - alert: ArgosyFileDescriptorsLow
+        expr: process_open_fds{job=~"argosy.*"} / process_max_fds > 0.8
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.
+          description: Raise the process's limit (LimitNOFILE under systemd), or lower the connection limit.
+          runbook: deploy/docs/configuration.md#limits
+
+      - alert: ArgosyNodeCertificateExpiring
+        expr: argosy_trust_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The gRPC certificate of {{ $labels.instance }} has less than 30 days left.
+          description: Replace grpc.certificate_file and grpc.key_file. Other nodes reject an expired certificate.
+          runbook: deploy/docs/certificates.md#use-an-external-ca
+
+      # Also fires while ACME has delivered no certificate, because the metric is then 0.
+      - alert: ArgosyTLSCertificateExpiring
+        expr: argosy_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The HTTPS certificate of {{ $labels.instance }} is missing or has less than 14 days left.
+          description: Replace tls.certificate_file and tls.key_file. With ACME, look for "failed to order a certificate" in the leader's log.
+          runbook: deploy/docs/tls.md#replace-a-certificate
+
+  - name: argosy-webhooks
+    rules:
+      - alert: ArgosyWebhookFailing
+        expr: max by (job, webhook) (argosy_webhook_consecutive_failures) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Deliveries to webhook {{ $labels.webhook }} of cluster {{ $labels.job }} are failing.
+          description: Run `clusterctl webhook list`, and fix the receiver. Beyond --max-backlog, the oldest events are dropped.
+          runbook: deploy/docs/metrics.md#webhooks
+
+      - alert: ArgosyWebhookEventsDropped
+        expr: max by (job, webhook) (increase(argosy_webhook_dropped_events_total[1h])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} dropped events for webhook {{ $labels.webhook }} in the last hour.
+          description: The receiver will not get them. Fix it, then resynchronise it from the registry's tag lists.
+          runbook: deploy/docs/metrics.md#webhooks

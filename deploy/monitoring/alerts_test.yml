@@ -1,0 +1,554 @@
+# Run with `promtool test rules alerts_test.yml`.
+#
+# Each check lists all alerts that fire at that time, so it also fails on an unexpected one.
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+tests:
+  - name: a healthy cluster
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: up{job="other", instance="x"}
+        values: 0x120
+      - series: process_open_fds{job="other", instance="x"}
+        values: 1000x120
+      - series: process_max_fds{job="other", instance="x"}
+        values: 1024x120
+      - series: argosy_consensus_has_quorum{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_consensus_term{job="argosy", instance="a"}
+        values: 1x30 2x90
+      - series: argosy_consensus_committed_index{job="argosy", instance="a"}
+        values: 5000+1000x120
+      - series: argosy_consensus_applied_index{job="argosy", instance="a"}
+        values: 4500+1000x120
+      - series: argosy_heal_node_state{job="argosy", instance="a", node="1", state="up"}
+        values: 1x120
+      - series: argosy_heal_node_state{job="argosy", instance="a", node="1", state="down"}
+        values: 0x120
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="manifest_get", status="200"}
+        values: 0+100x120
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="blob_head", status="404"}
+        values: 0+100x120
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="manifest_get", status="503"}
+        values: 0+1x120
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="probe", status="503"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_get", le="0.25"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_get", le="5"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_get", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="blob_get", le="0.25"}
+        values: 0+0x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="blob_get", le="5"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="blob_get", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="0.25"}
+        values: 0+100x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="5"}
+        values: 0+100x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="0.25"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="5"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="blob", le="0.25"}
+        values: 0+0x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="blob", le="5"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="blob", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_registry_reads{job="argosy", instance="a", level="bounded"}
+        values: 0+100x120
+      - series: argosy_registry_reads_asked{job="argosy", instance="a", level="bounded"}
+        values: 0+10x120
+      - series: argosy_cache_hits{job="argosy", instance="a"}
+        values: 0+100x120
+      - series: argosy_cache_misses{job="argosy", instance="a"}
+        values: 0+10x120
+      - series: argosy_cache_evictions{job="argosy", instance="a"}
+        values: 0+10x120
+      - series: argosy_heal_lost_blobs{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_heal_unavailable_blobs{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_scrub_unrecoverable_blobs{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_scrub_damaged_manifests{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_heal_missing_copies{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_gc_paused{job="argosy", instance="a"}
+        values: 0x120
+      - series: argosy_heal_copies_damaged{job="argosy", instance="a"}
+        values: 3x30 0x90
+      - series: argosy_storage_disk_free_bytes{job="argosy", instance="a"}
+        values: 11x120
+      - series: argosy_storage_disk_total_bytes{job="argosy", instance="a"}
+        values: 100x120
+      - series: argosy_storage_health{job="argosy", instance="a", health="healthy"}
+        values: 1x120
+      - series: argosy_storage_health{job="argosy", instance="a", health="full"}
+        values: 0x120
+      - series: process_open_fds{job="argosy", instance="a"}
+        values: 100x120
+      - series: process_max_fds{job="argosy", instance="a"}
+        values: 1024x120
+      - series: argosy_trust_certificate_expiry_timestamp_seconds{job="argosy", instance="a"}
+        values: 2678400x120
+      - series: argosy_tls_certificate_expiry_timestamp_seconds{job="argosy", instance="a"}
+        values: 1296000x120
+      - series: argosy_webhook_consecutive_failures{job="argosy", instance="a", webhook="ci"}
+        values: 0x120
+      - series: argosy_webhook_dropped_events_total{job="argosy", instance="a", webhook="ci"}
+        values: 7x120
+    promql_expr_test:
+      - expr: &firing max without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 2h
+        exp_samples: []
+      # Not even pending, at any time.
+      - expr: count_over_time(ALERTS[2h])
+        eval_time: 2h
+        exp_samples: []
+
+  - name: no scrape job
+    interval: 1m
+    input_series:
+      - series: up{job="other", instance="x"}
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - labels: '{alertname="ArgosyClusterUnreachable", severity="critical"}'
+            value: 1
+
+  - name: one node stops, and all nodes of another cluster
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: up{job="argosy", instance="b"}
+        values: 0x10
+      - series: up{job="argosy-eu", instance="c"}
+        values: 0x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - labels: '{alertname="ArgosyNodeUnreachable", severity="warning", job="argosy", instance="b"}'
+            value: 1
+          - labels: '{alertname="ArgosyClusterUnreachable", severity="critical", job="argosy-eu"}'
+            value: 1
+
+  - name: an election, then a lost quorum
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_consensus_has_quorum{job="argosy", instance="a"}
+        values: 1 0 1 0x10
+      - series: argosy_consensus_has_quorum{job="argosy", instance="b"}
+        values: 1 0 1 0x10
+      - series: argosy_consensus_has_quorum{job="argosy-eu", instance="c"}
+        values: 1x13
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="ArgosyNoQuorum", severity="critical", job="argosy"}'
+            value: 1
+
+  - name: a partitioned node
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_consensus_has_quorum{job="argosy", instance="a"}
+        values: 1x30
+      - series: argosy_consensus_has_quorum{job="argosy", instance="b"}
+        values: 0x30
+      - series: argosy_consensus_committed_index{job="argosy", instance="a"}
+        values: 100+100x30
+      - series: argosy_consensus_applied_index{job="argosy", instance="b"}
+        values: 50x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="ArgosyNodeIsolated", severity="warning", job="argosy", instance="b"}'
+            value: 1
+
+  - name: a member is marked down
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_heal_node_state{job="argosy", instance="a", node="3", state="down"}
+        values: 0 1x10
+      - series: argosy_heal_node_state{job="argosy", instance="b", node="3", state="down"}
+        values: 0 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - labels: '{alertname="ArgosyMemberDown", severity="warning", job="argosy", node="3"}'
+            value: 1
+
+  - name: an election every minute
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_consensus_term{job="argosy", instance="a"}
+        values: 1+1x20
+      - series: argosy_consensus_term{job="argosy", instance="b"}
+        values: 1+1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="ArgosyFrequentElections", severity="warning", job="argosy"}'
+            value: 1
+
+  - name: a follower stops applying
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_consensus_has_quorum{job="argosy", instance="b"}
+        values: 1x30
+      - series: argosy_consensus_committed_index{job="argosy", instance="a"}
+        values: 100+100x30
+      - series: argosy_consensus_applied_index{job="argosy", instance="b"}
+        values: 100x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="ArgosyNodeLagging", severity="warning", job="argosy", instance="b"}'
+            value: 1
+
+  - name: server errors among many successful probes
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="manifest_get", status="200"}
+        values: 0+9x20
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="manifest_put", status="503"}
+        values: 0+1x20
+      - series: argosy_http_requests_total{job="argosy", instance="a", operation="probe", status="200"}
+        values: 0+600x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - labels: '{alertname="ArgosyHighErrorRate", severity="critical", job="argosy", instance="a"}'
+            value: 1
+
+  - name: a slow node
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_head", le="0.25"}
+        values: 0+90x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_head", le="5"}
+        values: 0+100x120
+      - series: argosy_http_request_duration_seconds_bucket{job="argosy", instance="a", operation="manifest_head", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="0.25"}
+        values: 0+90x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="5"}
+        values: 0+100x120
+      - series: argosy_consensus_commit_duration_seconds_bucket{job="argosy", instance="a", le="+Inf"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="0.25"}
+        values: 0+90x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="5"}
+        values: 0+100x120
+      - series: argosy_storage_fsync_duration_seconds_bucket{job="argosy", instance="a", target="log", le="+Inf"}
+        values: 0+100x120
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="ArgosySlowManifestReads", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosySlowCommits", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosySlowFsync", severity="warning", job="argosy", instance="a"}'
+            value: 1
+
+  - name: staleness bounds that are too tight
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_registry_reads{job="argosy", instance="a", level="bounded"}
+        values: 0+100x40
+      - series: argosy_registry_reads_asked{job="argosy", instance="a", level="bounded"}
+        values: 0+95x40
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - labels: '{alertname="ArgosyBoundedReadsNotLocal", severity="info", job="argosy", instance="a", level="bounded"}'
+            value: 1
+
+  - name: one edge cache is too small and another is warming up
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_cache_hits{job="argosy", instance="a"}
+        values: 0+10x70
+      - series: argosy_cache_misses{job="argosy", instance="a"}
+        values: 0+100x70
+      - series: argosy_cache_evictions{job="argosy", instance="a"}
+        values: 0+100x70
+      - series: argosy_cache_hits{job="argosy", instance="b"}
+        values: 0+10x70
+      - series: argosy_cache_misses{job="argosy", instance="b"}
+        values: 0+100x70
+      - series: argosy_cache_evictions{job="argosy", instance="b"}
+        values: 0+0x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - labels: '{alertname="ArgosyEdgeCacheThrashing", severity="info", job="argosy", instance="a"}'
+            value: 1
+
+  - name: lost and unavailable blobs
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_heal_lost_blobs{job="argosy", instance="a"}
+        values: 0 2x10
+      - series: argosy_heal_lost_blobs{job="argosy", instance="b"}
+        values: 0 2x10
+      - series: argosy_heal_unavailable_blobs{job="argosy", instance="a"}
+        values: 0 2x10
+      - series: argosy_heal_unavailable_blobs{job="argosy", instance="b"}
+        values: 0 2x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - labels: '{alertname="ArgosyBlobsLost", severity="critical", job="argosy"}'
+            value: 1
+          - labels: '{alertname="ArgosyBlobsUnavailable", severity="critical", job="argosy"}'
+            value: 1
+
+  - name: scrub finds corruption
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_scrub_unrecoverable_blobs{job="argosy", instance="a"}
+        values: 0 1x4 0x70
+      - series: argosy_scrub_damaged_manifests{job="argosy", instance="a"}
+        values: 0 1x4 0x70
+      - series: argosy_heal_copies_damaged{job="argosy", instance="a"}
+        values: 0 1x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - labels: '{alertname="ArgosyBlobsUnrecoverable", severity="critical", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyManifestsDamaged", severity="critical", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyCopiesDamaged", severity="warning", job="argosy", instance="a"}'
+            value: 1
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
+  - name: repair and collection are stalled
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_heal_missing_copies{job="argosy", instance="a"}
+        values: 40x70
+      - series: argosy_heal_missing_copies{job="argosy", instance="b"}
+        values: 40x70
+      - series: argosy_gc_paused{job="argosy", instance="a"}
+        values: 1x70
+      - series: argosy_gc_paused{job="argosy", instance="b"}
+        values: 1x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 50m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - labels: '{alertname="ArgosyCopiesMissing", severity="warning", job="argosy"}'
+            value: 1
+          - labels: '{alertname="ArgosyGarbageCollectionPaused", severity="warning", job="argosy"}'
+            value: 1
+
+  - name: a disk fills up
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_storage_disk_free_bytes{job="argosy", instance="a"}
+        values: 9x9 0x9
+      - series: argosy_storage_disk_total_bytes{job="argosy", instance="a"}
+        values: 100x20
+      - series: argosy_storage_health{job="argosy", instance="a", health="healthy"}
+        values: 1x9 0x9
+      - series: argosy_storage_health{job="argosy", instance="a", health="full"}
+        values: 0x9 1x9
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - labels: '{alertname="ArgosyDiskSpaceLow", severity="warning", job="argosy", instance="a"}'
+            value: 1
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - labels: '{alertname="ArgosyDiskSpaceLow", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyStorageUnhealthy", severity="critical", job="argosy", instance="a", health="full"}'
+            value: 1
+
+  - name: file descriptors run out
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: process_open_fds{job="argosy", instance="a"}
+        values: 900x20
+      - series: process_max_fds{job="argosy", instance="a"}
+        values: 1024x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - labels: '{alertname="ArgosyFileDescriptorsLow", severity="warning", job="argosy", instance="a"}'
+            value: 1
+
+  - name: certificates with 29 and 13 days left, and none from ACME
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_trust_certificate_expiry_timestamp_seconds{job="argosy", instance="a"}
+        values: 2505600x20
+      - series: argosy_tls_certificate_expiry_timestamp_seconds{job="argosy", instance="a"}
+        values: 1123200x20
+      - series: argosy_tls_certificate_expiry_timestamp_seconds{job="argosy", instance="b"}
+        values: 0x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="ArgosyNodeCertificateExpiring", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyTLSCertificateExpiring", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyTLSCertificateExpiring", severity="warning", job="argosy", instance="b"}'
+            value: 1
+
+  - name: a webhook's receiver is down
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_webhook_consecutive_failures{job="argosy", instance="a", webhook="ci"}
+        values: 1+1x30
+      - series: argosy_webhook_consecutive_failures{job="argosy", instance="b", webhook="ci"}
+        values: 1+1x30
+      - series: argosy_webhook_dropped_events_total{job="argosy", instance="a", webhook="ci"}
+        values: 0x20 5x10
+      - series: argosy_webhook_dropped_events_total{job="argosy", instance="b", webhook="ci"}
+        values: 0x20 5x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="ArgosyWebhookFailing", severity="warning", job="argosy", webhook="ci"}'
+            value: 1
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="ArgosyWebhookFailing", severity="warning", job="argosy", webhook="ci"}'
+            value: 1
+          - labels: '{alertname="ArgosyWebhookEventsDropped", severity="warning", job="argosy", webhook="ci"}'
+            value: 1
