@@ -4,6 +4,36 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
+/// Messages that are also the JSON of the REST API and of `clusterctl`.
+const JSON: &[&str] = &[
+    "admin.v1.AccessChange",
+    "admin.v1.AddWebhookReply",
+    "admin.v1.AddWebhookRequest",
+    "admin.v1.CreateTokenReply",
+    "admin.v1.DeleteRepositoryReply",
+    "admin.v1.DeletedManifest",
+    "admin.v1.EventFeed",
+    "admin.v1.GcCandidate",
+    "admin.v1.GcLimits",
+    "admin.v1.GcRound",
+    "admin.v1.GcStatusReply",
+    "admin.v1.GcSweep",
+    "admin.v1.GcTotals",
+    "admin.v1.GcWaiting",
+    "admin.v1.ImageSummary",
+    "admin.v1.ListWebhooksReply",
+    "admin.v1.ListedTag",
+    "admin.v1.Repository",
+    "admin.v1.RepositoryPage",
+    "admin.v1.RestoreTagReply",
+    "admin.v1.TagPage",
+    "admin.v1.WebhookStatus",
+    "record.v1.Event",
+    "resource.v1.Grant",
+    "resource.v1.Membership",
+    "resource.v1.SnapshotRecord",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let mut schemas = Vec::new();
@@ -27,7 +57,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(&schemas, [&root])?;
     // Without the feature only messages are generated, so that tonic is not needed to name them.
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
-    tonic_prost_build::configure()
+    let derive = "#[derive(serde::Serialize, utoipa::ToSchema)]";
+    JSON.iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.message_attribute(format!(".argosy.{name}"), derive)
+        })
+        .field_attribute(".argosy.record.v1.Event.hash", "#[serde(skip)]")
+        .message_attribute(
+            ".argosy.admin.v1.AddWebhookRequest",
+            "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]",
+        )
         .bytes(".")
         .build_client(grpc)
         .build_server(grpc)

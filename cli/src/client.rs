@@ -8,6 +8,8 @@ use proto::admin::access_client::AccessClient;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::audit_client::AuditClient;
 use proto::admin::backup_client::BackupClient;
+use proto::admin::content_client::ContentClient;
+use proto::admin::events_client::EventsClient;
 use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
 use proto::admin::placement_client::PlacementClient;
@@ -246,6 +248,16 @@ pub(crate) async fn access(endpoints: &Endpoints) -> Result<AccessClient<Channel
 /// The audit log of the first endpoint that answers.
 pub(crate) async fn audit(endpoints: &Endpoints) -> Result<AuditClient<Channel>, CommandError> {
     endpoints.channel().await.map(AuditClient::new)
+}
+
+/// Repositories and tags.
+pub(crate) async fn content(endpoints: &Endpoints) -> Result<ContentClient<Channel>, CommandError> {
+    endpoints.channel().await.map(ContentClient::new)
+}
+
+/// The event feed and webhooks.
+pub(crate) async fn events(endpoints: &Endpoints) -> Result<EventsClient<Channel>, CommandError> {
+    endpoints.channel().await.map(EventsClient::new)
 }
 
 /// Self-healing of the first endpoint that answers.

@@ -31,8 +31,8 @@ use access::Access;
 use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
-    audit, backup, certs, check, gc, health, help, init, leader, manifest, member, placement,
-    rebalance, recover, repair, scrub, snapshot, status, tag,
+    audit, backup, certs, check, events, gc, health, help, init, leader, manifest, member,
+    placement, rebalance, recover, repair, repo, scrub, snapshot, status, tag, webhook,
 };
 use output::Format;
 
@@ -94,10 +94,18 @@ enum Command {
     /// List and verify the audit log.
     #[command(subcommand)]
     Audit(audit::Command),
+    /// Print events in order, one a line, and optionally wait for more.
+    Events(events::Arguments),
+    /// Send events to HTTP endpoints.
+    #[command(subcommand)]
+    Webhook(webhook::Command),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
-    /// Show tag history and restore tags.
+    /// List, inspect and delete repositories.
+    #[command(subcommand)]
+    Repo(repo::Command),
+    /// List, delete and restore tags, and show their history.
     #[command(subcommand)]
     Tag(tag::Command),
     /// List and restore deleted manifests.
@@ -174,6 +182,9 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Grant(command) => grant::run(&nodes()?, output, command).await,
         Command::Audit(command) => audit::run(&nodes()?, output, command).await,
         Command::Gc(command) => gc::run(&nodes()?, output, command).await,
+        Command::Events(events) => events::run(&nodes()?, output, events).await,
+        Command::Webhook(command) => webhook::run(&nodes()?, output, command).await,
+        Command::Repo(command) => repo::run(&nodes()?, output, command).await,
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,
         Command::Backup(command) => backup::run(nodes, output, command).await,

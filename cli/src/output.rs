@@ -95,7 +95,14 @@ pub(crate) fn list<T, const N: usize>(
                     .iter()
                     .map(|item| row(item).map(|cell| printable(&cell))),
             );
-            println!("{}", table.trim_fmt());
+            println!(
+                "{}",
+                table
+                    .lines()
+                    .map(|line| line.trim_end().to_owned())
+                    .collect::<Vec<_>>()
+                    .join("\n")
+            );
         }
     }
 }

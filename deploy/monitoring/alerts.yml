@@ -301,7 +301,7 @@ groups:
         annotations:
           summary: Deliveries to webhook {{ $labels.webhook }} of cluster {{ $labels.job }} are failing.
           description: Run `clusterctl webhook list`, and fix the receiver. Beyond --max-backlog, the oldest events are dropped.
-          runbook: deploy/docs/metrics.md#webhooks
+          runbook: deploy/docs/events.md
 
       - alert: ArgosyWebhookEventsDropped
         expr: max by (job, webhook) (increase(argosy_webhook_dropped_events_total[1h])) > 0
@@ -311,4 +311,4 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} dropped events for webhook {{ $labels.webhook }} in the last hour.
           description: The receiver will not get them. Fix it, then resynchronise it from the registry's tag lists.
-          runbook: deploy/docs/metrics.md#webhooks
+          runbook: deploy/docs/events.md

@@ -300,10 +300,10 @@ impl Node {
         let collector = parts.collector(&credentials);
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
-        let services = fronts::services(&parts, upper.blob_server, &keeper, work.token());
+        let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, work.token());
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
-        let http_stop = CancellationToken::new();
-        let http = fronts::serve_http(&parts, listeners, probes, clients, http_stop.clone());
+        let http_stop = web.stop.clone();
+        let http = fronts::serve_http(&parts, listeners, probes, web, clients);
         say_started(config);
         Ok(Node {
             raft,

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::catalog::Catalog;
+use admin::cluster::Cluster;
+use admin::gc::GarbageCollection;
 use admin::snapshot::Snapshots;
 use consensus::RaftNode;
 use futures::future::OptionFuture;
@@ -21,7 +24,9 @@ use crate::descriptors;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
-use crate::http::{self, Front, FrontOptions, Https, Locations, Probes, ServeOptions, Site};
+use crate::http::{
+    self, Front, FrontOptions, Https, Locations, Probes, ServeOptions, Site, WebServices,
+};
 use crate::metrics::Collector;
 use crate::security::Security;
 
@@ -54,17 +59,17 @@ impl Parts<'_> {
     }
 }
 
-/// All services of this node. `stop` ends long reads.
+/// All services of this node, for gRPC and for the web. `stop` ends long reads.
 pub(crate) fn services(
     parts: &Parts<'_>,
     blob_server: BlobServer,
     keeper: &Keeper,
     stop: CancellationToken,
-) -> Services {
+) -> (Services, WebServices) {
     let (config, raft, registry) = (parts.config, parts.raft, parts.registry);
     let dialer = Dialer::live(keeper.credentials());
     let tokens = Tokens::new(raft.clone(), keeper.credentials().clone());
-    let admin = AdminFront::new(AdminParts {
+    let nodes = AdminParts {
         raft: raft.clone(),
         blobs: parts.blobs.clone(),
         tokens: tokens.clone(),
@@ -74,30 +79,43 @@ pub(crate) fn services(
         http_address: config.http_advertise.clone(),
         grpc_address: config.grpc_advertise.clone(),
         stop,
-    });
-    Services {
-        administration: parts.security.admin.clone(),
-        snapshots: Snapshots::new(parts.security.admin.clone(), registry.clone()),
+    };
+    let admin = &parts.security.admin;
+    let web = WebServices {
+        has_ui: config.raw.ui.enabled,
+        stop: CancellationToken::new(),
+        admin: admin.clone(),
+        access: parts.security.access.clone(),
+        catalog: Catalog::new(admin.clone(), registry.clone()),
+        cluster: Cluster::new(Arc::new(nodes.clone())),
+        gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
+        snapshots: Snapshots::new(admin.clone(), registry.clone()),
+    };
+    let services = Services {
+        administration: admin.clone(),
+        catalog: web.catalog.clone(),
+        snapshots: web.snapshots.clone(),
         join: tokens,
         raft: raft.clone(),
         blobs: blob_server,
-        admin,
+        admin: AdminFront::new(nodes),
         gc: GcFront::new(registry.clone(), raft.clone(), dialer),
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
         backup: BackupFront::new(registry.clone(), raft.clone()),
-    }
+    };
+    (services, web)
 }
 
-/// The HTTP server, until `stop`.
+/// The HTTP server, until `web.stop`.
 pub(crate) fn serve_http(
     parts: &Parts<'_>,
     listeners: Listeners,
     probes: Probes,
+    web: WebServices,
     clients: Clients,
-    stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (config, security) = (parts.config, parts.security);
+    let (config, security, stop) = (parts.config, parts.security, web.stop.clone());
     let gate = Some(security.gate(config));
     let front = Front::with_parts(
         parts.registry.clone(),
@@ -113,6 +131,8 @@ pub(crate) fn serve_http(
     let options = serve_options(config);
     let site = Site {
         serves_metrics: listeners.metrics.is_none(),
+        cors_origins: config.raw.http.cors_origins.clone(),
+        web: Some(web),
     };
     let metrics = listeners.metrics.map(|listener| {
         let options = ServeOptions {

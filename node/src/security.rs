@@ -12,6 +12,7 @@ use consensus::RaftNode;
 use runtime::{Clock, Shutdown};
 use tls::Tls;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
+use webhook::Dispatcher;
 
 use crate::assemble::StartupError;
 use crate::config::Config;
@@ -21,7 +22,7 @@ use crate::http::{self, Gate};
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Security {
-    access: Arc<Access>,
+    pub(crate) access: Arc<Access>,
     pub(crate) admin: Admin,
     pub(crate) tls: Option<Arc<Tls>>,
 }
@@ -43,6 +44,12 @@ impl Security {
         )?);
         let reloaded = access.clone();
         files.on_change(work, move || reloaded.reload());
+        Dispatcher {
+            log: raft.clone(),
+            vault: vault.clone(),
+            origin: config.origin(),
+        }
+        .start(work);
         let tls = config.tls.clone().map(|options| {
             let files = Watched::new("TLS files", options.files());
             let tls = Tls::start(options, raft.clone(), vault, work)?;

@@ -111,6 +111,11 @@ def test_ldap_with_groups(tmp_path, scheme):
             expect(caller(basic("bob", "bob-secret"), node).tags("team/app"), 403)
             wrong = [("ann", ""), ("ann", "bob-secret"), ("a*", "ann-secret"), ("ann)(uid=*", "ann-secret"), ("x", "x")]
             assert [ping(basic(*login), node) for login in wrong] == [401] * 5
+            form = {"Content-Type": "application/x-www-form-urlencoded"}
+            login = node.registry().request("POST", "/ui/login", form, b"user=ann&password=ann-secret")
+            session = {"Cookie": login.header("Set-Cookie").partition(";")[0]}
+            pages = [node.registry().request("GET", f"/ui/repositories/{name}", session) for name in ("team/x", "x")]
+            assert [page.status for page in pages] == [404, 403]
             local = add_user(node, "bob")
             assert ping(basic("bob", "bob-secret"), node) == 401
         expect(token_response(ann, node), 503)

@@ -2,9 +2,9 @@
 """Measures one-node and three-node Argosy against Debian's docker-registry, on the same disk, in the same run.
 
 Prints each figure and its ratio to docker-registry. The parts `commits`, `gc`, `repair`, `tending`, `cost`, `failover`,
-`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads`, `edge` and `logins` measure Argosy against itself,
+`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads`, `edge`, `logins`, `web-lists` and `telemetry` measure Argosy against itself,
 each with a cluster of its own (tending.py,
-members.py, large.py, following.py, edges.py, logins.py). `airgap` compares snapshots with `skopeo sync`. Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
+members.py, large.py, following.py, edges.py, logins.py, web.py). `airgap` compares snapshots with `skopeo sync`. Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
 something.
 """
 
@@ -28,13 +28,14 @@ import large
 import logins
 import members
 import tending
+import web
 from harness import secret
 from servers import start_argosy, start_peer
 
 MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
-OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS}
+OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS}
 
 
 class Bench:

@@ -87,6 +87,8 @@ class Local:
         run("bash", "-c", next(line for line in lines if line.startswith("kill ")))
         response = expect(Registry(Client([self.urls[1]])).manifest("team/app", "v1"), 200)
         check(response.body == image.body, "node 2 has other bytes")
+        ui = next(line.split()[-1] for line in lines if "web UI" in line)
+        check("team/app" in run("curl", "--silent", "--fail", ui), f"{ui} does not list the image")
         again = next(line for line in lines if line.startswith("deploy/local/up "))
         run("bash", "-c", again, cwd=LOCAL.parents[1], seconds=3000, **NO_SECRET)
         check(self.pids()[0] != pids[0] and self.pids()[1:] == pids[1:], f"nodes {pids} became {self.pids()}")

@@ -64,6 +64,9 @@ class Tour:
         self.call("member add", f"4={edge.grpc}")
         edge.wait_ready()
         wait_for(lambda: "argosy_cache_blobs gauge" in interface.metrics(edge), "the edge opens its cache", 20)
+        # No event matches, so nothing is sent.
+        self.call("webhook add", "hook", self.node.url, "--action", "none")
+        self.call("webhook list")
         self.names.update(f"metric {name}" for node in (self.node, edge) for name in interface.metrics(node))
 
     def inspect(self) -> None:

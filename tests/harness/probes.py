@@ -15,6 +15,10 @@ def admin(node: Node, *arguments: object) -> Any:
     return json.loads(run(binary("clusterctl"), "--endpoints", node.grpc, "--output", "json", *arguments))
 
 
+def leader_of(nodes: list[Node]) -> Node:
+    return next(node for node in nodes if samples(node)["argosy_consensus_leader"])
+
+
 def attempt(node: Node, *arguments: object) -> Any:
     """The completed process of a clusterctl command that may fail."""
     return run(binary("clusterctl"), "--endpoints", node.grpc, *arguments, check=False, stdin="")

@@ -139,7 +139,7 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
     Ok(events)
 }
 
-fn row(event: &Event) -> [String; 6] {
+pub(super) fn row(event: &Event) -> [String; 6] {
     let short_digest = event.digest.get(..19).unwrap_or_default();
     let detail = [event.tags.join(",").as_str(), short_digest, &event.detail].join(" ");
     [

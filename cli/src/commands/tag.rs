@@ -1,7 +1,9 @@
 //! `clusterctl tag`.
 
 use clap::Subcommand;
-use proto::admin::{RestoreTagRequest, TagEvent, TagHistoryRequest};
+use proto::admin::{
+    DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagRequest, TagEvent, TagHistoryRequest,
+};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
@@ -11,6 +13,20 @@ use crate::reference;
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// List the tags of a repository, by name.
+    List {
+        /// Repository name.
+        repository: String,
+        /// Only tags that contain this text.
+        search: Option<String>,
+    },
+    /// Delete a tag. Its manifest stays, and `tag restore` undoes it.
+    Delete {
+        /// Repository name, or REPOSITORY:TAG.
+        repository: String,
+        /// Tag, unless given as REPOSITORY:TAG.
+        tag: Option<String>,
+    },
     /// Show the digests a tag has pointed to, newest first.
     History {
         /// Repository name, or REPOSITORY:TAG.
@@ -40,6 +56,10 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
+        Command::List { repository, search } => list(endpoints, format, repository, search).await?,
+        Command::Delete { repository, tag } => {
+            delete(endpoints, format, &repository, tag.as_deref()).await?
+        }
         Command::History {
             repository,
             tag,
@@ -86,6 +106,69 @@ pub(crate) async fn run(
                 }
             }
         }
+    }
+    Ok(())
+}
+
+async fn list(
+    endpoints: &Endpoints,
+    format: Format,
+    repository: String,
+    search: Option<String>,
+) -> Result<(), CommandError> {
+    let (mut content, mut tags) = (client::content(endpoints).await?, Vec::new());
+    let mut wanted = ListTagsRequest {
+        repository,
+        search: search.unwrap_or_default(),
+        after: None,
+    };
+    loop {
+        let page = content
+            .list_tags(client::request(wanted.clone()))
+            .await?
+            .into_inner();
+        tags.extend(page.tags);
+        let Some(next) = page.next else { break };
+        wanted.after = Some(next);
+    }
+    let row = |tag: &ListedTag| {
+        let image = tag.image.as_ref();
+        [
+            tag.name.clone(),
+            image.map_or("-".to_owned(), |image| image.kind.clone()),
+            image.map_or("-".to_owned(), |image| output::size(image.size_bytes)),
+            tag.pushed_unix_ms.map_or("-".to_owned(), output::moment),
+            tag.digest.clone(),
+        ]
+    };
+    output::list(
+        format,
+        &tags,
+        ["TAG", "KIND", "SIZE", "PUSHED (UTC)", "DIGEST"],
+        row,
+        |tag| json!(tag),
+    );
+    Ok(())
+}
+
+async fn delete(
+    endpoints: &Endpoints,
+    format: Format,
+    first: &str,
+    tag: Option<&str>,
+) -> Result<(), CommandError> {
+    let (repository, tag) = reference::with_tag(first, tag)?;
+    let request = client::request(DeleteTagRequest {
+        repository: repository.clone(),
+        tag: tag.clone(),
+    });
+    client::content(endpoints)
+        .await?
+        .delete_tag(request)
+        .await?;
+    match format {
+        Format::Json => println!("{:#}", json!({ "repository": repository, "tag": tag })),
+        Format::Table => println!("deleted {repository}:{tag}"),
     }
     Ok(())
 }

@@ -31,6 +31,8 @@ const ACCEPTED_MAX: usize = 20_000;
 /// Each Argon2 hash takes 19 MiB.
 const HASHERS_MAX: usize = 4;
 const LDAP_CONNECTIONS: usize = 16;
+const OWN_CHANGE_INTERVAL: Duration = Duration::from_secs(60);
+const OWN_CHANGES_BURST: u32 = 30;
 
 /// What a request presents.
 pub enum Credentials {
@@ -47,6 +49,8 @@ pub enum Credentials {
     Bearer(String),
     /// The CN of a verified client certificate.
     Certificate(String),
+    /// A browser's session token.
+    Session(String),
 }
 
 /// Whether requests are checked.
@@ -118,6 +122,7 @@ pub struct Access {
     pub(crate) ldap_connections: Pool,
     pub(crate) failed_logins: FailedLogins,
     requests: Option<Limiter<String>>,
+    pub(crate) own_changes: Limiter<String>,
 }
 
 impl Access {
@@ -144,6 +149,7 @@ impl Access {
             hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
+            own_changes: Limiter::new(OWN_CHANGE_INTERVAL, OWN_CHANGES_BURST),
             requests: (rate > 0)
                 .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
             options,
@@ -231,6 +237,12 @@ impl Access {
                 return Box::pin(self.basic(key, &sources, client, user, password)).await;
             }
             Credentials::Bearer(token) => return self.bearer(key, &sources, token),
+            Credentials::Session(token) => {
+                // Read first: a key that is revoked meanwhile must not be cached as checked.
+                let revision = self.revision()?;
+                let identity = Identity::of(self.verify_session(token)?, None);
+                return self.remember(key, &sources, identity, revision, u64::MAX);
+            }
             Credentials::Certificate(name) if self.options.certificate_login => {
                 let name = Name::account(name).map_err(AccessError::bad)?;
                 Login::new(Subject::User(name), Proof::Certificate)
@@ -248,7 +260,7 @@ impl Access {
         self.options.htpasswd_role.filter(|_| is_listed)
     }
 
-    fn sources(&self) -> Arc<Sources> {
+    pub(crate) fn sources(&self) -> Arc<Sources> {
         self.sources
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -261,6 +273,7 @@ impl Access {
             Credentials::Basic { user, password } => (1, user.as_str(), password.as_str()),
             Credentials::Bearer(token) => (2, "", token.as_str()),
             Credentials::Certificate(name) => (3, name.as_str(), ""),
+            Credentials::Session(token) => (4, "", token.as_str()),
         };
         let hasher = Sha256::new_with_prefix(self.salt).chain_update([kind]);
         let hasher = hasher
@@ -286,7 +299,7 @@ impl Access {
             return self.session(cached.identity, revision).map(Some);
         }
         // A bearer token is verified again: its key may be gone.
-        if cached.identity.scopes.is_some() {
+        if cached.identity.scopes.is_some() || cached.identity.session_id().is_some() {
             return Ok(None);
         }
         match self.remember(*key, sources, cached.identity, revision, cached.until_ms) {

@@ -54,6 +54,11 @@ impl Access {
             expires_ms: Some(token.expires_unix_ms)
                 .filter(|ms| *ms > 0)
                 .unwrap_or(u64::MAX),
+            groups: token
+                .groups
+                .iter()
+                .flat_map(|group| Name::group(group))
+                .collect(),
             ..Login::new(owner, Proof::Token(id.to_owned()))
         })
     }

@@ -38,6 +38,8 @@ struct Claims {
     proof: Proof,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    jti: Option<String>,
 }
 
 /// The result of the token endpoint.
@@ -75,15 +77,31 @@ impl Access {
                 Some(repository) => Some(scope.limited_to(permissions.role(&repository)?)),
                 None => scope.is_catalog().then(Scope::catalog),
             });
+        self.sign(
+            ISSUER,
+            login,
+            allowed.collect(),
+            self.options.token_lifetime,
+        )
+    }
+
+    pub(crate) fn sign(
+        &self,
+        issuer: &str,
+        login: &Login,
+        access: Vec<Scope>,
+        lifetime: Duration,
+    ) -> Result<IssuedToken, AccessError> {
         let now = self.clock.unix_ms() / 1000;
-        let expires = (now + self.options.token_lifetime.as_secs()).min(login.expires_ms / 1000);
+        let expires = (now + lifetime.as_secs()).min(login.expires_ms / 1000);
         let claims = Claims {
-            iss: ISSUER.to_owned(),
+            iss: issuer.to_owned(),
+            jti: login.session_id.clone(),
             aud: self.cluster_id()?,
             sub: login.subject.to_string(),
             iat: now,
             exp: expires,
-            access: allowed.collect(),
+            access,
             proof: login.proof.clone(),
             groups: login.groups.iter().map(Name::to_string).collect(),
         };
@@ -117,8 +135,16 @@ impl Access {
     }
 
     pub(crate) fn verify_token(&self, token: &str) -> Result<(Login, Vec<Scope>), AccessError> {
+        self.verify_signed(ISSUER, token)
+    }
+
+    pub(crate) fn verify_signed(
+        &self,
+        issuer: &str,
+        token: &str,
+    ) -> Result<(Login, Vec<Scope>), AccessError> {
         let mut validation = Validation::new(Algorithm::HS256);
-        validation.set_issuer(&[ISSUER]);
+        validation.set_issuer(&[issuer]);
         validation.set_audience(&[self.cluster_id()?]);
         // The caller checks it, for cached tokens too.
         validation.validate_exp = false;
@@ -137,6 +163,7 @@ impl Access {
                 .flat_map(|group| Name::group(group))
                 .collect(),
             proof: claims.proof,
+            session_id: claims.jti,
             expires_ms: claims.exp.saturating_mul(1000),
         };
         Ok((login, claims.access))

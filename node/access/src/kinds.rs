@@ -21,6 +21,19 @@ pub struct Grants;
 /// Members of local groups, by [`Memberships::name`].
 pub struct Memberships;
 
+/// Browser sessions that were ended, by their ID, which starts with their expiry.
+pub struct Logouts;
+
+impl Kind for Logouts {
+    type Body = pb::Logout;
+    const NAME: &'static str = "logout";
+    const IN_BACKUPS: bool = false;
+
+    fn redact(body: pb::Logout) -> pb::Logout {
+        body
+    }
+}
+
 impl Kind for Users {
     type Body = pb::User;
     const NAME: &'static str = "user";

@@ -24,7 +24,7 @@ impl Ldap {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match &options.ca_file {
             Some(path) => trust::pem::read_certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
+            None => trust::web::roots().to_vec(),
         });
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)

@@ -7,7 +7,7 @@ use proto::resource::AccessToken;
 use serde::{Deserialize, Serialize};
 
 use crate::htpasswd::Htpasswd;
-use crate::kinds::{Robots, Tokens, Users};
+use crate::kinds::{Logouts, Robots, Tokens, Users};
 use crate::subject::{Name, Subject};
 
 /// What a login rests on. Bearer tokens carry it, so that they end with it.
@@ -21,6 +21,7 @@ pub(crate) enum Proof {
     Token(String),
     Htpasswd,
     Ldap,
+    Oidc,
     Certificate,
 }
 
@@ -32,6 +33,8 @@ pub(crate) struct Login {
     pub(crate) proof: Proof,
     /// When the credential expires, in Unix milliseconds.
     pub(crate) expires_ms: u64,
+    /// Set for a browser's session.
+    pub(crate) session_id: Option<String>,
 }
 
 impl Login {
@@ -41,6 +44,7 @@ impl Login {
             groups: Vec::new(),
             proof,
             expires_ms: u64::MAX,
+            session_id: None,
         }
     }
 
@@ -50,19 +54,24 @@ impl Login {
         view: &dyn MetadataView,
         htpasswd: Option<&Htpasswd>,
     ) -> Result<bool, ViewError> {
+        if let Some(id) = &self.session_id
+            && resource::get::<Logouts>(view, id)?.is_some()
+        {
+            return Ok(false);
+        }
         let account = account(view, &self.subject)?;
         Ok(match (&self.proof, &self.subject) {
             (Proof::None, subject) => *subject == Subject::Anonymous,
             (Proof::Account(revision), _) => account.is_some_and(|(_, now)| now.0 == *revision),
             (Proof::Token(id), _) => resource::get::<Tokens>(view, id)?.is_some_and(|token| {
                 let AccessToken { owner_created, .. } = token.body;
-                account.is_some_and(|(created, _)| created.0 == owner_created)
+                account.map_or(0, |(created, _)| created.0) == owner_created
             }),
             // A local user hides those of the same name in other sources.
             (Proof::Htpasswd, Subject::User(name)) => {
                 account.is_none() && htpasswd.is_none_or(|file| file.users.contains_key(name))
             }
-            (Proof::Htpasswd | Proof::Ldap, _) => account.is_none(),
+            (Proof::Htpasswd | Proof::Ldap | Proof::Oidc, _) => account.is_none(),
             (Proof::Certificate, _) => true,
         })
     }

@@ -1,4 +1,4 @@
-//! ID tokens of CI systems and Kubernetes as the passwords of robots.
+//! OIDC issuers: discovery, keys, and ID tokens of CI systems and Kubernetes as the passwords of robots.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,7 @@ use metadata::resource::Invalid;
 use oci::glob_matches;
 use proto::resource::{Claim, OidcTrust};
 use quick_cache::sync::Cache;
-use reqwest::Url;
+use reqwest::{Client, RequestBuilder, Url};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ pub(crate) fn validate(trust: &OidcTrust) -> Result<(), Invalid> {
     }
 }
 
-fn secure_url(text: &str) -> Result<Url, String> {
+pub(crate) fn secure_url(text: &str) -> Result<Url, String> {
     let is_secure = |url: &Url| {
         let is_loopback = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
         url.scheme() == "https" || (url.scheme() == "http" && is_loopback)
@@ -62,51 +62,47 @@ fn secure_url(text: &str) -> Result<Url, String> {
 /// What is known of one issuer.
 #[derive(Default)]
 struct Issuer {
-    keys: Mutex<Option<(Instant, Arc<[PublicKey]>)>>,
+    discovered: Mutex<Option<(Instant, Arc<Discovered>)>>,
     /// When the last fetch ended, and how. Held during a fetch.
     fetched: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
 impl Issuer {
-    fn keys_within(&self, age: Duration) -> Option<Arc<[PublicKey]>> {
-        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let keys = keys.as_ref().filter(|(fetched, _)| fetched.elapsed() < age);
-        keys.map(|(_, keys)| keys.clone())
+    fn discovered_within(&self, age: Duration) -> Option<Arc<Discovered>> {
+        let known = self
+            .discovered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let known = known
+            .as_ref()
+            .filter(|(fetched, _)| fetched.elapsed() < age);
+        known.map(|(_, discovered)| discovered.clone())
     }
 }
 
+/// What an issuer publishes.
+pub(crate) struct Discovered {
+    pub(crate) metadata: Value,
+    keys: Vec<PublicKey>,
+}
+
 pub(crate) struct Oidc {
-    roots: Vec<reqwest::Certificate>,
+    roots: Vec<trust::web::CertificateDer<'static>>,
     issuers: Cache<String, Arc<Issuer>>,
 }
 
 impl Oidc {
     pub(crate) fn new(ca_file: Option<&Path>) -> Result<Oidc, SourceError> {
         let certificates = ca_file.map(trust::pem::read_certificates).transpose()?;
-        let roots = certificates
-            .iter()
-            .flatten()
-            .map(|der| reqwest::Certificate::from_der(der));
         Ok(Oidc {
-            roots: roots
-                .collect::<Result<_, _>>()
-                .map_err(|error| SourceError::Tls(error.to_string()))?,
+            roots: certificates.unwrap_or_default(),
             issuers: Cache::new(ISSUERS_MAX),
         })
     }
 
     /// Returns when the token expires, in Unix milliseconds.
     pub(crate) async fn verify(&self, trust: &OidcTrust, token: &str) -> Result<u64, AccessError> {
-        let id = jwt::header(token)?.kid;
-        let is_named = |key: &PublicKey| id.is_none() || key.id.is_none() || key.id == id;
-        let keys = if trust.jwks.is_empty() {
-            self.keys(&trust.issuer, is_named).await?
-        } else {
-            let keys = jwt::key_set(trust.jwks.as_bytes());
-            keys.map_err(AccessError::Unavailable)?.into()
-        };
-        let keys = keys.iter().filter(|key| is_named(key)).map(|key| &key.key);
-        let claims: Value = jwt::verify(token, keys, &trust.issuer, &trust.audience)?;
+        let claims = self.claims(trust, token).await?;
         if let Some(claim) = trust.claims.iter().find(|claim| !matches(claim, &claims)) {
             return Err(AccessError::bad(format!(
                 "claim {} of the ID token does not match {}",
@@ -116,18 +112,36 @@ impl Oidc {
         Ok(claims["exp"].as_u64().unwrap_or(0).saturating_mul(1000))
     }
 
-    async fn keys(
+    /// The claims of a valid token of this issuer and audience.
+    pub(crate) async fn claims(
+        &self,
+        trust: &OidcTrust,
+        token: &str,
+    ) -> Result<Value, AccessError> {
+        let id = jwt::header(token)?.kid;
+        let is_named = |key: &PublicKey| id.is_none() || key.id.is_none() || key.id == id;
+        let keys = if trust.jwks.is_empty() {
+            self.discover(&trust.issuer, is_named).await?.keys.clone()
+        } else {
+            jwt::key_set(trust.jwks.as_bytes()).map_err(AccessError::Unavailable)?
+        };
+        let keys = keys.iter().filter(|key| is_named(key)).map(|key| &key.key);
+        jwt::verify(token, keys, &trust.issuer, &trust.audience)
+    }
+
+    /// Fetches again unless a known key `is_named`.
+    pub(crate) async fn discover(
         &self,
         url: &str,
         is_named: impl Fn(&PublicKey) -> bool,
-    ) -> Result<Arc<[PublicKey]>, AccessError> {
+    ) -> Result<Arc<Discovered>, AccessError> {
         let issuer = self
             .issuers
             .get_or_insert_with(url, || Ok::<_, AccessError>(Arc::default()))?;
         let cached = |age| {
             issuer
-                .keys_within(age)
-                .filter(|keys| keys.iter().any(&is_named))
+                .discovered_within(age)
+                .filter(|known| known.keys.iter().any(&is_named))
         };
         if let Some(keys) = cached(KEYS_FRESH) {
             return Ok(keys);
@@ -136,9 +150,12 @@ impl Oidc {
         let outcome = match &*fetched {
             Some((at, outcome)) if at.elapsed() < FETCH_INTERVAL => outcome.clone(),
             _ => {
-                let outcome = self.fetch(url).await.map(|keys| {
-                    let mut known = issuer.keys.lock().unwrap_or_else(PoisonError::into_inner);
-                    *known = Some((Instant::now(), keys.into()));
+                let outcome = self.fetch(url).await.map(|discovered| {
+                    let mut known = issuer
+                        .discovered
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner);
+                    *known = Some((Instant::now(), discovered.into()));
                 });
                 fetched.insert((Instant::now(), outcome)).1.clone()
             }
@@ -151,73 +168,83 @@ impl Oidc {
         })
     }
 
-    async fn fetch(&self, issuer: &str) -> Result<Vec<PublicKey>, String> {
-        let builder = reqwest::Client::builder()
+    pub(crate) fn client(&self) -> Result<Client, String> {
+        trust::web::client(&self.roots)
             .timeout(FETCH_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none());
-        // The system's roots may be absent, as in a minimal image.
-        let system = rustls_native_certs::load_native_certs().certs;
-        let system = system
-            .iter()
-            .flat_map(|der| reqwest::Certificate::from_der(der));
-        let client = builder
-            .tls_certs_only(system.chain(self.roots.clone()))
-            .build();
-        let client = client.map_err(described)?;
+            .build()
+            .map_err(described)
+    }
+
+    async fn fetch(&self, issuer: &str) -> Result<Discovered, String> {
+        let client = self.client()?;
         let url = format!(
             "{}/.well-known/openid-configuration",
             issuer.trim_end_matches('/')
         );
-        let discovered: Value = serde_json::from_slice(&get(&client, &url).await?)
-            .map_err(|_| format!("{url} is not JSON"))?;
-        if discovered["issuer"] != issuer {
-            return Err(format!("{url} names the issuer {}", discovered["issuer"]));
+        let metadata = json(client.get(secure_url(&url)?)).await?;
+        if metadata["issuer"] != issuer {
+            return Err(format!("{url} names the issuer {}", metadata["issuer"]));
         }
-        jwt::key_set(&get(&client, discovered["jwks_uri"].as_str().unwrap_or_default()).await?)
+        let keys = body(client.get(endpoint(&metadata, "jwks_uri")?)).await?;
+        Ok(Discovered {
+            keys: jwt::key_set(&keys)?,
+            metadata,
+        })
     }
 }
 
-async fn get(client: &reqwest::Client, url: &str) -> Result<Vec<u8>, String> {
-    let mut response = client
-        .get(secure_url(url)?)
-        .send()
-        .await
-        .map_err(described)?;
-    if !response.status().is_success() {
-        return Err(format!("{url} responded with {}", response.status()));
-    }
-    let mut body = Vec::new();
+pub(crate) fn endpoint(metadata: &Value, name: &str) -> Result<Url, String> {
+    secure_url(
+        metadata[name]
+            .as_str()
+            .ok_or_else(|| format!("the issuer has no {name}"))?,
+    )
+}
+
+pub(crate) async fn json(request: RequestBuilder) -> Result<Value, String> {
+    serde_json::from_slice(&body(request).await?)
+        .map_err(|_| "the issuer's response is not JSON".to_owned())
+}
+
+async fn body(request: RequestBuilder) -> Result<Vec<u8>, String> {
+    let mut response = request.send().await.map_err(described)?;
+    let (url, status, mut body) = (response.url().clone(), response.status(), Vec::new());
     while let Some(chunk) = response.chunk().await.map_err(described)? {
         body.extend_from_slice(&chunk);
         if body.len() > RESPONSE_MAX_BYTES {
             return Err(format!("{url} is larger than {RESPONSE_MAX_BYTES} bytes"));
         }
     }
-    Ok(body)
+    if status.is_success() {
+        return Ok(body);
+    }
+    // OAuth names the cause, such as invalid_client.
+    let cause = serde_json::from_slice::<Value>(&body)
+        .ok()
+        .and_then(|mut reply| Some(format!(" ({})", reply.get_mut("error")?)));
+    Err(format!(
+        "{url} responded with {status}{}",
+        cause.unwrap_or_default()
+    ))
 }
 
-/// reqwest keeps the cause, such as an unknown CA, out of its own message.
 fn described(error: reqwest::Error) -> String {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
-        error.source()
-    });
-    causes
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
+    trust::web::describe(&error)
 }
 
-/// A name that starts with `/` is a JSON pointer to a nested claim. A list matches if one of its items does.
+/// A name that starts with `/` is a JSON pointer to a nested claim.
+pub(crate) fn claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
+    claims.get(name).or_else(|| claims.pointer(name))
+}
+
+/// A list matches if one of its items does.
 fn matches(claim: &Claim, claims: &Value) -> bool {
     let is_match = |value: &Value| match value {
         Value::String(text) => glob_matches(&claim.pattern, text),
         Value::Bool(_) | Value::Number(_) => glob_matches(&claim.pattern, &value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => false,
     };
-    match claims
-        .get(&claim.name)
-        .or_else(|| claims.pointer(&claim.name))
-    {
+    match self::claim(claims, &claim.name) {
         Some(Value::Array(items)) => items.iter().any(is_match),
         value => value.is_some_and(is_match),
     }

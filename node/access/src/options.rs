@@ -10,6 +10,8 @@ use crate::policy::Role;
 pub struct AccessOptions {
     /// How long a bearer token is valid.
     pub token_lifetime: Duration,
+    /// How long a browser stays logged in.
+    pub session_lifetime: Duration,
     /// Requests a second for each principal; 0: unlimited.
     pub requests_per_second: u32,
     /// Users in a file.
@@ -24,6 +26,8 @@ pub struct AccessOptions {
     pub certificate_login: bool,
     /// Users in a directory.
     pub ldap: Option<LdapOptions>,
+    /// Users of an OIDC provider, who log in with a browser.
+    pub sso: Option<SsoOptions>,
     /// Another server that issues tokens.
     pub token_server: Option<TokenServerOptions>,
 }
@@ -32,6 +36,7 @@ impl Default for AccessOptions {
     fn default() -> AccessOptions {
         AccessOptions {
             token_lifetime: Duration::from_secs(300),
+            session_lifetime: Duration::from_secs(8 * 3600),
             requests_per_second: 0,
             htpasswd_file: None,
             htpasswd_role: None,
@@ -39,6 +44,7 @@ impl Default for AccessOptions {
             admin_password_file: None,
             certificate_login: false,
             ldap: None,
+            sso: None,
             token_server: None,
         }
     }
@@ -51,6 +57,7 @@ impl AccessOptions {
             ("htpasswd", self.htpasswd_file.is_some()),
             ("admin password", self.admin_password_file.is_some()),
             ("ldap", self.ldap.is_some()),
+            ("oidc", self.sso.is_some()),
             ("token server", self.token_server.is_some()),
             ("client certificates", self.certificate_login),
         ];
@@ -82,6 +89,25 @@ pub struct LdapOptions {
     pub timeout: Duration,
     /// How long a successful login is remembered.
     pub cache_time: Duration,
+}
+
+/// An OIDC provider for single sign-on.
+#[derive(Clone, Debug)]
+pub struct SsoOptions {
+    /// Exactly as its tokens name it.
+    pub issuer: String,
+    /// This registry at the provider.
+    pub client_id: String,
+    /// `None` for a public client.
+    pub client_secret_file: Option<PathBuf>,
+    /// Requested besides `openid`.
+    pub scopes: Vec<String>,
+    /// The claim with the user's name.
+    pub user_claim: String,
+    /// The claim with their groups.
+    pub groups_claim: String,
+    /// The longest life of their personal tokens: the registry never learns that the provider removed a user.
+    pub token_max_lifetime: Duration,
 }
 
 /// An external token server.

@@ -6,10 +6,10 @@ use metadata::pattern::RepositoryPattern;
 use oci::RepositoryName;
 
 use crate::error::AccessError;
-use crate::login::Login;
+use crate::login::{Login, Proof};
 use crate::policy::{Permissions, Role};
 use crate::scope::Scope;
-use crate::subject::Subject;
+use crate::subject::{Name, Subject};
 
 /// What credentials prove.
 #[derive(Debug)]
@@ -29,6 +29,19 @@ impl Identity {
             scopes,
         })
     }
+
+    pub(crate) fn session_id(&self) -> Option<&str> {
+        self.login.as_ref()?.session_id.as_deref()
+    }
+}
+
+/// A user who logged in with a local password or by OIDC, and so may manage their own tokens.
+#[derive(Clone, Copy, Debug)]
+pub struct Person<'s> {
+    /// Their name.
+    pub name: &'s Name,
+    /// From the provider; `None` for a local user.
+    pub oidc_groups: Option<&'s [Name]>,
 }
 
 /// A caller with their permissions at one revision of the state.
@@ -47,6 +60,31 @@ impl Session {
     /// Whether nobody logged in.
     pub fn is_anonymous(&self) -> bool {
         self.principal() == Subject::Anonymous.to_string()
+    }
+
+    /// The ID of a browser's session, for a logout.
+    pub fn id(&self) -> Option<&str> {
+        self.identity.session_id()
+    }
+
+    /// `None` for any token: it must not extend its own life.
+    pub fn person(&self) -> Option<Person<'_>> {
+        let login = self
+            .identity
+            .login
+            .as_ref()
+            .filter(|_| self.identity.scopes.is_none())?;
+        match (&login.subject, &login.proof) {
+            (Subject::User(name), Proof::Account(_)) => Some(Person {
+                name,
+                oidc_groups: None,
+            }),
+            (Subject::User(name), Proof::Oidc) => Some(Person {
+                name,
+                oidc_groups: Some(&login.groups),
+            }),
+            _ => None,
+        }
     }
 
     /// Refuses unless the caller has `role` on `repository`, and their token covers it.

@@ -18,6 +18,7 @@ pub(crate) struct Sources {
     pub(crate) htpasswd: Option<Htpasswd>,
     pub(crate) ldap: Option<Ldap>,
     pub(crate) oidc: Oidc,
+    pub(crate) client_secret: Option<String>,
     pub(crate) token_server: Option<TokenServer>,
 }
 
@@ -47,6 +48,10 @@ impl Sources {
                 .transpose()?,
             ldap: options.ldap.as_ref().map(Ldap::new).transpose()?,
             oidc: Oidc::new(options.oidc_ca_file.as_deref())?,
+            client_secret: options
+                .client_secret_file()
+                .map(|path| read_password(path))
+                .transpose()?,
             token_server: options
                 .token_server
                 .as_ref()
@@ -62,12 +67,17 @@ impl AccessOptions {
         Sources::load(self).map(drop)
     }
 
+    fn client_secret_file(&self) -> Option<&PathBuf> {
+        self.sso.as_ref()?.client_secret_file.as_ref()
+    }
+
     /// The files to watch.
     pub fn files(&self) -> Vec<PathBuf> {
         let (ldap, server) = (self.ldap.as_ref(), self.token_server.as_ref());
         let files = [
             self.htpasswd_file.as_ref(),
             self.oidc_ca_file.as_ref(),
+            self.client_secret_file(),
             ldap.and_then(|ldap| ldap.ca_file.as_ref()),
             ldap.and_then(|ldap| ldap.bind.as_ref().map(|(_, path)| path)),
             server.and_then(|server| server.certificates_file.as_ref()),
@@ -78,7 +88,7 @@ impl AccessOptions {
 }
 
 /// One line, as an editor or `echo` saves it.
-pub(crate) fn read_password(path: &Path) -> Result<String, SourceError> {
+fn read_password(path: &Path) -> Result<String, SourceError> {
     let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
     let text = String::from_utf8(bytes).map_err(|_| SourceError::malformed(path, "not UTF-8"))?;
     let line = text

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use metadata::command::Command;
 use metadata::ids::LogIndex;
 use metadata::log::{self, LogError, MetadataLog};
 use metadata::resource::{self, ABSENT, Invalid, Kind};
@@ -107,6 +108,27 @@ impl Vault {
         expected: LogIndex,
         principal: &str,
     ) -> Result<LogIndex, VaultError> {
+        let command = self.put_command(name, value, Some(expected))?;
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let outcome = self.log.propose(command, principal, deadline).await?;
+        match outcome.response {
+            Response::Rejected(_) => Err(VaultError::Conflict(name.to_owned())),
+            _ => Ok(outcome.index),
+        }
+    }
+
+    /// The command that deletes a secret.
+    pub fn delete_command(name: &str) -> Command {
+        resource::delete::<Secrets>(name, None)
+    }
+
+    /// The command that writes a secret.
+    pub fn put_command(
+        &self,
+        name: &str,
+        value: &[u8],
+        expected: Option<LogIndex>,
+    ) -> Result<Command, VaultError> {
         let seal = |key: &SealingKey| {
             Ok(pb::SealedValue {
                 key_id: Bytes::copy_from_slice(key.id()),
@@ -118,13 +140,11 @@ impl Vault {
             .iter()
             .map(seal)
             .collect::<Result<_, TrustError>>()?;
-        let command = resource::put::<Secrets>(name, pb::Secret { copies }, Some(expected))?;
-        let deadline = Instant::now() + WRITE_TIMEOUT;
-        let outcome = self.log.propose(command, principal, deadline).await?;
-        match outcome.response {
-            Response::Rejected(_) => Err(VaultError::Conflict(name.to_owned())),
-            _ => Ok(outcome.index),
-        }
+        Ok(resource::put::<Secrets>(
+            name,
+            pb::Secret { copies },
+            expected,
+        )?)
     }
 
     /// Encrypts every readable secret under exactly the cluster secrets that this node has. It must have run on a node

@@ -54,11 +54,22 @@ impl Admin {
         password: String,
         exists: bool,
     ) -> Result<Change> {
-        principal.authorize()?;
         let name = Name::account(name)?;
+        // Users change their own with the old password itself, not with a session that may have been left open.
+        let is_own = principal
+            .person()
+            .is_some_and(|person| *person.name == name && person.oidc_groups.is_none());
+        if !(exists
+            && is_own
+            && principal
+                .session()
+                .is_some_and(|session| session.id().is_none()))
+        {
+            principal.authorize()?;
+        }
         Access::check_password(&password)?;
         let password_hash = self.access.hash_password(password).await?;
-        self.change(principal, |view| {
+        self.change_unchecked(principal, |view| {
             let subject = Subject::User(name.clone()).to_string();
             let expected = match (resource::get::<Users>(view, name.as_str())?, exists) {
                 (Some(user), true) => user.revision,
@@ -145,7 +156,7 @@ impl Admin {
         .await
     }
 
-    /// Creates a token for a local user or a robot. `None` never expires.
+    /// Creates a token for a local user or a robot; `None` never expires. Users, also those of OIDC, make their own.
     pub async fn create_token(
         &self,
         principal: &Principal,
@@ -153,7 +164,20 @@ impl Admin {
         lifetime: Option<Duration>,
         description: String,
     ) -> Result<CreatedToken> {
+        if !principal.is_known() {
+            principal.authorize()?;
+        }
         let owner = Subject::account(owner)?;
+        let person = principal
+            .person()
+            .filter(|_| principal.name() == owner.to_string());
+        if person.is_none() {
+            principal.authorize()?;
+        }
+        let oidc_groups = person.and_then(|person| person.oidc_groups);
+        if oidc_groups.is_some() {
+            self.check_oidc_lifetime(lifetime)?;
+        }
         if lifetime.is_some_and(|lifetime| lifetime > LIFETIME_MAX) {
             return Err(
                 Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
@@ -162,8 +186,11 @@ impl Admin {
         let lifetime_ms = lifetime.and_then(|lifetime| u64::try_from(lifetime.as_millis()).ok());
         let expires_unix_ms = lifetime_ms.map_or(0, |ms| Clock::system().unix_ms() + ms);
         let new = personal::generate();
-        self.change(principal, |view| {
-            let created = owner.created(view)?;
+        self.change_unchecked(principal, |view| {
+            if person.is_some() {
+                crate::self_service::check_room(view, principal.name())?;
+            }
+            let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
             let created = created
                 .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
             let token = pb::AccessToken {
@@ -172,6 +199,11 @@ impl Admin {
                 sha256: new.sha256,
                 expires_unix_ms,
                 description,
+                groups: oidc_groups
+                    .unwrap_or_default()
+                    .iter()
+                    .map(Name::to_string)
+                    .collect(),
             };
             Ok(vec![resource::put::<Tokens>(&new.id, token, Some(ABSENT))?].into())
         })
@@ -186,9 +218,12 @@ impl Admin {
     /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
     pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
         let id = personal::id_of(id).unwrap_or(id);
-        self.change(principal, |view| match resource::get::<Tokens>(view, id)? {
-            Some(_) => Ok(vec![resource::delete::<Tokens>(id, None)].into()),
-            None => Err(AdminError::NotFound("a token with this ID".to_owned())),
+        let manages = crate::self_service::manages_tokens(principal)?;
+        self.change_unchecked(principal, |view| match resource::get::<Tokens>(view, id)? {
+            Some(token) if manages(&token.body) => {
+                Ok(vec![resource::delete::<Tokens>(id, None)].into())
+            }
+            _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
         })
         .await
     }

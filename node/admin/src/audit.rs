@@ -26,7 +26,7 @@ pub struct EventFilter {
 }
 
 impl EventFilter {
-    fn matches(&self, event: &Event) -> bool {
+    pub(crate) fn matches(&self, event: &Event) -> bool {
         let matches = |pattern: &str, text: &str| pattern.is_empty() || glob_matches(pattern, text);
         matches(&self.principal, &event.principal)
             && matches(&self.action, &event.action)

@@ -10,7 +10,7 @@ use metadata::view::MetadataView;
 use crate::{Admin, AdminError, Principal, Result, deadline};
 
 /// Proposals under way at once, so that they share commits.
-const PROPOSALS_AT_ONCE: usize = 64;
+pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
 
 /// What a change did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +23,17 @@ pub struct Change {
     pub unconfirmed: Vec<NodeId>,
     /// What the operator should know.
     pub warnings: Vec<String>,
+}
+
+impl From<Change> for proto::admin::AccessChange {
+    fn from(change: Change) -> Self {
+        Self {
+            revision: change.revision.0,
+            changed: change.changed as u64,
+            unconfirmed_nodes: change.unconfirmed.iter().map(|node| node.0).collect(),
+            warnings: change.warnings,
+        }
+    }
 }
 
 /// The commands of a change.
@@ -50,9 +61,20 @@ impl Admin {
         principal: &Principal,
         plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
     ) -> Result<Change> {
-        let planned = self.read(principal, |view| {
-            Ok((plan(view)?, resource::revision(view)?))
-        });
+        principal.authorize()?;
+        self.change_unchecked(principal, plan).await
+    }
+
+    /// For operations that authorize by themselves.
+    pub(crate) async fn change_unchecked(
+        &self,
+        principal: &Principal,
+        plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
+    ) -> Result<Change> {
+        if principal.authorize().is_err() {
+            self.access.count_own_change(principal.name())?;
+        }
+        let planned = self.read_unchecked(|view| Ok((plan(view)?, resource::revision(view)?)));
         let (plan, revision) = planned.await?;
         let (admin, name) = (self.clone(), principal.name().to_owned());
         self.tracked(async move {

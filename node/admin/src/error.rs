@@ -5,8 +5,11 @@ use access::vault::VaultError;
 use airgap::FormatError;
 use metadata::log::LogError;
 use metadata::resource::Invalid;
+use metadata::response::Rejection;
 use metadata::view::ViewError;
+use oci::ParseError;
 use registry::RegistryError;
+use registry::gc::GcError;
 
 /// Why an administrative operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +17,30 @@ pub enum AdminError {
     /// The principal is no administrator.
     #[error("{0} needs the role admin on *")]
     Denied(String),
+    /// The principal lacks a role on a repository, or may not do this with these credentials.
+    #[error("{0}")]
+    Forbidden(String),
+    /// A rate limit.
+    #[error("{0}")]
+    Throttled(AccessError),
+    /// The caller has not logged in.
+    #[error("authentication required")]
+    LoginRequired,
+    /// Nobody administers a cluster over HTTP while its authentication is off.
+    #[error(
+        "this needs a login, and authentication is off; use clusterctl, or turn it on with `clusterctl auth enable`"
+    )]
+    AuthOff,
+    /// Retention has removed events that the caller has not seen.
+    #[error(
+        "retention has removed the events after {since}; read the current state again and continue with since={oldest}"
+    )]
+    EventsGone {
+        /// Where the caller was.
+        since: u64,
+        /// The earliest position that is left.
+        oldest: u64,
+    },
     /// An argument is malformed.
     #[error(transparent)]
     Invalid(#[from] Invalid),
@@ -89,7 +116,41 @@ impl From<ViewError> for AdminError {
 
 impl From<AccessError> for AdminError {
     fn from(error: AccessError) -> AdminError {
-        AdminError::Unavailable(error.to_string())
+        match error {
+            AccessError::LoginRequired => AdminError::LoginRequired,
+            AccessError::Denied { .. } | AccessError::InsufficientScope => {
+                AdminError::Forbidden(error.to_string())
+            }
+            AccessError::Throttled { .. } => AdminError::Throttled(error),
+            AccessError::BadCredentials(_) | AccessError::Unavailable(_) => {
+                AdminError::Unavailable(error.to_string())
+            }
+        }
+    }
+}
+
+impl From<ParseError> for AdminError {
+    fn from(error: ParseError) -> AdminError {
+        Invalid(error.to_string()).into()
+    }
+}
+
+impl From<GcError> for AdminError {
+    fn from(error: GcError) -> AdminError {
+        let message = error.to_string();
+        match error {
+            GcError::Unavailable(error) => error.into(),
+            GcError::Refused(Rejection::OutOfBounds) => Invalid(message).into(),
+            GcError::Paused(_) | GcError::Refused(_) | GcError::NotAHolder => {
+                AdminError::Precondition(message)
+            }
+            GcError::NotLeader | GcError::Busy | GcError::Interrupted(_) | GcError::Stopping => {
+                AdminError::Unavailable(message)
+            }
+            GcError::Unreadable(_) | GcError::Blobs(_) | GcError::Unexpected(_) => {
+                AdminError::Internal(message)
+            }
+        }
     }
 }
 

@@ -8,11 +8,17 @@
 mod accounts;
 mod audit;
 mod auth;
+pub mod catalog;
 mod change;
+pub mod cluster;
 mod error;
+mod feed;
+pub mod gc;
 mod grants;
 mod principal;
+mod self_service;
 pub mod snapshot;
+mod webhooks;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,6 +37,7 @@ pub use auth::{AuthStatus, Decision};
 pub use change::Change;
 pub use error::AdminError;
 pub use principal::Principal;
+pub use self_service::ListedToken;
 
 /// The outcome of an operation.
 pub type Result<T> = std::result::Result<T, AdminError>;
@@ -38,7 +45,7 @@ pub type Result<T> = std::result::Result<T, AdminError>;
 /// How long one barrier or proposal may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Resources in one page: each has at most 256 KiB, and nearly all far less.
-const PAGE: usize = 500;
+pub const PAGE: usize = 500;
 
 /// The other nodes.
 #[async_trait]
@@ -101,6 +108,14 @@ impl Admin {
         query: impl FnOnce(&dyn MetadataView) -> Result<T>,
     ) -> Result<T> {
         principal.authorize()?;
+        self.read_unchecked(query).await
+    }
+
+    /// For operations that authorize by themselves.
+    async fn read_unchecked<T>(
+        &self,
+        query: impl FnOnce(&dyn MetadataView) -> Result<T>,
+    ) -> Result<T> {
         self.log.barrier(deadline()).await?;
         self.look(query)
     }

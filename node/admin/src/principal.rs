@@ -1,6 +1,7 @@
 //! Who asks for an administrative operation.
 
-use access::{Role, Session};
+use access::{Person, Role, Session};
+use oci::RepositoryName;
 
 use crate::{AdminError, Result};
 
@@ -11,6 +12,8 @@ pub enum Principal {
     Operator,
     /// Somebody who logged in on the HTTP port.
     Client(Session),
+    /// Somebody on the HTTP port while authentication is off. They may do what `/v2/` lets them.
+    Anybody,
     /// A node that acts on its configuration.
     Cluster,
 }
@@ -21,17 +24,60 @@ impl Principal {
         match self {
             Principal::Operator => metadata::entry::OPERATOR,
             Principal::Client(session) => session.principal(),
-            Principal::Cluster => "",
+            Principal::Anybody | Principal::Cluster => "",
         }
     }
 
     /// Refuses everybody but administrators.
     pub fn authorize(&self) -> Result<()> {
         match self {
+            Principal::Anybody => Err(AdminError::AuthOff),
+            Principal::Client(session) if session.is_anonymous() => Err(AdminError::LoginRequired),
             Principal::Client(session) if !session.has_global(Role::Admin) => {
                 Err(AdminError::Denied(self.name().to_owned()))
             }
             Principal::Operator | Principal::Client(_) | Principal::Cluster => Ok(()),
+        }
+    }
+
+    /// Refuses unless they have `role` on the repository.
+    pub fn require(&self, repository: &RepositoryName, role: Role) -> Result<()> {
+        Ok(self
+            .session()
+            .map_or(Ok(()), |session| session.require(repository, role))?)
+    }
+
+    /// Deleted images are out of reach under `/v2/`, and so stay out of reach without a login.
+    pub fn require_restore(&self, repository: &RepositoryName) -> Result<()> {
+        match self {
+            Principal::Anybody => Err(AdminError::AuthOff),
+            _ => self.require(repository, Role::Maintain),
+        }
+    }
+
+    /// The cluster map. Without authentication everybody sees it, but no addresses.
+    pub fn require_map(&self) -> Result<()> {
+        match self {
+            Principal::Anybody => Ok(()),
+            _ => self.authorize(),
+        }
+    }
+
+    /// Who did something is shown only to those who are known themselves.
+    pub fn is_known(&self) -> bool {
+        !matches!(self, Principal::Anybody) && !self.session().is_some_and(Session::is_anonymous)
+    }
+
+    /// A user who may manage their own tokens.
+    pub fn person(&self) -> Option<Person<'_>> {
+        self.session()?.person()
+    }
+
+    /// Their login, on a cluster with authentication.
+    pub fn session(&self) -> Option<&Session> {
+        match self {
+            Principal::Client(session) => Some(session),
+            Principal::Operator | Principal::Anybody | Principal::Cluster => None,
         }
     }
 }

@@ -3,11 +3,14 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use oci::RepositoryName;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::codec::Record;
+use crate::ids::LogIndex;
 use crate::key::{self, Table};
+use crate::log::{self, MetadataLog};
 use crate::resource::{self, Invalid, Kind, SINGLETON};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -21,6 +24,7 @@ pub const DEFAULT_RETENTION: EventRetention = EventRetention {
 };
 
 const MAX_EVENTS: u64 = 100_000_000;
+const SCANNED_MAX: usize = 5000;
 
 impl Kind for EventRetention {
     type Body = EventRetention;
@@ -58,6 +62,59 @@ pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
 /// One event, unless retention removed it.
 pub fn get(view: &dyn MetadataView, sequence: u64) -> Result<Option<Event>, ViewError> {
     scan::load(view, &key::event(sequence))
+}
+
+/// The repository that an event is about; `None` for administration.
+pub fn repository(event: &Event) -> Option<RepositoryName> {
+    let (object, _) = event.action.split_once('.')?;
+    RepositoryName::parse(&event.target)
+        .ok()
+        .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
+}
+
+/// Events in order, and where the next read continues.
+pub struct Selection {
+    /// Those that were wanted.
+    pub events: Vec<Event>,
+    /// The sequence of the last event that was looked at.
+    pub cursor: u64,
+}
+
+/// Up to `limit` wanted events after the sequence `cursor`, out of a bounded number.
+pub fn after(
+    view: &dyn MetadataView,
+    mut cursor: u64,
+    limit: usize,
+    is_wanted: impl Fn(&Event) -> bool,
+) -> Result<Selection, ViewError> {
+    let (mut events, mut scanned) = (Vec::new(), 0);
+    scan::visit(
+        view,
+        &key::table(Table::Event),
+        Some(&key::event(cursor)),
+        &mut |key, value| {
+            if events.len() >= limit || scanned == SCANNED_MAX {
+                return Ok(ControlFlow::Break(()));
+            }
+            let event = <Event as Record>::decode(key, value)?;
+            (cursor, scanned) = (event.sequence, scanned + 1);
+            events.extend(Some(event).filter(&is_wanted));
+            Ok(ControlFlow::Continue(()))
+        },
+    )?;
+    Ok(Selection { events, cursor })
+}
+
+/// Returns once this node has an event after the sequence `cursor`, or at `deadline`.
+#[allow(clippy::disallowed_types, reason = "the deadline is handed through")]
+pub async fn wait(log: &dyn MetadataLog, cursor: u64, deadline: std::time::Instant) {
+    while let Ok((last, applied)) = log::read(log, |view| Ok((chain(view)?.last, view.applied())))
+        && last <= cursor
+        && log
+            .wait_applied(LogIndex(applied.0 + 1), deadline)
+            .await
+            .is_ok()
+    {}
 }
 
 /// The hash that `event` must have after an event with the hash `previous`.

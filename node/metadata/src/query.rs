@@ -16,6 +16,7 @@ use crate::record::{
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
+pub mod browse;
 mod content;
 mod copies;
 mod explain;

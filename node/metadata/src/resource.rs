@@ -40,6 +40,8 @@ pub trait Kind {
     const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
     /// Whether backups contain it.
     const IN_BACKUPS: bool = true;
+    /// Progress that the cluster notes for itself: writing it makes no event and leaves [`revision`] as it is.
+    const IS_BOOKKEEPING: bool = false;
 
     /// Runs before a resource is proposed.
     fn validate(_name: &str, _body: &Self::Body) -> Result<(), Invalid> {
@@ -107,6 +109,7 @@ pub fn put_command<K: Kind>(
         summary: K::summary(&K::redact(body)),
         in_backups: K::IN_BACKUPS,
         feature_level: K::FEATURE_LEVEL,
+        is_bookkeeping: K::IS_BOOKKEEPING,
     })
 }
 
@@ -116,6 +119,7 @@ pub fn delete<K: Kind>(name: &str, expected: Option<LogIndex>) -> Command {
         kind: K::NAME.to_owned(),
         name: name.to_owned(),
         expected,
+        is_bookkeeping: K::IS_BOOKKEEPING,
     })
 }
 

@@ -237,7 +237,8 @@ impl Registry {
         matches!(answer, Ok(Err(PeerError::Absent { .. })))
     }
 
-    pub(crate) fn require_writable(&self) -> Result<()> {
+    /// Refuses while the registry is read-only.
+    pub fn require_writable(&self) -> Result<()> {
         if self.options.read_only {
             Err(RegistryError::ReadOnly)
         } else {
@@ -263,7 +264,8 @@ impl Registry {
         Ok(Ok(Found { blob, is_ending }))
     }
 
-    pub(crate) fn require_deletes(&self) -> Result<()> {
+    /// Refuses while clients may not delete.
+    pub fn require_deletes(&self) -> Result<()> {
         self.require_writable()?;
         if self.options.deletes_enabled {
             Ok(())

@@ -118,6 +118,19 @@ pub struct Caller {
     pub seen: SeenState,
 }
 
+impl Caller {
+    /// An anonymous caller at the configured read level.
+    pub fn until(deadline: Instant) -> Caller {
+        Caller {
+            subject: String::new(),
+            min_revision: None,
+            wish: None,
+            deadline,
+            seen: SeenState::default(),
+        }
+    }
+}
+
 /// An answer and the log index of the state it saw, or made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen<T> {

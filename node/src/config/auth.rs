@@ -148,6 +148,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         admin_password_file: file(&auth.admin_password_file),
         certificate_login: raw.tls.client_certificate_login,
         ldap: ldap(&raw.ldap)?,
+        sso: super::web::sso(raw)?,
+        session_lifetime: Duration::from_millis(raw.ui.session_lifetime_ms),
         token_server: token_server(&raw.token_server)?,
     };
     if options.token_server.is_some() && auth.challenge == Challenge::Basic {

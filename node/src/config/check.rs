@@ -85,6 +85,7 @@ impl TryFrom<RawConfig> for Config {
         check_external_url(&raw.http.external_url)?;
         check_times(&raw)?;
         raw.telemetry.check()?;
+        super::web::check(&raw)?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
         let prefetch = edge::check(&raw)?;

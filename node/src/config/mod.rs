@@ -16,6 +16,7 @@ mod telemetry;
 mod tests;
 mod tls;
 mod values;
+mod web;
 
 pub use self::tls::{AcmeChallenge, AcmeSection, TlsSection};
 pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
@@ -30,6 +31,7 @@ pub use sections::{
     RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
 };
 pub use telemetry::{AccessLog, LogFormat, TelemetrySection};
+pub use web::{OidcSection, UiSection};
 
 use metadata::profile::NodeProfile;
 
@@ -61,6 +63,15 @@ pub struct Config {
 }
 
 impl Config {
+    /// The scheme and host under which clients know the registry, as far as this node can tell.
+    pub fn origin(&self) -> String {
+        match self.raw.http.external_url.trim_end_matches('/') {
+            "" if self.tls.is_some() => format!("https://{}", self.http_advertise),
+            "" => format!("http://{}", self.http_advertise),
+            origin => origin.to_owned(),
+        }
+    }
+
     /// What this node tells the others of itself.
     pub fn profile(&self) -> NodeProfile {
         let node = &self.raw.node;

@@ -28,6 +28,10 @@ pub struct RawConfig {
     pub auth: AuthSection,
     /// Users in a directory.
     pub ldap: LdapSection,
+    /// Single sign-on.
+    pub oidc: super::web::OidcSection,
+    /// The web UI.
+    pub ui: super::web::UiSection,
     /// Tokens from another server.
     pub token_server: TokenServerSection,
     /// The services that other nodes and `clusterctl` speak to.
@@ -122,6 +126,9 @@ pub struct HttpSection {
     /// Addresses or CIDR ranges of proxies whose `X-Forwarded-For` names the client.
     #[serde(deserialize_with = "values::list")]
     pub trusted_proxies: Vec<String>,
+    /// Origins whose pages may call `/v2/` and `/api/`, or `*`.
+    #[serde(deserialize_with = "values::list")]
+    pub cors_origins: Vec<String>,
 }
 
 impl Default for HttpSection {
@@ -132,6 +139,7 @@ impl Default for HttpSection {
             absolute_urls: false,
             external_url: String::new(),
             trusted_proxies: Vec::new(),
+            cors_origins: Vec::new(),
         }
     }
 }

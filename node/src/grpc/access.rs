@@ -36,13 +36,11 @@ pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> AccessServer<AccessS
 }
 
 pub(super) fn changed(outcome: admin::Result<Change>) -> Reply<wire::AccessChange> {
-    let change = outcome.map_err(of_admin)?;
-    Ok(Response::new(wire::AccessChange {
-        revision: change.revision.0,
-        changed: change.changed as u64,
-        unconfirmed_nodes: change.unconfirmed.iter().map(|node| node.0).collect(),
-        warnings: change.warnings,
-    }))
+    reply(outcome.map(Into::into))
+}
+
+pub(super) fn reply<T>(outcome: admin::Result<T>) -> Reply<T> {
+    outcome.map(Response::new).map_err(of_admin)
 }
 
 impl AccessService {

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::admin::gc::replies::{candidate, deleted_manifest, round_reply, status_reply};
 use consensus::RaftNode;
 use metadata::entry::OPERATOR;
-use metadata::ids::{LogIndex, LogTime};
-use metadata::query::{DeletedManifest, Due, DueStep};
+use metadata::ids::LogIndex;
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
 use proto::admin::gc_server::{Gc, GcServer};
 use registry::Registry;
-use registry::gc::{Candidate, GcError, GcRound, GcStatus, Local};
+use registry::gc::GcError;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use trust::Dialer;
 
@@ -23,6 +24,8 @@ use super::status;
 
 /// A round on the leader may scan every manifest.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
+/// Marks a round whose audit event the forwarding node records, under its user's name.
+const AUDITED: &str = "argosy-audited";
 /// Largest and usual page of a list.
 const PAGE: usize = 1_000;
 
@@ -47,14 +50,23 @@ impl GcFront {
     pub fn into_service(self) -> GcServer<GcFront> {
         GcServer::new(self)
     }
+}
 
-    /// Asks the leader for a round, so that an operator may ask any node.
-    async fn run_on_leader(&self) -> Result<Response<wire::GcRunReply>, Status> {
-        let channel = admin::leader_channel(&self.raft, &self.dialer).await?;
-        let mut request = Request::new(wire::GcRunRequest {});
-        admin::mark_passed_on(&mut request, ROUND_TIME);
-        GcClient::new(channel).run(request).await
+/// Asks the leader for a round, so that an operator may ask any node.
+pub(super) async fn run_on_leader(
+    raft: &RaftNode,
+    dialer: &Dialer,
+    is_audited: bool,
+) -> Result<Response<wire::GcRunReply>, Status> {
+    let channel = admin::leader_channel(raft, dialer).await?;
+    let mut request = Request::new(wire::GcRunRequest {});
+    if is_audited {
+        request
+            .metadata_mut()
+            .insert(AUDITED, MetadataValue::from_static("1"));
     }
+    admin::mark_passed_on(&mut request, ROUND_TIME);
+    GcClient::new(channel).run(request).await
 }
 
 fn failed(error: GcError) -> Status {
@@ -105,13 +117,17 @@ impl Gc for GcFront {
         let was_passed_on = request.metadata().contains_key(PASSED_ON);
         match self.registry.gc_run().await {
             Ok(round) => {
-                Auditor::of(&request).record("gc.run", "", "").await;
+                if !request.metadata().contains_key(AUDITED) {
+                    Auditor::of(&request).record("gc.run", "", "").await;
+                }
                 Ok(Response::new(wire::GcRunReply {
                     round: Some(round_reply(round)),
                     node_id: self.raft.status().node.0,
                 }))
             }
-            Err(GcError::NotLeader) if !was_passed_on => self.run_on_leader().await,
+            Err(GcError::NotLeader) if !was_passed_on => {
+                run_on_leader(&self.raft, &self.dialer, false).await
+            }
             Err(error) => Err(failed(error)),
         }
     }
@@ -229,158 +245,5 @@ impl Gc for GcFront {
         let restored = self.registry.restore_manifest(&name, &digest, OPERATOR);
         let tags = texts(&restored.await.map_err(failed)?);
         Ok(Response::new(wire::RestoreManifestReply { tags }))
-    }
-}
-
-fn status_reply(status: GcStatus) -> wire::GcStatusReply {
-    let heads = &status.cluster.heads;
-    let since = |head: Option<LogTime>| head.map(|since| since.0);
-    let collected = &status.cluster.collected;
-    let options = &status.options;
-    let local: Local = status.local;
-    let (last_round_age_ms, last_round) = match local.last_round {
-        Some((age, round)) => (
-            u64::try_from(age.as_millis()).ok(),
-            Some(round_reply(round)),
-        ),
-        None => (None, None),
-    };
-    wire::GcStatusReply {
-        epoch: status.cluster.epoch,
-        now_ms: status.now.0,
-        limits: Some(wire::GcLimits {
-            grace_ms: options.grace_ms,
-            condemn_delay_ms: options.condemn_delay_ms,
-            quarantine_ms: options.quarantine_ms,
-            undelete_ms: options.undelete_ms,
-        }),
-        collected: Some(wire::GcTotals {
-            links: collected.links,
-            blobs: collected.blobs,
-            blob_bytes: collected.blob_bytes,
-            copy_bytes: collected.copy_bytes,
-            manifests: collected.manifests,
-            repositories: collected.repositories,
-        }),
-        waiting: Some(wire::GcWaiting {
-            deleted_manifests_since_ms: since(heads.deleted_manifests),
-            unreferenced_links_since_ms: since(heads.unreferenced_links),
-            unlinked_blobs_since_ms: since(heads.unlinked_blobs),
-            condemned_blobs_since_ms: since(heads.condemned_blobs),
-            empty_repositories_since_ms: since(heads.empty_repositories),
-        }),
-        deleted_manifests: status.cluster.deleted_manifests,
-        deleted_manifest_bytes: status.cluster.deleted_manifest_bytes,
-        node_id: local.node.0,
-        is_leader: local.is_leader,
-        is_automatic: options.is_automatic,
-        last_round,
-        last_round_age_ms,
-        rounds: local.rounds,
-        busy_rounds: local.busy_rounds,
-        verifying_manifests: local.verifying_manifests,
-        sweep: Some(wire::GcSweep {
-            removed_blobs: local.removed_blobs,
-            removed_bytes: local.removed_bytes,
-            walks: local.walks,
-            trash_files: local.trash.files,
-            trash_bytes: local.trash.bytes,
-        }),
-        paused_reason: status.cluster.paused,
-    }
-}
-
-fn round_reply(round: GcRound) -> wire::GcRound {
-    wire::GcRound {
-        collected_manifests: round.collected_manifests,
-        purged_manifests: round.purged_manifests,
-        removed_links: round.removed_links,
-        condemned_blobs: round.condemned_blobs,
-        deleted_blobs: round.deleted_blobs,
-        blob_bytes: round.blob_bytes,
-        copy_bytes: round.copy_bytes,
-        removed_repositories: round.removed_repositories,
-        verified_manifests: round.verified_manifests,
-        unverified_blobs: round.unverified_blobs,
-        held_blobs: round.held_blobs,
-        kept_for_backup: round.kept_for_backup,
-        is_more_due: round.is_more_due,
-        disagreement: round.disagreement,
-    }
-}
-
-/// What it is, what happens to it next, and why.
-fn step_words(step: DueStep) -> (&'static str, &'static str, &'static str) {
-    match step {
-        DueStep::PurgeManifest => ("deleted manifest", "purged", "deleted, can be restored"),
-        DueStep::DeleteHeldBlob => (
-            "blob",
-            "deleted",
-            "only deleted manifests name it, which can be restored",
-        ),
-        DueStep::RemoveLink => ("link", "removed", "no manifest of the repository names it"),
-        DueStep::CondemnBlob => ("unlinked blob", "condemned", "no repository links it"),
-        DueStep::DeleteBlob => (
-            "condemned blob",
-            "deleted",
-            "condemned, no repository links it",
-        ),
-        DueStep::RemoveRepository => ("repository", "removed", "it has no content"),
-    }
-}
-
-fn candidate(candidate: Candidate) -> wire::GcCandidate {
-    match candidate {
-        Candidate::Untagged { unneeded, due_at } => wire::GcCandidate {
-            kind: "manifest".to_owned(),
-            digest: unneeded.manifest.digest.to_string(),
-            repository: unneeded.repository.to_string(),
-            size_bytes: unneeded.size_bytes,
-            next_step: "deleted".to_owned(),
-            reason: match unneeded.lost_subject {
-                true => "its subject was deleted".to_owned(),
-                false => "untagged, and needed by nothing".to_owned(),
-            },
-            due_ms: due_at.0,
-            copies: 0,
-        },
-        Candidate::Due(due) => due_candidate(&due),
-    }
-}
-
-fn due_candidate(due: &Due) -> wire::GcCandidate {
-    let (kind, next_step, reason) = step_words(due.step);
-    wire::GcCandidate {
-        kind: kind.to_owned(),
-        digest: due
-            .digest
-            .map(|digest| digest.to_string())
-            .unwrap_or_default(),
-        repository: due
-            .repository
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
-        size_bytes: due.size_bytes,
-        next_step: next_step.to_owned(),
-        reason: reason.to_owned(),
-        due_ms: due.due_at.0,
-        copies: due.copies,
-    }
-}
-
-fn deleted_manifest(
-    (repository, deleted): (RepositoryName, DeletedManifest),
-    undelete_ms: u64,
-) -> wire::DeletedManifest {
-    let record = deleted.record;
-    wire::DeletedManifest {
-        repository: repository.to_string(),
-        digest: deleted.digest.to_string(),
-        media_type: record.manifest.media_type.as_str().to_owned(),
-        size_bytes: record.manifest.size_bytes,
-        tags: texts(&record.tags),
-        deleted_at_ms: record.deleted_at.0,
-        expires_at_ms: record.deleted_at.plus_ms(undelete_ms).0,
     }
 }

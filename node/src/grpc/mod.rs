@@ -6,6 +6,8 @@ mod admin;
 mod audit;
 mod backup;
 mod check;
+mod content;
+mod events;
 mod explain;
 mod follow;
 mod gc;
@@ -13,6 +15,7 @@ mod greeting;
 mod guard;
 pub(crate) mod heal;
 mod join;
+mod nodes;
 mod overview;
 mod peers;
 mod placement;
@@ -54,6 +57,8 @@ pub struct Services {
     pub admin: AdminFront,
     /// Accounts, permissions and the audit log.
     pub administration: ::admin::Admin,
+    /// Repositories and tags.
+    pub catalog: ::admin::catalog::Catalog,
     /// Air-gap snapshots.
     pub snapshots: ::admin::snapshot::Snapshots,
     /// Garbage collection.
@@ -67,6 +72,7 @@ pub struct Services {
 }
 
 /// What administration needs besides consensus.
+#[derive(Clone)]
 pub struct AdminParts {
     /// Consensus.
     pub raft: Arc<RaftNode>,
@@ -109,6 +115,8 @@ pub fn serve(
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(audit::service(administration.clone()))
+        .add_service(events::service(administration.clone()))
+        .add_service(content::service(services.catalog))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())
         .add_service(services.admin.into_service())

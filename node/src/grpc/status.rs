@@ -15,13 +15,17 @@ use trust::TrustError;
 pub(super) fn of_admin(error: AdminError) -> Status {
     let message = error.to_string();
     match error {
-        AdminError::Denied(_) => Status::permission_denied(message),
+        AdminError::Denied(_) | AdminError::Forbidden(_) | AdminError::AuthOff => {
+            Status::permission_denied(message)
+        }
+        AdminError::LoginRequired => Status::unauthenticated(message),
+        AdminError::EventsGone { .. } => Status::out_of_range(message),
         AdminError::Invalid(_) => Status::invalid_argument(message),
         AdminError::NotFound(_) => Status::not_found(message),
         AdminError::Exists(_) => Status::already_exists(message),
         AdminError::Precondition(_) => Status::failed_precondition(message),
         AdminError::Corrupt(_) => Status::data_loss(message),
-        AdminError::NoSpace(_) => Status::resource_exhausted(message),
+        AdminError::NoSpace(_) | AdminError::Throttled(_) => Status::resource_exhausted(message),
         AdminError::Conflict => Status::aborted(message),
         AdminError::Unavailable(_) => Status::unavailable(message),
         AdminError::Internal(_) => Status::internal(message),

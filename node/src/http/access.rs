@@ -270,7 +270,7 @@ impl Gate {
 
     fn is_presented(&self, credentials: &Credentials) -> bool {
         match credentials {
-            Credentials::None => false,
+            Credentials::None | Credentials::Session(_) => false,
             Credentials::Certificate(_) => self.access.options().certificate_login,
             Credentials::Basic { .. } | Credentials::Bearer(_) => true,
         }

@@ -16,10 +16,10 @@ use super::measure::Failure;
 const RETRY_AFTER_SECONDS: u64 = 1;
 
 /// An answer that is an error.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct HttpError {
     status: StatusCode,
-    errors: Vec<(ErrorCode, String, Value)>,
+    errors: Vec<(&'static str, String, Value)>,
     headers: Vec<(http::HeaderName, http::HeaderValue)>,
     /// What only the log may know.
     internal: Option<String>,
@@ -32,6 +32,15 @@ impl HttpError {
     pub(super) fn new(
         status: StatusCode,
         code: ErrorCode,
+        message: impl Into<String>,
+    ) -> HttpError {
+        HttpError::named(status, code.as_str(), message)
+    }
+
+    /// With a code that the distribution specification does not have.
+    pub(super) fn named(
+        status: StatusCode,
+        code: &'static str,
         message: impl Into<String>,
     ) -> HttpError {
         HttpError {
@@ -66,6 +75,15 @@ impl HttpError {
         self
     }
 
+    pub(super) fn code(&self) -> &'static str {
+        self.errors.first().map_or("", |(code, ..)| code)
+    }
+
+    /// What the client may read.
+    pub(super) fn message(&self) -> &str {
+        self.errors.first().map_or("", |(_, message, _)| message)
+    }
+
     pub(super) fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
     }
@@ -90,7 +108,7 @@ impl HttpError {
             .errors
             .iter()
             .map(|(code, message, detail)| {
-                let mut error = json!({ "code": code.as_str(), "message": message });
+                let mut error = json!({ "code": code, "message": message });
                 if self.status.is_server_error() {
                     error["detail"] = json!({ "request_id": request_id });
                 } else if !detail.is_null() {
@@ -106,9 +124,7 @@ impl HttpError {
     pub(super) fn into_response(self, request_id: &str) -> Response {
         let mut response = Response::new(Body::from(self.body(request_id)));
         *response.status_mut() = self.status;
-        if let Some((code, ..)) = self.errors.first() {
-            response.extensions_mut().insert(Failure(code.as_str()));
-        }
+        response.extensions_mut().insert(Failure(self.code()));
         let headers = response.headers_mut();
         headers.insert(
             CONTENT_TYPE,
@@ -298,7 +314,11 @@ fn references_unknown(digests: &[Digest]) -> HttpError {
             .iter()
             .map(|digest| {
                 let detail = json!({ "digest": digest.to_string() });
-                (ErrorCode::ManifestBlobUnknown, message.to_owned(), detail)
+                (
+                    ErrorCode::ManifestBlobUnknown.as_str(),
+                    message.to_owned(),
+                    detail,
+                )
             })
             .collect(),
         headers: Vec::new(),

@@ -6,6 +6,7 @@
 mod access;
 mod access_log;
 mod blobs;
+mod cors;
 mod error;
 mod headers;
 mod lists;
@@ -24,6 +25,7 @@ mod serve;
 mod token;
 mod trace;
 mod uploads;
+mod web;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,10 +40,12 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use oci::{ErrorCode, Route, RouteError};
 use registry::Registry;
 use runtime::Clients;
+use tokio::sync::Semaphore;
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use location::Locations;
 pub use serve::{Https, ServeOptions, serve, serve_either};
+pub use web::WebServices;
 
 use self::access::Need;
 use crate::carried::carry;
@@ -83,12 +87,17 @@ pub struct Front {
     clients: Clients,
     /// `None`: everybody may do everything.
     gate: Option<Gate>,
+    forms: Semaphore,
 }
 
 /// What the main port serves besides `/v2/`.
 pub struct Site {
     /// False when `/metrics` has a port of its own.
     pub serves_metrics: bool,
+    /// Origins whose pages may call `/v2/` and `/api/`, or `*`.
+    pub cors_origins: Vec<String>,
+    /// Behind `/api/` and `/ui/`; `None`: neither is served.
+    pub web: Option<WebServices>,
 }
 
 /// What `/readyz` and `/metrics` report.
@@ -132,6 +141,7 @@ impl Front {
             probes,
             clients,
             gate,
+            forms: Semaphore::new(token::FORMS_BYTES),
         })
     }
 
@@ -139,17 +149,29 @@ impl Front {
     pub fn router(self: Arc<Front>) -> Router {
         self.site_router(Site {
             serves_metrics: true,
+            cors_origins: Vec::new(),
+            web: None,
         })
     }
 
-    /// [`Front::router`] with more or less than the probes.
+    /// [`Front::router`] with the web UI and the REST API.
     pub fn site_router(self: Arc<Front>, site: Site) -> Router {
-        let mut router = probes::router();
+        let cors = cors::Cors::new(&site.cors_origins);
+        let web = site
+            .web
+            .map(|services| web::Web::new(self.clone(), services, cors.clone()));
+        let dispatch = async move |front: State<Arc<Front>>, request: Request<Body>| match web {
+            Some(web) if web.serves(request.uri().path()) => Box::pin(web.serve(request)).await,
+            _ => distribution(front, request).await,
+        };
+        let mut router = probes::router().fallback(dispatch);
         if site.serves_metrics {
             router = router.route("/metrics", get(probes::metrics));
         }
+        if let Some(layer) = cors.layer() {
+            router = router.layer(layer);
+        }
         router
-            .fallback(distribution)
             .layer(axum::middleware::from_fn(trace::trace))
             .with_state(self)
     }

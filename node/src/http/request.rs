@@ -15,7 +15,7 @@ use http_body::Body as _;
 use http_body_util::BodyExt;
 use metadata::ids::LogIndex;
 use oci::{ContentRange, ErrorCode, RepositoryName};
-use registry::{BodyError, BodyStream, Caller, Chunk, SeenState};
+use registry::{BodyError, BodyStream, Caller, Chunk};
 
 use super::error::HttpError;
 use super::headers::{self, ARGOSY_MIN_REVISION};
@@ -48,13 +48,7 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn new(parts: Parts, deadline: Duration) -> Head {
-        let caller = Caller {
-            subject: String::new(),
-            min_revision: None,
-            wish: None,
-            deadline: Instant::now() + deadline,
-            seen: SeenState::default(),
-        };
+        let caller = Caller::until(Instant::now() + deadline);
         Head {
             parts,
             caller,

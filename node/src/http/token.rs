@@ -9,8 +9,9 @@ use bytes::Bytes;
 use http::header::CACHE_CONTROL;
 use http::{Method, StatusCode};
 use oci::{ErrorCode, MAX_URI_BYTES, RouteError};
-use registry::{Freshness, Reservation};
+use registry::{Freshness, RegistryError};
 use serde_json::json;
+use tokio::sync::SemaphorePermit;
 
 use super::access::{self as gate, Need};
 use super::error::HttpError;
@@ -20,7 +21,9 @@ use super::{Front, lists};
 /// Under `/v2/`, which is all that many proxies forward. No route of the specification has this path.
 pub(super) const PATH: &str = "/v2/token";
 
-const FORM_MAX_BYTES: usize = 32 * 1024;
+const FORM_MAX_BYTES: u32 = 32 * 1024;
+/// For all forms and JSON bodies under way.
+pub(super) const FORMS_BYTES: usize = 8 << 20;
 
 impl Front {
     pub(super) async fn token(
@@ -63,30 +66,47 @@ impl Front {
         })?))
     }
 
+    /// Reads a whole body within the request's deadline. The permit is its memory: anybody can send such a body, and so
+    /// they have a budget of their own, which pushes do not depend on.
+    pub(super) async fn small_body(
+        &self,
+        head: &Head,
+        body: Body,
+        max_bytes: u32,
+    ) -> Result<(Bytes, SemaphorePermit<'_>), HttpError> {
+        let announced = head
+            .content_length()
+            .and_then(|length| u32::try_from(length).ok());
+        let bytes = announced.unwrap_or(max_bytes).min(max_bytes);
+        let room =
+            tokio::time::timeout_at(head.caller.deadline.into(), self.forms.acquire_many(bytes))
+                .await;
+        let room = room
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(RegistryError::Overloaded)?;
+        let read = tokio::time::timeout(
+            self.options.request_deadline,
+            axum::body::to_bytes(body, bytes as usize),
+        )
+        .await;
+        let read = read.ok().and_then(Result::ok).map(|body| (body, room));
+        read.ok_or_else(|| {
+            bad_request(format!(
+                "the body is incomplete or larger than {max_bytes} bytes"
+            ))
+        })
+    }
+
     async fn form(&self, head: &Head, body: &mut Body) -> Result<Bytes, HttpError> {
         let query = head.parts.uri.query().unwrap_or_default();
         match head.parts.method {
             _ if query.len() > MAX_URI_BYTES => Err(RouteError::UriTooLong.into()),
             Method::GET => Ok(Bytes::copy_from_slice(query.as_bytes())),
-            Method::POST => {
-                let mut reserved = Reservation::default();
-                let memory = self.registry.memory();
-                memory
-                    .grow(
-                        &mut reserved,
-                        FORM_MAX_BYTES,
-                        FORM_MAX_BYTES,
-                        head.caller.deadline,
-                    )
-                    .await?;
-                let read = axum::body::to_bytes(std::mem::take(body), FORM_MAX_BYTES);
-                let read = tokio::time::timeout(self.options.request_deadline, read).await;
-                read.ok().and_then(Result::ok).ok_or_else(|| {
-                    bad_request(format!(
-                        "the form is incomplete or larger than {FORM_MAX_BYTES} bytes"
-                    ))
-                })
-            }
+            Method::POST => Ok(self
+                .small_body(head, std::mem::take(body), FORM_MAX_BYTES)
+                .await?
+                .0),
             _ => Err(RouteError::MethodNotAllowed {
                 allow: &["GET", "POST"],
             }

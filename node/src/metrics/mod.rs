@@ -13,6 +13,7 @@ use metadata::log;
 use metadata::query;
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
+use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use storage::blob::{BlobStore, DirectoryBlobs};
 use trust::{Credentials, LiveCredentials};
@@ -45,6 +46,7 @@ impl Collector {
         consensus(&mut page, &self.raft);
         expiries(&mut page, &self.credentials.get(), self.tls.as_deref());
         collection(&mut page, &self.raft, &self.registry)?;
+        webhooks(&mut page, &self.raft)?;
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
         // A disk that fails must not take with it what tells so.
@@ -59,6 +61,35 @@ impl Collector {
         let text = TextEncoder::new().encode_to_string(&self.gather().await?);
         text.map_err(|error| error.to_string())
     }
+}
+
+fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
+    let all = log::read(raft, webhook::statuses).map_err(|error| error.to_string())?;
+    let series = |value: fn(&WebhookStatus) -> u64| {
+        all.iter().map(move |one| ([one.name.clone()], value(one)))
+    };
+    let help = "Events that a webhook has not passed yet.";
+    page.gauges(
+        "argosy_webhook_backlog_events",
+        help,
+        ["webhook"],
+        series(|one| one.backlog),
+    );
+    let help = "Failed deliveries since a webhook's last success.";
+    page.gauges(
+        "argosy_webhook_consecutive_failures",
+        help,
+        ["webhook"],
+        series(|one| one.failures),
+    );
+    let help = "Events that a webhook skipped because its backlog was full.";
+    page.counters(
+        "argosy_webhook_dropped_events_total",
+        help,
+        ["webhook"],
+        series(|one| one.dropped),
+    );
+    Ok(())
 }
 
 fn expiries(page: &mut Page, credentials: &Credentials, tls: Option<&tls::Tls>) {

@@ -188,7 +188,7 @@ impl Acme {
     async fn account(&self) -> Result<Account, TlsError> {
         let builder = match &self.options.ca_file {
             Some(path) => Account::builder_with_root(path)?,
-            None => Account::builder()?,
+            None => public_client()?,
         };
         let slot = self.vault.get(&self.account_name)?;
         if let Some(credentials) = slot
@@ -233,4 +233,23 @@ async fn failures(order: &mut Order) -> Result<String, TlsError> {
 /// A key and its chain, as they are stored.
 fn pair_of(text: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
     server::pair(pem::certificates(text)?, pem::private_key(text)?)
+}
+
+/// The library's own client needs the system's CAs, which the container image does not have.
+fn public_client() -> Result<instant_acme::AccountBuilder, TlsError> {
+    let roots = rustls::RootCertStore::from_iter(trust::web::anchors(&[]));
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let tls = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::unusable)?;
+    let tls = tls.with_root_certificates(roots).with_no_client_auth();
+    let connector = hyper_rustls::HttpsConnectorBuilder::new()
+        .with_tls_config(tls)
+        .https_only()
+        .enable_http1()
+        .build();
+    let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
+    Ok(Account::builder_with_http(Box::new(
+        client.build(connector),
+    )))
 }

@@ -15,6 +15,11 @@ static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     }
 });
 
+/// The public CAs.
+pub fn roots() -> &'static [CertificateDer<'static>] {
+    &ROOTS
+}
+
 /// The public CAs and `more`, for tonic.
 pub fn anchors(more: &[CertificateDer<'static>]) -> Vec<TrustAnchor<'static>> {
     let anchors = ROOTS

@@ -28,6 +28,29 @@ pub(super) async fn run(format: Format, from: &str) -> Result<(), CommandError> 
     Ok(())
 }
 
+/// The ID of the newest complete backup. It never guesses: not past an unreadable one, nor between two clusters.
+pub(super) async fn latest(place: &Place) -> Result<String, CommandError> {
+    let mut complete: Vec<Summary> = Vec::new();
+    for id in place.folders(BACKUPS).await? {
+        complete.extend(Summary::load(place, &id).await?);
+    }
+    complete.sort_by_key(|summary| summary.created_at_unix_ms);
+    let newest = complete.pop().ok_or_else(|| {
+        CommandError::Refused("the backup store has no complete backup".to_owned())
+    })?;
+    // A restored cluster has a new ID and continues the store, so only backups that interleave are ambiguous.
+    let mut earlier = complete
+        .iter()
+        .skip_while(|summary| summary.cluster_id != newest.cluster_id);
+    if earlier.any(|summary| summary.cluster_id != newest.cluster_id) {
+        return Err(CommandError::Refused(
+            "several clusters write to this backup store; choose an ID from `backup list`"
+                .to_owned(),
+        ));
+    }
+    Ok(newest.id)
+}
+
 type Loaded = Result<Option<Summary>, CommandError>;
 
 fn row(id: &str, summary: &Loaded) -> Vec<String> {

@@ -95,7 +95,7 @@ pub(crate) struct VerifyArguments {
 /// Which backup, and where it is.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
-    /// Backup ID.
+    /// Backup ID, or latest for the newest complete backup.
     #[arg(value_name = "ID")]
     id: String,
     /// Backup store: a directory or s3://BUCKET/PREFIX.

@@ -24,9 +24,13 @@ const BATCH: usize = 500;
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
-    arguments: RestoreArguments,
+    mut arguments: RestoreArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
+    if arguments.id.eq_ignore_ascii_case("latest") {
+        arguments.id = super::list::latest(&place).await?;
+        eprintln!("clusterctl: the latest backup is {}", arguments.id);
+    }
     let id = &verify::complete(&place, &arguments.id).await?.id;
     // The place may be one that this operator can only read.
     let claim = Claim::begin(&place, id).await;

@@ -123,6 +123,7 @@ impl Kind for Imports {
 impl Kind for StateChunks {
     type Body = SnapshotStateChunk;
     const NAME: &'static str = "snapshot-state";
+    const IS_BOOKKEEPING: bool = true;
 
     fn redact(_: SnapshotStateChunk) -> SnapshotStateChunk {
         SnapshotStateChunk::default()

@@ -194,6 +194,8 @@ fn of_content(command: &Command, response: &Response) -> Option<Event> {
 /// Lists every command, so that a new one does not compile until it is audited or declared bookkeeping.
 fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
     Some(match command {
+        Command::PutResource(c) if c.is_bookkeeping => return None,
+        Command::DeleteResource(c) if c.is_bookkeeping => return None,
         Command::PutResource(c) => put_resource(c),
         Command::DeleteResource(c) => about(&format!("{}.delete", c.kind), &c.name, ""),
         Command::RecordEvent(c) => about(&c.action, &c.target, &c.detail),

@@ -21,7 +21,7 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutResource) -> Result<Re
         body: command.body.clone(),
     };
     scope.save(key, &record);
-    Ok(changed(scope))
+    Ok(changed(scope, command.is_bookkeeping))
 }
 
 pub(super) fn delete(
@@ -32,7 +32,7 @@ pub(super) fn delete(
     load_expected(scope, &key, command.expected)?
         .ok_or(Rejection::StaleResource { current: ABSENT })?;
     scope.delete(key);
-    Ok(changed(scope))
+    Ok(changed(scope, command.is_bookkeeping))
 }
 
 fn load_expected(
@@ -50,7 +50,10 @@ fn load_expected(
     Ok(stored)
 }
 
-fn changed(scope: &mut Scope<'_, '_>) -> Response {
+fn changed(scope: &mut Scope<'_, '_>, is_bookkeeping: bool) -> Response {
+    if is_bookkeeping {
+        return Response::Done;
+    }
     let record = RevisionRecord {
         changed_at: scope.at,
     };
@@ -68,6 +71,7 @@ pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
             | Command::PutManifest(_)
             | Command::DeleteManifest(_)
             | Command::DeleteTag(_)
+            | Command::RestoreTag(_)
     );
     if is_client_write && scope.entry.subject.is_empty() && is_login_required(scope.state)? {
         return Err(Rejection::LoginRequired.into());

@@ -11,6 +11,7 @@ pub(super) fn encode_put(command: &PutResource) -> pb::PutResource {
         kind: command.kind.clone(),
         name: command.name.clone(),
         expected_revision: command.expected.map(|revision| revision.0),
+        is_bookkeeping: command.is_bookkeeping,
         body: command.body.clone(),
         summary: command.summary.clone(),
         in_backups: command.in_backups,
@@ -23,6 +24,7 @@ pub(super) fn decode_put(message: pb::PutResource) -> PutResource {
         kind: message.kind,
         name: message.name,
         expected: message.expected_revision.map(LogIndex),
+        is_bookkeeping: message.is_bookkeeping,
         body: message.body,
         summary: message.summary,
         in_backups: message.in_backups,
@@ -35,6 +37,7 @@ pub(super) fn encode_delete(command: &DeleteResource) -> pb::DeleteResource {
         kind: command.kind.clone(),
         name: command.name.clone(),
         expected_revision: command.expected.map(|revision| revision.0),
+        is_bookkeeping: command.is_bookkeeping,
     }
 }
 
@@ -43,6 +46,7 @@ pub(super) fn decode_delete(message: pb::DeleteResource) -> DeleteResource {
         kind: message.kind,
         name: message.name,
         expected: message.expected_revision.map(LogIndex),
+        is_bookkeeping: message.is_bookkeeping,
     }
 }
 

@@ -21,6 +21,8 @@ pub struct PutResource {
     pub in_backups: bool,
     /// The level that must be active.
     pub feature_level: u32,
+    /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
+    pub is_bookkeeping: bool,
 }
 
 /// The body may hold password hashes.
@@ -39,6 +41,8 @@ pub struct DeleteResource {
     pub name: String,
     /// The revision it must have; `None`: any.
     pub expected: Option<LogIndex>,
+    /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
+    pub is_bookkeeping: bool,
 }
 
 /// Records an administrative action that has no command of its own.

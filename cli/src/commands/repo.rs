@@ -1,0 +1,152 @@
+//! `clusterctl repo`.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::time::Duration;
+
+use clap::Subcommand;
+use proto::admin::{ListRepositoriesRequest, Repository, RepositoryRequest};
+use serde_json::json;
+
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+/// Each manifest is a log entry.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List repositories with their sizes. UNIQUE is the part that no other repository shares.
+    List {
+        /// Only names that contain this text.
+        search: Option<String>,
+        /// Also repositories without a manifest, which garbage collection has not removed yet.
+        #[arg(long)]
+        all: bool,
+    },
+    /// Show the contents and size of a repository.
+    Show {
+        /// Repository name.
+        repository: String,
+    },
+    /// Delete every tag and manifest of a repository. They can be restored for gc.undelete_ms. Safe to retry.
+    Delete {
+        /// Repository name.
+        repository: String,
+        /// Do not ask for confirmation on a terminal.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let mut content = client::content(endpoints).await?;
+    match command {
+        Command::List { search, all } => {
+            let mut wanted = ListRepositoriesRequest {
+                search: search.unwrap_or_default(),
+                after: None,
+                all,
+            };
+            let mut repositories = Vec::new();
+            loop {
+                let page = content
+                    .list_repositories(request(wanted.clone()))
+                    .await?
+                    .into_inner();
+                repositories.extend(page.repositories);
+                let Some(next) = page.next else { break };
+                wanted.after = Some(next);
+            }
+            let columns = [
+                "NAME",
+                "TAGS",
+                "MANIFESTS",
+                "SIZE",
+                "UNIQUE",
+                "LAST PUSH (UTC)",
+            ];
+            output::list(format, &repositories, columns, row, |one| json!(one));
+        }
+        Command::Show { repository: name } => {
+            show(
+                format,
+                &content
+                    .get_repository(request(RepositoryRequest { name }))
+                    .await?
+                    .into_inner(),
+            );
+        }
+        Command::Delete {
+            repository: name,
+            yes,
+        } => {
+            let wanted = RepositoryRequest { name };
+            if !yes && std::io::stdin().is_terminal() {
+                confirm(
+                    content
+                        .get_repository(request(wanted.clone()))
+                        .await?
+                        .get_ref(),
+                )?;
+            }
+            let mut call = request(wanted.clone());
+            call.set_timeout(DELETE_TIMEOUT);
+            let deleted = content.delete_repository(call).await?.into_inner();
+            match format {
+                Format::Json => println!("{:#}", json!(deleted)),
+                Format::Table => println!(
+                    "deleted {} manifests of {}; garbage collection frees the space once they can no longer be restored",
+                    deleted.deleted_manifests, wanted.name
+                ),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn row(one: &Repository) -> [String; 6] {
+    [
+        one.name.clone(),
+        one.tags.to_string(),
+        one.manifests.to_string(),
+        output::size(one.total_bytes),
+        output::size(one.unique_bytes),
+        one.pushed_unix_ms.map_or("-".to_owned(), output::moment),
+    ]
+}
+
+fn show(format: Format, one: &Repository) {
+    if format == Format::Json {
+        return println!("{:#}", json!(one));
+    }
+    let [name, tags, manifests, size, unique, pushed] = row(one);
+    println!("name:       {name}\ntags:       {tags}");
+    println!(
+        "manifests:  {manifests}, and {} deleted that can be restored",
+        one.deleted_manifests
+    );
+    println!(
+        "blobs:      {}\nsize:       {size}\nunique:     {unique}\nlast push:  {pushed}",
+        one.blobs
+    );
+}
+
+fn confirm(one: &Repository) -> Result<(), CommandError> {
+    eprint!(
+        "delete {} tags and {} manifests of {}? [y/N] ",
+        one.tags, one.manifests, one.name
+    );
+    let mut answer = String::new();
+    let read = std::io::stderr()
+        .flush()
+        .and_then(|()| std::io::stdin().read_line(&mut answer));
+    if read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(CommandError::Refused("nothing was deleted".to_owned()))
+    }
+}

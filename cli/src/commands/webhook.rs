@@ -1,0 +1,165 @@
+//! `clusterctl webhook`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use proto::admin::{AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, WebhookStatus};
+use serde_json::json;
+
+use super::access::{read_input, report};
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+const FILE_MAX_BYTES: u64 = 64 << 10;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Post events to a URL from now on, and print the secret that signs them.
+    Add(Add),
+    /// List webhooks with their backlog and last error.
+    List,
+    /// Remove a webhook. Events that it has not been sent are dropped.
+    Remove {
+        /// Webhook name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Add {
+    /// Webhook name.
+    name: String,
+    /// An http or https URL.
+    url: String,
+    /// The envelope of Docker's registry, or CloudEvents.
+    #[arg(long, default_value = "docker", value_parser = ["docker", "cloudevents"], ignore_case = true)]
+    format: String,
+    /// Only these actions, such as manifest.push or '*'. The default is 'manifest.*' and 'tag.*'.
+    #[arg(long = "action", value_name = "PATTERN", value_delimiter = ',')]
+    actions: Vec<String>,
+    /// Only these repositories, such as 'team/*'.
+    #[arg(long = "repos", value_name = "PATTERN", value_delimiter = ',')]
+    repositories: Vec<String>,
+    /// A header to send, as 'Name: value'. It is stored encrypted.
+    #[arg(long = "header", value_name = "HEADER")]
+    headers: Vec<String>,
+    /// A file of such headers, one a line, or - for standard input.
+    #[arg(long, value_name = "FILE")]
+    header_file: Option<PathBuf>,
+    /// A PEM file with the endpoint's CA.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// While the endpoint fails, keep this many events and drop older ones.
+    #[arg(long, value_name = "COUNT", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    max_backlog: u64,
+    /// Change an existing webhook. It keeps its secret and its backlog, and retries at once.
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let mut events = client::events(endpoints).await?;
+    match command {
+        Command::Add(add) => {
+            let name = add.name.clone();
+            let secret = events
+                .add_webhook(request(add.into_request()?))
+                .await?
+                .into_inner()
+                .secret;
+            match format {
+                Format::Json => println!(
+                    "{:#}",
+                    json!({ "name": name, "secret": Some(&secret).filter(|text| !text.is_empty()) })
+                ),
+                Format::Table if secret.is_empty() => {
+                    println!("changed webhook {name}; it keeps its secret")
+                }
+                Format::Table => {
+                    eprintln!("added webhook {name}; its signing secret is shown only this once:");
+                    println!("{secret}");
+                }
+            }
+        }
+        Command::List => {
+            let webhooks = events
+                .list_webhooks(request(ListWebhooksRequest {}))
+                .await?
+                .into_inner()
+                .webhooks;
+            let columns = [
+                "NAME",
+                "URL",
+                "FORMAT",
+                "DELIVERED",
+                "BACKLOG",
+                "DROPPED",
+                "STATE",
+            ];
+            output::list(format, &webhooks, columns, row, |one| json!(one));
+        }
+        Command::Remove { name } => {
+            let done = format!("removed webhook {name}");
+            report(
+                format,
+                events
+                    .remove_webhook(request(RemoveWebhookRequest { name }))
+                    .await?,
+                &done,
+            );
+        }
+    }
+    Ok(())
+}
+
+impl Add {
+    fn into_request(mut self) -> Result<AddWebhookRequest, CommandError> {
+        let text = |path: Option<PathBuf>| {
+            let bytes = path
+                .map(|path| read_input(&path, FILE_MAX_BYTES))
+                .transpose()?
+                .unwrap_or_default();
+            Ok::<_, CommandError>(
+                String::from_utf8_lossy(&bytes)
+                    .trim_start_matches('\u{feff}')
+                    .to_owned(),
+            )
+        };
+        self.headers.extend(
+            text(self.header_file)?
+                .lines()
+                .filter(|line| !line.trim().is_empty())
+                .map(str::to_owned),
+        );
+        Ok(AddWebhookRequest {
+            name: self.name,
+            url: self.url,
+            format: self.format,
+            actions: self.actions,
+            repositories: self.repositories,
+            headers: self.headers,
+            ca_pem: text(self.ca_file)?,
+            max_backlog: self.max_backlog,
+            replace: self.replace,
+        })
+    }
+}
+
+fn row(one: &WebhookStatus) -> [String; 7] {
+    [
+        one.name.clone(),
+        one.url.clone(),
+        one.format.clone(),
+        one.delivered.to_string(),
+        one.backlog.to_string(),
+        one.dropped.to_string(),
+        match one.failures {
+            0 => "ok".to_owned(),
+            failures => format!("failed {failures} times: {}", one.last_error),
+        },
+    ]
+}

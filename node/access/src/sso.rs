@@ -1,0 +1,246 @@
+//! Single sign-on: OIDC's authorization code flow with PKCE. Nodes keep no state, so any of them can finish a login.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use proto::resource::OidcTrust;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, RequestBuilder};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use crate::authenticate::Access;
+use crate::error::AccessError;
+use crate::login::{Login, Proof};
+use crate::oidc::{self, claim};
+use crate::options::SsoOptions;
+use crate::session::Session;
+use crate::subject::{Name, Subject};
+
+/// One login. Only the browser that started it has its seed, from which the state, nonce and verifier follow.
+pub struct SsoAttempt {
+    /// Random.
+    pub seed: String,
+    /// Where the provider sends the browser back to.
+    pub redirect_uri: String,
+}
+
+impl SsoAttempt {
+    /// With a new seed.
+    pub fn new(redirect_uri: String) -> SsoAttempt {
+        SsoAttempt {
+            seed: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
+            redirect_uri,
+        }
+    }
+
+    fn derive(&self, purpose: &str) -> String {
+        hash(&format!("{purpose}:{}", self.seed))
+    }
+}
+
+impl SsoOptions {
+    /// Whether the URL is `https`, or `http` on loopback.
+    pub fn is_issuer(url: &str) -> bool {
+        oidc::secure_url(url).is_ok()
+    }
+}
+
+fn hash(text: &str) -> String {
+    URL_SAFE_NO_PAD.encode(Sha256::digest(text))
+}
+
+impl Access {
+    fn sso(&self) -> Result<&SsoOptions, AccessError> {
+        self.options
+            .sso
+            .as_ref()
+            .ok_or_else(|| AccessError::bad("single sign-on is not configured on this node"))
+    }
+
+    /// The provider's login page.
+    pub async fn sso_url(&self, attempt: &SsoAttempt) -> Result<String, AccessError> {
+        let options = self.sso()?;
+        let provider = self
+            .sources()
+            .oidc
+            .discover(&options.issuer, |_| true)
+            .await?;
+        let mut url = oidc::endpoint(&provider.metadata, "authorization_endpoint")
+            .map_err(AccessError::Unavailable)?;
+        let scopes = options
+            .scopes
+            .iter()
+            .map(String::as_str)
+            .filter(|scope| *scope != "openid");
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &options.client_id),
+            ("redirect_uri", &attempt.redirect_uri),
+            (
+                "scope",
+                &["openid"]
+                    .into_iter()
+                    .chain(scopes)
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            ),
+            ("state", &attempt.derive("state")),
+            ("nonce", &attempt.derive("nonce")),
+            ("code_challenge", &hash(&attempt.derive("verifier"))),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(url.into())
+    }
+
+    /// Redeems the code that the browser brought back.
+    pub async fn sso_finish(
+        &self,
+        attempt: &SsoAttempt,
+        state: &str,
+        code: &str,
+    ) -> Result<Session, AccessError> {
+        if state != attempt.derive("state") {
+            return Err(AccessError::bad(
+                "the login was not started in this browser",
+            ));
+        }
+        let (options, claims) = (self.sso()?, self.redeem(attempt, code).await?);
+        let name = claim(&claims, &options.user_claim).and_then(Value::as_str);
+        let name = name.ok_or_else(|| {
+            AccessError::bad(format!("the provider sent no claim {}", options.user_claim))
+        })?;
+        // Some providers send the flag as text.
+        if options.user_claim == "email"
+            && (claims["email_verified"] == false || claims["email_verified"] == "false")
+        {
+            return Err(AccessError::bad(
+                "the provider has not verified the email address",
+            ));
+        }
+        let groups = match claim(&claims, &options.groups_claim) {
+            Some(Value::Array(groups)) => groups.iter().collect(),
+            other => Vec::from_iter(other),
+        };
+        let groups: Vec<Name> = groups
+            .into_iter()
+            .filter_map(|group| Name::group(group.as_str()?).ok())
+            .collect();
+        let (name, sources) = (
+            Name::account(name).map_err(AccessError::bad)?,
+            self.sources(),
+        );
+        let is_in_file = sources
+            .htpasswd
+            .as_ref()
+            .is_some_and(|file| file.users.contains_key(&name));
+        let subject = Subject::User(name);
+        if is_in_file || metadata::log::read(&*self.log, |view| subject.created(view))?.is_some() {
+            return Err(AccessError::bad(format!(
+                "{subject} is a local user, who logs in with a password"
+            )));
+        }
+        let login = Login {
+            groups: self.groups_with_grants(&groups)?,
+            ..Login::new(subject, Proof::Oidc)
+        };
+        self.admit(rand::random(), &sources, login, 0)
+    }
+
+    /// The claims of the ID token, completed from the UserInfo endpoint.
+    async fn redeem(&self, attempt: &SsoAttempt, code: &str) -> Result<Value, AccessError> {
+        let (options, sources) = (self.sso()?, self.sources());
+        let metadata = &sources
+            .oidc
+            .discover(&options.issuer, |_| true)
+            .await?
+            .metadata;
+        let client = sources.oidc.client().map_err(AccessError::Unavailable)?;
+        let request = token_request(
+            &client,
+            metadata,
+            options,
+            sources.client_secret.as_deref(),
+            attempt,
+            code,
+        )?;
+        let tokens = oidc::json(request).await.map_err(AccessError::bad)?;
+        let trust = OidcTrust {
+            issuer: options.issuer.clone(),
+            audience: options.client_id.clone(),
+            ..OidcTrust::default()
+        };
+        let mut claims = sources
+            .oidc
+            .claims(&trust, tokens["id_token"].as_str().unwrap_or_default())
+            .await?;
+        if claims["nonce"] != attempt.derive("nonce")
+            || claims
+                .get("azp")
+                .is_some_and(|party| *party != options.client_id)
+        {
+            return Err(AccessError::bad("the ID token belongs to another login"));
+        }
+        let is_incomplete = [&options.user_claim, &options.groups_claim]
+            .iter()
+            .any(|name| claim(&claims, name).is_none());
+        if let (true, Ok(url), Some(token)) = (
+            is_incomplete,
+            oidc::endpoint(metadata, "userinfo_endpoint"),
+            tokens["access_token"].as_str(),
+        ) {
+            match oidc::json(client.get(url).bearer_auth(token)).await {
+                Ok(Value::Object(mut more)) if more.get("sub") == claims.get("sub") => {
+                    more.extend(claims.as_object().cloned().unwrap_or_default());
+                    claims = more.into();
+                }
+                Ok(_) => {
+                    return Err(AccessError::bad(
+                        "the provider's UserInfo is about another user",
+                    ));
+                }
+                Err(error) => tracing::warn!(error, "failed to read OIDC UserInfo"),
+            }
+        }
+        Ok(claims)
+    }
+}
+
+fn token_request(
+    client: &Client,
+    metadata: &Value,
+    options: &SsoOptions,
+    client_secret: Option<&str>,
+    attempt: &SsoAttempt,
+    code: &str,
+) -> Result<RequestBuilder, AccessError> {
+    let url = oidc::endpoint(metadata, "token_endpoint").map_err(AccessError::Unavailable)?;
+    let mut request = client
+        .post(url)
+        .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let verifier = attempt.derive("verifier");
+    let mut fields = vec![
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("redirect_uri", &attempt.redirect_uri),
+        ("code_verifier", &verifier),
+    ];
+    let methods = metadata["token_endpoint_auth_methods_supported"].as_array();
+    match client_secret {
+        Some(secret)
+            if methods.is_none_or(|methods| methods.contains(&"client_secret_basic".into())) =>
+        {
+            let encoded =
+                |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
+            request = request.basic_auth(encoded(&options.client_id), Some(encoded(secret)));
+        }
+        Some(secret) => fields.extend([
+            ("client_id", options.client_id.as_str()),
+            ("client_secret", secret),
+        ]),
+        None => fields.push(("client_id", &options.client_id)),
+    }
+    let form = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish();
+    Ok(request.body(form))
+}

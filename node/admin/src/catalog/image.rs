@@ -1,0 +1,279 @@
+//! One image, index, chart or other artifact in detail.
+
+use std::collections::BTreeMap;
+
+use access::Role;
+use futures::TryStreamExt as _;
+use metadata::query::{self, browse};
+use metadata::view::MetadataView;
+use oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
+use proto::admin::ImageSummary;
+use registry::Caller;
+use serde::Serialize;
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::Catalog;
+use super::config::{self, Chart, ImageConfig};
+use super::summary::{self, HELM_CONFIG, IMAGE_CONFIGS, Loaded, Manifests};
+use crate::{AdminError, Principal, Result, deadline};
+
+const CONFIG_MAX_BYTES: u64 = 256 << 10;
+/// Of tags, platforms and attachments.
+const LISTED_MAX: usize = 100;
+const LAYERS_MAX: usize = 1000;
+
+/// A manifest and what belongs to it. One of more than 512 KiB has only its digest, type and tags here.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct Image {
+    /// Of the manifest.
+    pub digest: String,
+    /// The same.
+    pub media_type: String,
+    /// Empty for a plain image or index.
+    pub artifact_type: String,
+    /// Its kind and size.
+    pub summary: Option<ImageSummary>,
+    /// The first 100 tags that point to it.
+    pub tags: Vec<String>,
+    /// The manifest that it refers to.
+    pub subject: Option<String>,
+    /// Of the manifest.
+    pub annotations: BTreeMap<String, String>,
+    /// The first 100 manifests of an index.
+    pub platforms: Vec<Platform>,
+    /// The first 1000.
+    pub layers: Vec<Layer>,
+    /// Of an image, if its config has at most 256 KiB and can be read now.
+    pub config: Option<ImageConfig>,
+    /// The same of a Helm chart.
+    pub chart: Option<Chart>,
+    /// The first 100 signatures, SBOMs and other referrers. They are not verified.
+    pub attachments: Vec<Attachment>,
+    /// As it was pushed; `/v2/` serves it.
+    #[serde(skip)]
+    pub manifest: String,
+}
+
+/// A manifest of an index.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Platform {
+    /// Such as `linux/amd64`; empty if the index names none.
+    pub name: String,
+    /// Of the manifest.
+    pub digest: String,
+    /// Absent if the repository lacks it.
+    pub size_bytes: Option<u64>,
+}
+
+/// A layer or file.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Layer {
+    /// Of the blob.
+    pub digest: String,
+    /// The same.
+    pub media_type: String,
+    /// Compressed.
+    pub size_bytes: u64,
+    /// The build step that made it, or its file name.
+    pub description: String,
+}
+
+/// A manifest about another one.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Attachment {
+    /// Of that manifest.
+    pub digest: String,
+    /// `signature`, `sbom`, `attestation` or `artifact`.
+    pub kind: &'static str,
+    /// Its artifact type, or the type of its first layer.
+    pub media_type: String,
+    /// Of its blobs.
+    pub size_bytes: u64,
+}
+
+impl Catalog {
+    /// `reference` is a tag or a digest.
+    pub async fn image(&self, principal: &Principal, name: &str, reference: &str) -> Result<Image> {
+        let (name, reference) = (RepositoryName::parse(name)?, Reference::parse(reference)?);
+        principal.require(&name, Role::Pull)?;
+        let repository = name.clone();
+        let (mut image, config) = self
+            .read(principal, move |view| {
+                describe(view, &repository, &reference)
+            })
+            .await?;
+        let is_readable = |config: &Descriptor| {
+            let media_type = config.media_type.as_str();
+            (media_type == HELM_CONFIG || IMAGE_CONFIGS.contains(&media_type))
+                && config.size_bytes <= CONFIG_MAX_BYTES
+        };
+        // The rest is worth showing while the config's holders are down.
+        if let Some(config) = config.filter(is_readable)
+            && let Ok(Some(json)) =
+                tokio::time::timeout(crate::TIMEOUT, self.json(&name, &config)).await
+        {
+            if config.media_type.as_str() == HELM_CONFIG {
+                image.chart = Some(Chart::of(&json));
+            } else {
+                image
+                    .layers
+                    .iter_mut()
+                    .zip(config::steps(&json))
+                    .for_each(|(layer, step)| layer.description = step);
+                image.config = Some(ImageConfig::of(&json));
+            }
+        }
+        Ok(image)
+    }
+
+    async fn json(&self, name: &RepositoryName, blob: &Descriptor) -> Option<Value> {
+        let opened = self
+            .registry
+            .open_blob(&Caller::until(deadline()), name, &blob.digest)
+            .await;
+        let pieces: Vec<_> = opened
+            .ok()?
+            .value
+            .stream(0, blob.size_bytes)
+            .map_ok(Vec::from)
+            .try_collect()
+            .await
+            .ok()?;
+        serde_json::from_slice(&pieces.concat()).ok()
+    }
+}
+
+/// Everything that the state knows, and the config to read.
+fn describe(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    reference: &Reference,
+) -> Result<(Image, Option<Descriptor>)> {
+    let unknown = || AdminError::NotFound(format!("the image {reference} of {name}"));
+    let digest = match reference {
+        Reference::Digest(digest) => *digest,
+        Reference::Tag(tag) => query::tag(view, name, tag)?.ok_or_else(unknown)?.digest,
+    };
+    let record = query::manifest(view, name, &digest)?.ok_or_else(unknown)?;
+    let mut manifests = Manifests::new(view, name);
+    let mut image = Image {
+        digest: digest.to_string(),
+        media_type: record.media_type.as_str().to_owned(),
+        tags: browse::tags_of(view, name, &digest, LISTED_MAX)?
+            .iter()
+            .map(Tag::to_string)
+            .collect(),
+        subject: record.subject.map(|subject| subject.to_string()),
+        ..Image::default()
+    };
+    let Loaded::Parsed(manifest, body) = manifests.load(&digest)? else {
+        return Ok((image, None));
+    };
+    image.summary = manifests.summary(&digest)?;
+    let artifact_type = manifest
+        .artifact_type()
+        .map(|media_type| media_type.as_str());
+    image.artifact_type = artifact_type
+        .filter(|text| !IMAGE_CONFIGS.contains(text))
+        .unwrap_or_default()
+        .to_owned();
+    image.annotations = manifest.annotations().clone();
+    image.manifest = String::from_utf8_lossy(&body).into_owned();
+    image.layers = manifest
+        .layers()
+        .iter()
+        .take(LAYERS_MAX)
+        .map(layer)
+        .collect();
+    for child in manifest
+        .manifests()
+        .filter(|child| !is_attestation(child))
+        .take(LISTED_MAX)
+    {
+        image.platforms.push(Platform {
+            name: summary::platform(child).unwrap_or_default(),
+            digest: child.digest.to_string(),
+            size_bytes: manifests
+                .summary(&child.digest)?
+                .map(|summary| summary.size_bytes),
+        });
+    }
+    image.attachments = attachments(&mut manifests, &digest, &manifest)?;
+    Ok((image, manifest.config().cloned()))
+}
+
+fn layer(blob: &Descriptor) -> Layer {
+    Layer {
+        digest: blob.digest.to_string(),
+        media_type: blob.media_type.as_str().to_owned(),
+        size_bytes: blob.size_bytes,
+        description: blob
+            .annotations
+            .get("org.opencontainers.image.title")
+            .cloned()
+            .unwrap_or_default(),
+    }
+}
+
+fn is_attestation(child: &Descriptor) -> bool {
+    child
+        .annotations
+        .get("vnd.docker.reference.type")
+        .is_some_and(|kind| kind == "attestation-manifest")
+}
+
+/// Referrers, cosign's tags, and BuildKit's attestations inside an index.
+fn attachments(
+    manifests: &mut Manifests<'_>,
+    digest: &Digest,
+    manifest: &Manifest,
+) -> Result<Vec<Attachment>> {
+    let (view, name) = (manifests.view, manifests.name);
+    let mut digests = Vec::new();
+    // One at a time: each comes with its annotations, which may be large.
+    while digests.len() < LISTED_MAX
+        && let Some(referrer) = query::referrers(view, name, digest, None, digests.last(), 1)?.pop()
+    {
+        digests.push(referrer.digest);
+    }
+    for suffix in ["sig", "sbom", "att"] {
+        if let Ok(tag) = Tag::parse(&format!(
+            "{}.{suffix}",
+            digest.to_string().replace(':', "-")
+        )) {
+            digests.extend(query::tag(view, name, &tag)?.map(|record| record.digest));
+        }
+    }
+    digests.extend(
+        manifest
+            .manifests()
+            .filter(|child| is_attestation(child))
+            .map(|child| child.digest),
+    );
+    let mut found: Vec<Attachment> = Vec::new();
+    for digest in digests.into_iter().take(LISTED_MAX) {
+        if let Loaded::Parsed(attached, _) = manifests.load(&digest)?
+            && found.iter().all(|known| known.digest != digest.to_string())
+        {
+            let artifact_type = attached
+                .artifact_type()
+                .filter(|media_type| !IMAGE_CONFIGS.contains(&media_type.as_str()));
+            let media_type =
+                artifact_type.or(attached.layers().first().map(|layer| &layer.media_type));
+            found.push(Attachment {
+                digest: digest.to_string(),
+                kind: summary::kind(&attached),
+                media_type: media_type
+                    .unwrap_or(attached.media_type())
+                    .as_str()
+                    .to_owned(),
+                size_bytes: attached
+                    .blobs()
+                    .map(|blob| blob.size_bytes)
+                    .fold(0, u64::saturating_add),
+            });
+        }
+    }
+    Ok(found)
+}

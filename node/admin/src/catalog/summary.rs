@@ -1,0 +1,156 @@
+//! What a manifest is and how large, within a budget of bytes to parse.
+
+use std::collections::BTreeMap;
+
+use metadata::query;
+use metadata::view::MetadataView;
+use oci::{Descriptor, Digest, Manifest, ManifestKind, MediaType, RepositoryName};
+use proto::admin::ImageSummary;
+
+use crate::Result;
+
+/// Larger manifests are listed, but not described.
+const MANIFEST_MAX_BYTES: u64 = 512 << 10;
+const BUDGET_BYTES: u64 = 32 << 20;
+/// What a lookup counts as, however small the manifest.
+const READ_COST_BYTES: u64 = 2048;
+
+pub(super) const HELM_CONFIG: &str = "application/vnd.cncf.helm.config.v1+json";
+pub(super) const IMAGE_CONFIGS: [&str; 2] = [
+    "application/vnd.oci.image.config.v1+json",
+    "application/vnd.docker.container.image.v1+json",
+];
+
+/// Reads the manifests of one repository for one request.
+pub(super) struct Manifests<'v> {
+    pub(super) view: &'v dyn MetadataView,
+    pub(super) name: &'v RepositoryName,
+    budget_bytes: u64,
+}
+
+/// The outcome of reading one manifest.
+pub(super) enum Loaded {
+    Parsed(Box<Manifest>, bytes::Bytes),
+    Absent,
+    TooLarge,
+}
+
+impl<'v> Manifests<'v> {
+    pub(super) fn new(view: &'v dyn MetadataView, name: &'v RepositoryName) -> Self {
+        Manifests {
+            view,
+            name,
+            budget_bytes: BUDGET_BYTES,
+        }
+    }
+
+    pub(super) fn load(&mut self, digest: &Digest) -> Result<Loaded> {
+        if self.budget_bytes == 0 {
+            return Ok(Loaded::TooLarge);
+        }
+        self.budget_bytes = self.budget_bytes.saturating_sub(READ_COST_BYTES);
+        let record = match query::manifest(self.view, self.name, digest)? {
+            None => return Ok(Loaded::Absent),
+            Some(record) if record.size_bytes > MANIFEST_MAX_BYTES => return Ok(Loaded::TooLarge),
+            Some(record) => record,
+        };
+        self.budget_bytes = self.budget_bytes.saturating_sub(record.size_bytes);
+        let body = query::manifest_body(self.view, self.name, digest)?.unwrap_or_default();
+        let parsed = Manifest::parse(Some(&record.media_type), &body);
+        Ok(parsed.map_or(Loaded::TooLarge, |manifest| {
+            Loaded::Parsed(Box::new(manifest), body)
+        }))
+    }
+
+    /// `None` if it is absent, or a part of it is too large to read.
+    pub(super) fn summary(&mut self, digest: &Digest) -> Result<Option<ImageSummary>> {
+        let (mut summary, mut sizes) = (None, BTreeMap::new());
+        let mut pending = vec![*digest];
+        while let Some(next) = pending.pop() {
+            let (manifest, body) = match self.load(&next)? {
+                Loaded::Parsed(manifest, body) => (manifest, body),
+                Loaded::Absent => continue,
+                Loaded::TooLarge => return Ok(None),
+            };
+            sizes.insert(next, body.len() as u64);
+            sizes.extend(manifest.blobs().map(|blob| (blob.digest, blob.size_bytes)));
+            pending.extend(
+                manifest
+                    .manifests()
+                    .map(|child| child.digest)
+                    .filter(|child| !sizes.contains_key(child)),
+            );
+            summary.get_or_insert_with(|| ImageSummary {
+                kind: kind(&manifest).to_owned(),
+                size_bytes: 0,
+                platforms: manifest.manifests().filter_map(platform).take(32).collect(),
+            });
+        }
+        let size_bytes = sizes.into_values().fold(0, u64::saturating_add);
+        Ok(summary.map(|summary| ImageSummary {
+            size_bytes,
+            ..summary
+        }))
+    }
+}
+
+/// BuildKit lists attestations under the platform `unknown/unknown`.
+pub(super) fn platform(child: &Descriptor) -> Option<String> {
+    let platform = child
+        .platform
+        .as_ref()
+        .filter(|platform| platform.os != "unknown")?;
+    Some(platform_name(
+        &platform.os,
+        &platform.architecture,
+        platform.variant.as_deref(),
+    ))
+}
+
+pub(super) fn platform_name(os: &str, architecture: &str, variant: Option<&str>) -> String {
+    let parts = [os, architecture, variant.unwrap_or_default()]
+        .into_iter()
+        .filter(|part| !part.is_empty());
+    parts
+        .collect::<Vec<_>>()
+        .join("/")
+        .chars()
+        .take(64)
+        .collect()
+}
+
+/// Tools mark what they push in different places: the artifact type, the config, a layer or a predicate annotation.
+pub(super) fn kind(manifest: &Manifest) -> &'static str {
+    if manifest.kind() == ManifestKind::Index {
+        return "index";
+    }
+    let layers = manifest.layers().iter();
+    let types = manifest
+        .artifact_type()
+        .into_iter()
+        .chain(layers.clone().map(|layer| &layer.media_type));
+    let annotations = layers
+        .flat_map(|layer| &layer.annotations)
+        .chain(manifest.annotations());
+    let predicates = annotations
+        .filter(|(key, _)| key.ends_with("predicateType") || key.ends_with("predicate-type"));
+    let predicates: Vec<&str> = predicates.map(|(_, value)| value.as_str()).collect();
+    let marks: Vec<&str> = types
+        .map(MediaType::as_str)
+        .chain(predicates.iter().copied())
+        .collect();
+    let has = |words: &[&str]| {
+        marks
+            .iter()
+            .any(|mark| words.iter().any(|word| mark.contains(word)))
+    };
+    match manifest.config().map(|config| config.media_type.as_str()) {
+        Some(HELM_CONFIG) => "chart",
+        _ if has(&["spdx", "cyclonedx", "syft"]) => "sbom",
+        _ if has(&["cosign.simplesigning", "cosign/sign/", "notary.signature"]) => "signature",
+        _ if has(&["in-toto", "dsse.envelope"]) || !predicates.is_empty() => "attestation",
+        _ if has(&["sigstore.bundle"]) => "signature",
+        Some(config) if IMAGE_CONFIGS.contains(&config) => "image",
+        _ => "artifact",
+    }
+}

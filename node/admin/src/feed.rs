@@ -1,0 +1,91 @@
+//! The event feed: the event table from a position on, oldest first.
+
+use std::time::{Duration, Instant};
+
+use access::Role;
+use metadata::event::{self, Event};
+use metadata::query;
+use metadata::resource::Invalid;
+use proto::admin::EventFeed;
+
+use crate::{Admin, AdminError, EventFilter, Principal, Result};
+
+/// Below the idle timeout of common proxies.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const PAGE_MAX: usize = 1000;
+
+impl Admin {
+    /// Up to `limit` events after the sequence `since`; 0 starts at the oldest, and `None` now. Administrators see all of
+    /// them, and others those of the repositories that they may pull.
+    pub async fn feed(
+        &self,
+        principal: &Principal,
+        filter: &EventFilter,
+        since: Option<u64>,
+        limit: usize,
+    ) -> Result<EventFeed> {
+        if let Some(session) = principal.session() {
+            session.catalog()?;
+        }
+        let is_admin = principal.authorize().is_ok();
+        let may_see = |event: &Event| {
+            // The layers of a deleted image can be pulled by whoever learns their digests.
+            let is_allowed = |name| {
+                if event.action.starts_with("blob.") {
+                    principal.require_restore(&name)
+                } else {
+                    principal.require(&name, Role::Pull)
+                }
+            };
+            is_admin
+                || event::repository(event)
+                    .map(is_allowed)
+                    .is_some_and(|allowed| allowed.is_ok())
+        };
+        self.read_unchecked(|view| {
+            let chain = event::chain(view)?;
+            let cursor = match since.unwrap_or(chain.last) {
+                0 => chain.removed,
+                since if since < chain.removed => {
+                    return Err(AdminError::EventsGone {
+                        since,
+                        oldest: chain.removed,
+                    });
+                }
+                since if since > chain.last => {
+                    return Err(Invalid(format!(
+                        "there is no event {since}: the newest is {}",
+                        chain.last
+                    ))
+                    .into());
+                }
+                since => since,
+            };
+            let mut selected = event::after(view, cursor, limit.clamp(1, PAGE_MAX), |event| {
+                filter.matches(event) && may_see(event)
+            })?;
+            for event in selected.events.iter_mut().filter(|_| !is_admin) {
+                // The source of a mount may be a repository that they cannot see.
+                event.detail.clear();
+                if !principal.is_known() {
+                    event.principal.clear();
+                }
+            }
+            Ok(EventFeed {
+                events: selected.events,
+                next: selected.cursor,
+                latest: chain.last,
+                cluster_id: query::cluster(view)?
+                    .map(|cluster| cluster.cluster_id)
+                    .unwrap_or_default(),
+            })
+        })
+        .await
+    }
+
+    /// Returns when there is an event after `since`, after `wait`, or when the node stops.
+    pub async fn wait_for_event(&self, since: u64, wait: Duration) {
+        let wait = event::wait(&*self.log, since, Instant::now() + wait.min(WAIT_MAX));
+        self.work.token().run_until_cancelled(wait).await;
+    }
+}

@@ -1,0 +1,255 @@
+//! Reads for people who look through the registry: sizes, searches, and tags with their times.
+
+use std::ops::ControlFlow;
+
+use oci::{Digest, RepositoryName, Tag};
+
+use super::{BlobRecord, ManifestRecord, TagChange, TagRecord, repository};
+use crate::codec::{self, CodecError, Record};
+use crate::ids::{LogIndex, RepositoryId, Timestamp};
+use crate::key::{self, Reader, Table};
+use crate::scan;
+use crate::view::{MetadataView, ViewError};
+
+/// What a repository holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Tags.
+    pub tags: u64,
+    /// Manifests that are not deleted.
+    pub manifests: u64,
+    /// Manifests that can be restored.
+    pub deleted_manifests: u64,
+    /// Linked blobs.
+    pub blobs: u64,
+    /// Of its manifests and blobs.
+    pub total_bytes: u64,
+    /// Without the blobs that another repository links.
+    pub unique_bytes: u64,
+    /// When the newest tag was set.
+    pub pushed_at: Option<Timestamp>,
+}
+
+/// Items, and the name after which more may follow.
+pub type Page<T> = (Vec<T>, Option<String>);
+
+/// Reads every tag, manifest and link of the repository; `None` if it is unknown.
+pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Usage>, ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(None);
+    };
+    let (mut usage, mut newest) = (Usage::default(), None::<(LogIndex, Tag)>);
+    let tags = each(view, Table::Tag, id, |key, value| {
+        let index = TagRecord::decode(key, value)?.index;
+        if newest.as_ref().is_none_or(|(newest, _)| *newest < index) {
+            newest = Some((index, codec::tag(name_of_tag(key)?)?));
+        }
+        Ok(())
+    })?;
+    let manifests = each(view, Table::Manifest, id, |key, value| {
+        usage.total_bytes += ManifestRecord::decode(key, value)?.size_bytes;
+        Ok(())
+    })?;
+    usage.unique_bytes = usage.total_bytes;
+    let blobs = each(view, Table::Link, id, |key, _| {
+        let blob = scan::load::<BlobRecord>(view, &key::blob(&digest_of(Table::Link, key)?))?;
+        let (size, links) = blob.map_or((0, 0), |blob| {
+            (
+                blob.size_bytes,
+                blob.rules.iter().map(|rule| rule.links).sum(),
+            )
+        });
+        usage.total_bytes += size;
+        usage.unique_bytes += if links == 1 { size } else { 0 };
+        Ok(())
+    })?;
+    if let Some((index, tag)) = newest {
+        usage.pushed_at = tag_set_at(view, name, &tag, index)?;
+    }
+    let deleted_manifests = each(view, Table::DeletedManifest, id, |_, _| Ok(()))?;
+    Ok(Some(Usage {
+        tags,
+        manifests,
+        deleted_manifests,
+        blobs,
+        ..usage
+    }))
+}
+
+/// Wanted repositories in name order, among those that start with one of `prefixes`. Those without a manifest are left
+/// out unless `with_empty`.
+pub fn repositories(
+    view: &dyn MetadataView,
+    prefixes: &[&str],
+    after: Option<&str>,
+    limit: usize,
+    with_empty: bool,
+    is_wanted: impl Fn(&RepositoryName) -> bool,
+) -> Result<Page<RepositoryName>, ViewError> {
+    search(
+        view,
+        &key::table(Table::Repository),
+        prefixes,
+        after,
+        limit,
+        |text, key, value| {
+            let name = RepositoryName::parse(text).map_err(|_| CodecError::Key)?;
+            if !is_wanted(&name) {
+                return Ok(None);
+            }
+            let id = crate::record::RepositoryRecord::decode(key, value)?.id;
+            let is_shown = with_empty
+                || scan::first_key(view, &key::of_repository(Table::Manifest, id))?.is_some();
+            Ok(is_shown.then_some(name))
+        },
+    )
+}
+
+/// Wanted tags in name order; `None` if the repository is unknown.
+pub fn tags(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    after: Option<&str>,
+    limit: usize,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Option<Page<(Tag, TagRecord)>>, ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(None);
+    };
+    let select = |text: &str, key: &[u8], value: &[u8]| {
+        let decode = || Ok((codec::tag(text)?, TagRecord::decode(key, value)?));
+        is_wanted(text).then(decode).transpose()
+    };
+    search(
+        view,
+        &key::of_repository(Table::Tag, id),
+        &[""],
+        after,
+        limit,
+        select,
+    )
+    .map(Some)
+}
+
+/// When the entry at `index` set the tag.
+pub fn tag_set_at(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    tag: &Tag,
+    index: LogIndex,
+) -> Result<Option<Timestamp>, ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(None);
+    };
+    let change = scan::load::<TagChange>(view, &key::tag_change(id, tag, index))?;
+    Ok(change.map(|change| change.proposed_at))
+}
+
+/// Up to `limit` tags that point to a manifest.
+pub fn tags_of(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+    limit: usize,
+) -> Result<Vec<Tag>, ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(Vec::new());
+    };
+    let prefix = key::tags_of(id, digest);
+    scan::page(view, &prefix, None, limit, |key, _| {
+        Ok(Some(codec::tag(suffix(key, &prefix)?)?))
+    })
+}
+
+/// A page of the manifests of a repository, by digest.
+pub fn manifests(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    after: Option<&Digest>,
+    limit: usize,
+) -> Result<Vec<Digest>, ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(Vec::new());
+    };
+    let (prefix, after) = (
+        key::of_repository(Table::Manifest, id),
+        after.map(|after| key::manifest(id, after)),
+    );
+    scan::page(view, &prefix, after.as_deref(), limit, |key, _| {
+        Ok(Some(digest_of(Table::Manifest, key)?))
+    })
+}
+
+/// Visits the keys of one repository in a table, and counts them.
+fn each(
+    view: &dyn MetadataView,
+    table: Table,
+    id: RepositoryId,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ViewError>,
+) -> Result<u64, ViewError> {
+    let mut count = 0;
+    scan::visit(
+        view,
+        &key::of_repository(table, id),
+        None,
+        &mut |key, value| {
+            count += 1;
+            visit(key, value).map(ControlFlow::Continue)
+        },
+    )?;
+    Ok(count)
+}
+
+/// Pages through keys that are `base` and a name. It looks one match ahead, so that a full last page has no successor.
+fn search<T>(
+    view: &dyn MetadataView,
+    base: &[u8],
+    prefixes: &[&str],
+    after: Option<&str>,
+    limit: usize,
+    mut select: impl FnMut(&str, &[u8], &[u8]) -> Result<Option<T>, ViewError>,
+) -> Result<Page<T>, ViewError> {
+    let mut prefixes = prefixes.to_vec();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+    let key_of = |name: &str| [base, name.as_bytes()].concat();
+    let (mut found, after) = (Vec::new(), after.map(key_of));
+    for prefix in prefixes {
+        let page = scan::page(
+            view,
+            &key_of(prefix),
+            after.as_deref(),
+            limit + 1 - found.len(),
+            |key, value| {
+                let name = suffix(key, base)?;
+                Ok(select(name, key, value)?.map(|item| (name.to_owned(), item)))
+            },
+        );
+        found.extend(page?);
+    }
+    let has_more = found.len() > limit;
+    found.truncate(limit);
+    let next = found
+        .last()
+        .filter(|_| has_more)
+        .map(|(name, _)| name.clone());
+    Ok((found.into_iter().map(|(_, item)| item).collect(), next))
+}
+
+fn suffix<'k>(key: &'k [u8], prefix: &[u8]) -> Result<&'k str, CodecError> {
+    key.strip_prefix(prefix)
+        .and_then(|rest| std::str::from_utf8(rest).ok())
+        .ok_or(CodecError::Key)
+}
+
+fn name_of_tag(key: &[u8]) -> Result<&str, CodecError> {
+    let mut parts = Reader::new(Table::Tag, key)?;
+    parts.number()?;
+    parts.text()
+}
+
+fn digest_of(table: Table, key: &[u8]) -> Result<Digest, CodecError> {
+    let mut parts = Reader::new(table, key)?;
+    parts.number()?;
+    parts.digest()
+}

@@ -1,0 +1,126 @@
+//! `[ui]`, `[oidc]` and `http.cors_origins`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use access::SsoOptions;
+use serde::{Deserialize, Serialize};
+
+use super::check::{ConfigError, invalid};
+use super::{RawConfig, values};
+
+/// `[ui]`
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UiSection {
+    /// Serve `/ui/`.
+    #[serde(deserialize_with = "values::flag")]
+    pub enabled: bool,
+    /// How long a browser stays logged in.
+    #[serde(deserialize_with = "values::millis")]
+    pub session_lifetime_ms: u64,
+}
+
+impl Default for UiSection {
+    fn default() -> Self {
+        UiSection {
+            enabled: true,
+            session_lifetime_ms: 8 * 3_600_000,
+        }
+    }
+}
+
+/// `[oidc]`
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct OidcSection {
+    /// The provider for single sign-on; empty: none.
+    pub issuer: String,
+    /// This registry at the provider.
+    pub client_id: String,
+    /// Its secret; empty: a public client.
+    pub client_secret_file: PathBuf,
+    /// Requested besides `openid`.
+    #[serde(deserialize_with = "values::list")]
+    pub scopes: Vec<String>,
+    /// The claim with the user's name.
+    pub user_claim: String,
+    /// The claim with their groups.
+    pub groups_claim: String,
+    /// The longest life of their personal tokens.
+    #[serde(deserialize_with = "values::millis")]
+    pub token_max_lifetime_ms: u64,
+}
+
+impl Default for OidcSection {
+    fn default() -> Self {
+        OidcSection {
+            issuer: String::new(),
+            client_id: String::new(),
+            client_secret_file: PathBuf::new(),
+            scopes: vec!["profile".into(), "email".into()],
+            user_claim: "preferred_username".into(),
+            groups_claim: "groups".into(),
+            token_max_lifetime_ms: 30 * 86_400_000,
+        }
+    }
+}
+
+pub(super) fn check(raw: &RawConfig) -> Result<(), ConfigError> {
+    // A signing key outlives its rotation by a day.
+    if !(60_000..=24 * 3_600_000).contains(&raw.ui.session_lifetime_ms) {
+        return invalid(
+            "ui",
+            "session_lifetime_ms",
+            "must be from 1 minute to 24 hours",
+        );
+    }
+    let is_origin = |text: &str| {
+        values::is_url(text, &["http", "https"])
+            && text.trim_end_matches('/').matches('/').count() == 2
+            && !text.contains(['*', '@', '?'])
+    };
+    match raw
+        .http
+        .cors_origins
+        .iter()
+        .find(|text| *text != "*" && !is_origin(text))
+    {
+        Some(text) => invalid(
+            "http",
+            "cors_origins",
+            format!("{text:?} is neither * nor an origin such as https://ui.example.com"),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// A section that is filled in only partly is an error: the registry must not start open by mistake.
+pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
+    let section = &raw.oidc;
+    if *section == OidcSection::default() {
+        return Ok(None);
+    }
+    if !SsoOptions::is_issuer(&section.issuer) {
+        return invalid("oidc", "issuer", "must be an https URL");
+    }
+    if section.client_id.is_empty() {
+        return invalid("oidc", "client_id", "is required");
+    }
+    if !raw.ui.enabled {
+        return invalid(
+            "oidc",
+            "issuer",
+            "needs ui.enabled, because users log in there",
+        );
+    }
+    Ok(Some(SsoOptions {
+        issuer: section.issuer.clone(),
+        client_id: section.client_id.clone(),
+        client_secret_file: values::file(&section.client_secret_file),
+        scopes: section.scopes.clone(),
+        user_claim: section.user_claim.clone(),
+        groups_claim: section.groups_claim.clone(),
+        token_max_lifetime: Duration::from_millis(section.token_max_lifetime_ms),
+    }))
+}

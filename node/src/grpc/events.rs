@@ -1,0 +1,82 @@
+//! The gRPC adapter for the event feed and webhooks.
+
+use std::time::Duration;
+
+use admin::{Admin, EventFilter};
+use proto::admin as wire;
+use proto::admin::events_server::{Events, EventsServer};
+use tonic::Request;
+
+use super::access::{OPERATOR, Reply, changed, reply};
+
+const PAGE: usize = 200;
+
+pub(super) struct EventsService(Admin);
+
+pub(super) fn service(admin: Admin) -> EventsServer<EventsService> {
+    EventsServer::new(EventsService(admin))
+}
+
+#[tonic::async_trait]
+impl Events for EventsService {
+    async fn feed(&self, request: Request<wire::FeedRequest>) -> Reply<wire::EventFeed> {
+        let wire::FeedRequest {
+            since,
+            wait_ms,
+            action,
+            target,
+        } = request.into_inner();
+        if let Some(since) = since {
+            self.0
+                .wait_for_event(since, Duration::from_millis(wait_ms))
+                .await;
+        }
+        reply(
+            self.0
+                .feed(
+                    OPERATOR,
+                    &EventFilter {
+                        action,
+                        target,
+                        ..EventFilter::default()
+                    },
+                    since,
+                    PAGE,
+                )
+                .await,
+        )
+    }
+
+    async fn add_webhook(
+        &self,
+        request: Request<wire::AddWebhookRequest>,
+    ) -> Reply<wire::AddWebhookReply> {
+        let added = self.0.add_webhook(OPERATOR, request.get_ref()).await;
+        reply(added.map(|secret| wire::AddWebhookReply {
+            secret: secret.unwrap_or_default(),
+        }))
+    }
+
+    async fn remove_webhook(
+        &self,
+        request: Request<wire::RemoveWebhookRequest>,
+    ) -> Reply<wire::AccessChange> {
+        changed(
+            self.0
+                .remove_webhook(OPERATOR, &request.get_ref().name)
+                .await,
+        )
+    }
+
+    async fn list_webhooks(
+        &self,
+        _request: Request<wire::ListWebhooksRequest>,
+    ) -> Reply<wire::ListWebhooksReply> {
+        reply(
+            self.0
+                .webhooks(OPERATOR)
+                .await
+                .map(|webhooks| wire::ListWebhooksReply { webhooks }),
+        )
+    }
+}

@@ -1,0 +1,356 @@
+//! Users, robots, groups, grants and tokens.
+
+use std::slice::from_ref;
+use std::time::Duration;
+
+use access::kinds::{Grants, Memberships, Robots, Users};
+use admin::{Change, ListedToken};
+use axum::extract::{Path, Query};
+use axum::{Extension, Json};
+use metadata::resource::{Kind, Stored};
+use proto::admin::{AccessChange, CreateTokenReply};
+use proto::resource::{self as pb, Grant, Membership};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::content::After;
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(get_caller))
+        .routes(routes!(list_users, add_user))
+        .routes(routes!(remove_user))
+        .routes(routes!(set_password))
+        .routes(routes!(list_robots, add_robot))
+        .routes(routes!(remove_robot))
+        .routes(routes!(list_memberships, add_membership, remove_membership))
+        .routes(routes!(list_grants, add_grant, remove_grant))
+        .routes(routes!(list_tokens, create_token))
+        .routes(routes!(revoke_token))
+}
+
+/// Up to 500 items.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Page<T> {
+    pub(super) items: Vec<T>,
+    /// `after` for the next page; absent at the end.
+    pub(super) next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Caller {
+    /// Such as `user:ann`, or `anonymous`; absent while authentication is off.
+    principal: Option<String>,
+    is_admin: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+struct User {
+    name: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct NewUser {
+    name: String,
+    password: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct NewPassword {
+    password: String,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Robot {
+    name: String,
+    #[serde(default)]
+    description: String,
+}
+
+#[derive(Deserialize, ToSchema, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct GrantFields {
+    /// `user:NAME`, `robot:NAME`, `group:NAME`, `authenticated` or `anonymous`.
+    subject: String,
+    /// `pull`, `create`, `push`, `maintain` or `admin`.
+    role: String,
+    /// A pattern such as `team/*`.
+    repositories: String,
+}
+
+#[derive(Deserialize, ToSchema, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct MembershipFields {
+    group: String,
+    /// `user:NAME` or `robot:NAME`.
+    member: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewToken {
+    /// `user:NAME` or `robot:NAME`; the caller by default.
+    owner: Option<String>,
+    /// 0: it never expires.
+    lifetime_ms: u64,
+    #[serde(default)]
+    description: String,
+}
+
+async fn page<K: Kind, T>(
+    call: &Call,
+    page: After,
+    item: impl Fn(Stored<K::Body>) -> T,
+) -> Result<Json<Page<T>>> {
+    let listed = call
+        .services
+        .admin
+        .list::<K>(&call.who, page.after.as_deref())
+        .await?;
+    let next = listed.get(admin::PAGE - 1).map(|last| last.name.clone());
+    Ok(Json(Page {
+        items: listed.into_iter().map(item).collect(),
+        next,
+    }))
+}
+
+pub(super) fn changed(outcome: admin::Result<Change>) -> Result<Json<AccessChange>> {
+    Ok(Json(outcome?.into()))
+}
+
+/// Get who the caller is.
+#[utoipa::path(get, path = "/whoami", tag = "accounts", responses((status = OK, body = Caller)))]
+async fn get_caller(call: Extension<Call>) -> Json<Caller> {
+    let principal = call
+        .who
+        .session()
+        .map(|session| session.principal().to_owned());
+    Json(Caller {
+        principal,
+        is_admin: call.who.authorize().is_ok(),
+    })
+}
+
+/// List local users.
+#[utoipa::path(get, path = "/users", tag = "accounts", params(After), responses((status = OK, body = inline(Page<User>))))]
+async fn list_users(call: Extension<Call>, Query(after): Query<After>) -> Result<Json<Page<User>>> {
+    page::<Users, _>(&call, after, |stored| User { name: stored.name }).await
+}
+
+/// Add a local user.
+#[utoipa::path(post, path = "/users", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn add_user(call: Extension<Call>, Json(user): Json<NewUser>) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .add_user(&call.who, &user.name, user.password)
+            .await,
+    )
+}
+
+/// Remove a user with their grants, memberships and tokens.
+#[utoipa::path(delete, path = "/users/{name}", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn remove_user(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .remove_account(&call.who, &format!("user:{name}"))
+            .await,
+    )
+}
+
+/// Set a password: anybody's as an administrator, or one's own with the old one.
+#[utoipa::path(put, path = "/users/{name}/password", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn set_password(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Json(new): Json<NewPassword>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .set_password(&call.who, &name, new.password)
+            .await,
+    )
+}
+
+/// List robots.
+#[utoipa::path(get, path = "/robots", tag = "accounts", params(After), responses((status = OK, body = inline(Page<Robot>))))]
+async fn list_robots(
+    call: Extension<Call>,
+    Query(after): Query<After>,
+) -> Result<Json<Page<Robot>>> {
+    page::<Robots, _>(&call, after, |stored| Robot {
+        name: stored.name,
+        description: stored.body.description,
+    })
+    .await
+}
+
+/// Add a robot. It logs in with a token that is created for it.
+#[utoipa::path(post, path = "/robots", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn add_robot(call: Extension<Call>, Json(robot): Json<Robot>) -> Result<Json<AccessChange>> {
+    let body = pb::Robot {
+        description: robot.description,
+        oidc: None,
+    };
+    changed(
+        call.services
+            .admin
+            .add_robot(&call.who, &robot.name, body, false)
+            .await,
+    )
+}
+
+/// Remove a robot with its grants, memberships and tokens.
+#[utoipa::path(delete, path = "/robots/{name}", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn remove_robot(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .remove_account(&call.who, &format!("robot:{name}"))
+            .await,
+    )
+}
+
+/// List the members of local groups.
+#[utoipa::path(get, path = "/memberships", tag = "accounts", params(After), responses((status = OK, body = inline(Page<Membership>))))]
+async fn list_memberships(
+    call: Extension<Call>,
+    Query(after): Query<After>,
+) -> Result<Json<Page<Membership>>> {
+    page::<Memberships, _>(&call, after, |stored| stored.body).await
+}
+
+/// Add a member to a local group.
+#[utoipa::path(post, path = "/memberships", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn add_membership(
+    call: Extension<Call>,
+    Json(one): Json<MembershipFields>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .add_members(&call.who, &one.group, &[one.member])
+            .await,
+    )
+}
+
+/// Remove a member from a local group.
+#[utoipa::path(delete, path = "/memberships", tag = "accounts", params(MembershipFields), responses((status = OK, body = AccessChange)))]
+async fn remove_membership(
+    call: Extension<Call>,
+    Query(one): Query<MembershipFields>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .remove_members(&call.who, &one.group, &[one.member])
+            .await,
+    )
+}
+
+/// List grants.
+#[utoipa::path(get, path = "/grants", tag = "accounts", params(After), responses((status = OK, body = inline(Page<Grant>))))]
+async fn list_grants(
+    call: Extension<Call>,
+    Query(after): Query<After>,
+) -> Result<Json<Page<Grant>>> {
+    page::<Grants, _>(&call, after, |stored| stored.body).await
+}
+
+/// Give a subject a role.
+#[utoipa::path(post, path = "/grants", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn add_grant(
+    call: Extension<Call>,
+    Json(one): Json<GrantFields>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .add_grants(
+                &call.who,
+                &one.subject,
+                &one.role,
+                from_ref(&one.repositories),
+            )
+            .await,
+    )
+}
+
+/// Remove a grant, named as it was added.
+#[utoipa::path(delete, path = "/grants", tag = "accounts", params(GrantFields), responses((status = OK, body = AccessChange)))]
+async fn remove_grant(
+    call: Extension<Call>,
+    Query(one): Query<GrantFields>,
+) -> Result<Json<AccessChange>> {
+    changed(
+        call.services
+            .admin
+            .remove_grants(
+                &call.who,
+                &one.subject,
+                &one.role,
+                from_ref(&one.repositories),
+            )
+            .await,
+    )
+}
+
+/// List tokens: all as an administrator, or else one's own.
+#[utoipa::path(get, path = "/tokens", tag = "accounts", params(After), responses((status = OK, body = inline(Page<ListedToken>))))]
+async fn list_tokens(
+    call: Extension<Call>,
+    Query(page): Query<After>,
+) -> Result<Json<Page<ListedToken>>> {
+    let items = call
+        .services
+        .admin
+        .tokens(&call.who, page.after.as_deref())
+        .await?;
+    Ok(Json(Page {
+        next: items.get(admin::PAGE - 1).map(|last| last.id.clone()),
+        items,
+    }))
+}
+
+/// Create a personal or robot token. It is shown only in this response.
+#[utoipa::path(post, path = "/tokens", tag = "accounts", responses((status = OK, body = CreateTokenReply)))]
+async fn create_token(
+    call: Extension<Call>,
+    Json(new): Json<NewToken>,
+) -> Result<Json<CreateTokenReply>> {
+    let lifetime =
+        Some(Duration::from_millis(new.lifetime_ms)).filter(|lifetime| !lifetime.is_zero());
+    let created = call
+        .services
+        .admin
+        .create_token(
+            &call.who,
+            new.owner.as_deref().unwrap_or(call.who.name()),
+            lifetime,
+            new.description,
+        )
+        .await?;
+    Ok(Json(CreateTokenReply {
+        id: created.id,
+        token: created.token,
+        expires_unix_ms: created.expires_unix_ms,
+    }))
+}
+
+/// Revoke a token.
+#[utoipa::path(delete, path = "/tokens/{id}", tag = "accounts", responses((status = OK, body = AccessChange)))]
+async fn revoke_token(call: Extension<Call>, Path(id): Path<String>) -> Result<Json<AccessChange>> {
+    changed(call.services.admin.revoke_token(&call.who, &id).await)
+}

@@ -1,0 +1,244 @@
+//! Repositories, tags and images.
+
+use admin::catalog::{self, DeletedPage, History, Image, TagOrder};
+use axum::extract::{Path, Query};
+use axum::{Extension, Json};
+use http::StatusCode;
+use proto::admin::{DeleteRepositoryReply, Repository, RepositoryPage, RestoreTagReply, TagPage};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+pub(super) const PAGE: usize = 100;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(list_repositories))
+        .routes(routes!(get_repository, delete_repository))
+        .routes(routes!(list_tags))
+        .routes(routes!(delete_tag))
+        .routes(routes!(get_tag_history))
+        .routes(routes!(roll_back_tag))
+        .routes(routes!(get_image, delete_image))
+        .routes(routes!(list_deleted_images))
+        .routes(routes!(restore_image))
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Search {
+    /// Only names that contain this text.
+    q: Option<String>,
+    /// `next` of the previous page.
+    after: Option<String>,
+    /// 100 by default, at most 1000.
+    limit: Option<usize>,
+}
+
+impl From<Search> for catalog::Query {
+    fn from(search: Search) -> catalog::Query {
+        catalog::Query {
+            search: search.q.unwrap_or_default(),
+            after: search.after,
+            limit: search.limit.unwrap_or(PAGE),
+        }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+struct All {
+    /// Also repositories without a manifest.
+    all: Option<bool>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Sort {
+    /// `pushed` lists the newest first, for up to 5000 matching tags.
+    #[param(inline)]
+    sort: Option<TagOrder>,
+}
+
+#[derive(Deserialize, IntoParams)]
+pub(super) struct After {
+    /// `next` of the previous page.
+    pub(super) after: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Before {
+    /// `next` of the previous page.
+    before: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Rollback {
+    /// From the tag's history.
+    revision: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Restored {
+    /// The tags that point to the image again.
+    tags: Vec<String>,
+}
+
+/// List the repositories that the caller may pull.
+#[utoipa::path(get, path = "/repositories", tag = "content", params(Search, All), responses((status = OK, body = RepositoryPage)))]
+async fn list_repositories(
+    call: Extension<Call>,
+    Query(search): Query<Search>,
+    Query(all): Query<All>,
+) -> Result<Json<RepositoryPage>> {
+    let all = all.all.unwrap_or(false);
+    Ok(Json(
+        call.services
+            .catalog
+            .repositories(&call.who, search.into(), all)
+            .await?,
+    ))
+}
+
+/// Get the contents and size of a repository.
+#[utoipa::path(get, path = "/repositories/{name}", tag = "content", responses((status = OK, body = Repository)))]
+async fn get_repository(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<Repository>> {
+    Ok(Json(
+        call.services.catalog.repository(&call.who, &name).await?,
+    ))
+}
+
+/// Delete every manifest of a repository. Safe to retry.
+#[utoipa::path(delete, path = "/repositories/{name}", tag = "content", responses((status = OK, body = DeleteRepositoryReply)))]
+async fn delete_repository(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<DeleteRepositoryReply>> {
+    let deleted_manifests = call
+        .services
+        .catalog
+        .delete_repository(&call.who, &name)
+        .await?;
+    Ok(Json(DeleteRepositoryReply { deleted_manifests }))
+}
+
+/// List tags.
+#[utoipa::path(get, path = "/repositories/{name}/-/tags", tag = "content", params(Search, Sort), responses((status = OK, body = TagPage)))]
+async fn list_tags(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Query(search): Query<Search>,
+    Query(sort): Query<Sort>,
+) -> Result<Json<TagPage>> {
+    let order = sort.sort.unwrap_or_default();
+    Ok(Json(
+        call.services
+            .catalog
+            .tags(&call.who, &name, search.into(), order)
+            .await?,
+    ))
+}
+
+/// Delete a tag. Its image stays.
+#[utoipa::path(delete, path = "/repositories/{name}/-/tags/{tag}", tag = "content", responses((status = NO_CONTENT)))]
+async fn delete_tag(
+    call: Extension<Call>,
+    Path((name, tag)): Path<(String, String)>,
+) -> Result<StatusCode> {
+    call.services
+        .catalog
+        .delete_tag(&call.who, &name, &tag)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List the changes of a tag.
+#[utoipa::path(get, path = "/repositories/{name}/-/tags/{tag}/history", tag = "content", params(Before), responses((status = OK, body = History)))]
+async fn get_tag_history(
+    call: Extension<Call>,
+    Path((name, tag)): Path<(String, String)>,
+    Query(page): Query<Before>,
+) -> Result<Json<History>> {
+    Ok(Json(
+        call.services
+            .catalog
+            .history(&call.who, &name, &tag, page.before)
+            .await?,
+    ))
+}
+
+/// Point a tag to the image that it named at a revision.
+#[utoipa::path(post, path = "/repositories/{name}/-/tags/{tag}/rollback", tag = "content", responses((status = OK, body = RestoreTagReply)))]
+async fn roll_back_tag(
+    call: Extension<Call>,
+    Path((name, tag)): Path<(String, String)>,
+    Json(to): Json<Rollback>,
+) -> Result<Json<RestoreTagReply>> {
+    Ok(Json(
+        call.services
+            .catalog
+            .roll_back(&call.who, &name, &tag, to.revision)
+            .await?,
+    ))
+}
+
+/// Describe an image, index, chart or artifact, by tag or digest.
+#[utoipa::path(get, path = "/repositories/{name}/-/images/{reference}", tag = "content", responses((status = OK, body = Image)))]
+async fn get_image(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+) -> Result<Json<Image>> {
+    Ok(Json(
+        call.services
+            .catalog
+            .image(&call.who, &name, &reference)
+            .await?,
+    ))
+}
+
+/// Delete an image and its tags, by digest.
+#[utoipa::path(delete, path = "/repositories/{name}/-/images/{reference}", tag = "content", responses((status = NO_CONTENT)))]
+async fn delete_image(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+) -> Result<StatusCode> {
+    call.services
+        .catalog
+        .delete_image(&call.who, &name, &reference)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List the deleted images that can be restored.
+#[utoipa::path(get, path = "/repositories/{name}/-/deleted", tag = "content", params(After), responses((status = OK, body = DeletedPage)))]
+async fn list_deleted_images(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Query(page): Query<After>,
+) -> Result<Json<DeletedPage>> {
+    Ok(Json(
+        call.services
+            .catalog
+            .deleted(&call.who, &name, page.after.as_deref())
+            .await?,
+    ))
+}
+
+/// Restore a deleted image with its platforms and tags.
+#[utoipa::path(post, path = "/repositories/{name}/-/deleted/{digest}/restore", tag = "content", responses((status = OK, body = Restored)))]
+async fn restore_image(
+    call: Extension<Call>,
+    Path((name, digest)): Path<(String, String)>,
+) -> Result<Json<Restored>> {
+    Ok(Json(Restored {
+        tags: call
+            .services
+            .catalog
+            .restore(&call.who, &name, &digest)
+            .await?,
+    }))
+}

@@ -1,0 +1,61 @@
+//! The REST API. Its OpenAPI document is generated from the same declarations as its routes.
+
+mod accounts;
+mod content;
+mod operations;
+
+use axum::routing::get;
+use axum::{Json, Router};
+use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+
+const DESCRIPTION: &str = "Repositories, accounts, events and operations of an Argosy registry. Every node serves every call. \
+    The slashes of a repository name may be percent-encoded or not.";
+
+pub(super) fn router() -> Router {
+    let routes = content::routes()
+        .merge(accounts::routes())
+        .merge(operations::routes());
+    let (router, generated) = OpenApiRouter::new()
+        .nest("/api/v1", routes)
+        .split_for_parts();
+    let document = Json(complete(json!(generated)));
+    router.route("/api/v1/openapi.json", get(async move || document))
+}
+
+/// Adds what all operations share.
+fn complete(mut document: Value) -> Value {
+    document["info"] = json!({ "title": "Argosy", "version": env!("CARGO_PKG_VERSION"), "description": DESCRIPTION });
+    document["security"] = json!([{}, { "password": [] }, { "token": [] }]);
+    document["components"]["securitySchemes"] = json!({
+        "password": { "type": "http", "scheme": "basic" },
+        "token": { "type": "http", "scheme": "bearer", "description": "A personal or robot token." },
+    });
+    let error = json!({
+        "type": "object",
+        "required": ["code", "message"],
+        "properties": { "code": { "type": "string" }, "message": { "type": "string" }, "detail": {} },
+    });
+    document["components"]["schemas"]["Errors"] = json!({ "type": "object", "required": ["errors"], "properties": { "errors": { "type": "array", "items": error } } });
+    let paths = document["paths"]
+        .as_object_mut()
+        .into_iter()
+        .flat_map(|paths| paths.values_mut());
+    for operation in paths
+        .flat_map(Value::as_object_mut)
+        .flat_map(|methods| methods.values_mut())
+    {
+        for response in operation["responses"]
+            .as_object_mut()
+            .into_iter()
+            .flat_map(|all| all.values_mut())
+        {
+            response["description"] = "Success.".into();
+        }
+        operation["responses"]["default"] = json!({
+            "description": "An error, as under /v2/.",
+            "content": { "application/json": { "schema": { "$ref": "#/components/schemas/Errors" } } },
+        });
+    }
+    document
+}

@@ -1,0 +1,249 @@
+//! The cluster, garbage collection, events, webhooks and snapshots.
+
+use std::time::Duration;
+
+use admin::EventFilter;
+use admin::cluster::ClusterMap;
+use admin::gc::DryRun;
+use axum::extract::{Path, Query};
+use axum::{Extension, Json};
+use http::StatusCode;
+use http::request::Parts;
+use proto::admin::{
+    AccessChange, AddWebhookReply, AddWebhookRequest, EventFeed, GcRound, GcStatusReply,
+    ListWebhooksReply,
+};
+use proto::record::Event;
+use proto::resource::SnapshotRecord;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::accounts::changed;
+use super::content::{After, PAGE};
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(get_cluster))
+        .routes(routes!(get_gc))
+        .routes(routes!(dry_run_gc))
+        .routes(routes!(run_gc))
+        .routes(routes!(pause_gc))
+        .routes(routes!(resume_gc))
+        .routes(routes!(explain_gc))
+        .routes(routes!(list_events))
+        .routes(routes!(list_audit_events))
+        .routes(routes!(list_webhooks, add_webhook))
+        .routes(routes!(remove_webhook))
+        .routes(routes!(list_snapshots))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Pause {
+    reason: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Explanation {
+    /// Sentences.
+    lines: Vec<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Feed {
+    /// Events after this sequence: `next` of the previous response. 0, the default, starts at the oldest.
+    since: Option<u64>,
+    /// Seconds to wait if there is no such event yet, at most 30.
+    wait: Option<u64>,
+    /// 100 by default, at most 1000.
+    limit: Option<usize>,
+    /// A pattern such as `manifest.*`.
+    action: Option<String>,
+    /// A pattern such as `team/*`.
+    target: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Audit {
+    /// `next` of the previous page.
+    before: Option<u64>,
+    /// 100 by default, at most 1000.
+    limit: Option<usize>,
+    /// A pattern such as `robot:*`.
+    principal: Option<String>,
+    /// A pattern such as `*.delete`.
+    action: Option<String>,
+    /// A pattern such as `team/*`.
+    target: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct AuditPage {
+    /// Newest first. May be empty although more follow.
+    events: Vec<Event>,
+    /// `before` for the next page; absent at the end.
+    next: Option<u64>,
+}
+
+/// The last 1000 of each direction, oldest first.
+#[derive(Serialize, ToSchema)]
+struct Snapshots {
+    exported: Vec<SnapshotRecord>,
+    imported: Vec<SnapshotRecord>,
+}
+
+/// Get the cluster map. It needs no quorum.
+#[utoipa::path(get, path = "/cluster", tag = "operations", responses((status = OK, body = ClusterMap)))]
+async fn get_cluster(call: Extension<Call>) -> Result<Json<ClusterMap>> {
+    Ok(Json(call.services.cluster.map(&call.who).await?))
+}
+
+/// Get the state of garbage collection.
+#[utoipa::path(get, path = "/gc", tag = "operations", responses((status = OK, body = GcStatusReply)))]
+async fn get_gc(call: Extension<Call>) -> Result<Json<GcStatusReply>> {
+    Ok(Json(call.services.gc.status(&call.who).await?))
+}
+
+/// List what garbage collection will remove, and when.
+#[utoipa::path(get, path = "/gc/dry-run", tag = "operations", params(After), responses((status = OK, body = DryRun)))]
+async fn dry_run_gc(call: Extension<Call>, Query(page): Query<After>) -> Result<Json<DryRun>> {
+    Ok(Json(
+        call.services
+            .gc
+            .dry_run(&call.who, page.after.as_deref())
+            .await?,
+    ))
+}
+
+/// Collect what is due now.
+#[utoipa::path(post, path = "/gc/run", tag = "operations", responses((status = OK, body = GcRound)))]
+async fn run_gc(call: Extension<Call>) -> Result<Json<GcRound>> {
+    Ok(Json(call.services.gc.run(&call.who).await?))
+}
+
+/// Pause garbage collection.
+#[utoipa::path(post, path = "/gc/pause", tag = "operations", responses((status = NO_CONTENT)))]
+async fn pause_gc(call: Extension<Call>, Json(pause): Json<Pause>) -> Result<StatusCode> {
+    call.services.gc.pause(&call.who, &pause.reason).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Resume garbage collection.
+#[utoipa::path(post, path = "/gc/resume", tag = "operations", responses((status = NO_CONTENT)))]
+async fn resume_gc(call: Extension<Call>) -> Result<StatusCode> {
+    call.services.gc.resume(&call.who).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Explain why a blob or manifest is kept, or when it was removed.
+#[utoipa::path(get, path = "/gc/explain/{digest}", tag = "operations", responses((status = OK, body = Explanation)))]
+async fn explain_gc(
+    call: Extension<Call>,
+    Path(digest): Path<String>,
+) -> Result<Json<Explanation>> {
+    Ok(Json(Explanation {
+        lines: call.services.gc.explain(&call.who, &digest).await?,
+    }))
+}
+
+/// Read events in order. 410 means that retention has removed some after `since`.
+#[utoipa::path(get, path = "/events", tag = "events", params(Feed), responses((status = OK, body = EventFeed)))]
+async fn list_events(
+    mut call: Extension<Call>,
+    Query(wanted): Query<Feed>,
+    parts: Parts,
+) -> Result<Json<EventFeed>> {
+    let filter = EventFilter {
+        action: wanted.action.unwrap_or_default(),
+        target: wanted.target.unwrap_or_default(),
+        ..EventFilter::default()
+    };
+    let (admin, limit) = (call.services.admin.clone(), wanted.limit.unwrap_or(PAGE));
+    let feed = admin
+        .feed(&call.who, &filter, wanted.since.or(Some(0)), limit)
+        .await?;
+    let Some(seconds) = wanted
+        .wait
+        .filter(|_| feed.events.is_empty() && feed.next == feed.latest)
+    else {
+        return Ok(Json(feed));
+    };
+    let wait = admin.wait_for_event(feed.next, Duration::from_secs(seconds));
+    call.services.stop.run_until_cancelled(wait).await;
+    // The wait must not outlast a revocation.
+    call.identify(&parts, false, true).await?;
+    Ok(Json(
+        admin
+            .feed(&call.who, &filter, Some(feed.next), limit.min(PAGE))
+            .await?,
+    ))
+}
+
+/// Search the audit log.
+#[utoipa::path(get, path = "/audit", tag = "events", params(Audit), responses((status = OK, body = AuditPage)))]
+async fn list_audit_events(
+    call: Extension<Call>,
+    Query(wanted): Query<Audit>,
+) -> Result<Json<AuditPage>> {
+    let [principal, action, target] =
+        [wanted.principal, wanted.action, wanted.target].map(Option::unwrap_or_default);
+    let filter = EventFilter {
+        principal,
+        action,
+        target,
+        since_unix_ms: 0,
+    };
+    let page = call
+        .services
+        .admin
+        .events(
+            &call.who,
+            &filter,
+            wanted.before,
+            wanted.limit.unwrap_or(PAGE),
+        )
+        .await?;
+    Ok(Json(AuditPage {
+        events: page.events,
+        next: page.next,
+    }))
+}
+
+/// List webhooks with their progress.
+#[utoipa::path(get, path = "/webhooks", tag = "events", responses((status = OK, body = ListWebhooksReply)))]
+async fn list_webhooks(call: Extension<Call>) -> Result<Json<ListWebhooksReply>> {
+    Ok(Json(ListWebhooksReply {
+        webhooks: call.services.admin.webhooks(&call.who).await?,
+    }))
+}
+
+/// Add or replace a webhook.
+#[utoipa::path(post, path = "/webhooks", tag = "events", responses((status = OK, body = AddWebhookReply)))]
+async fn add_webhook(
+    call: Extension<Call>,
+    Json(request): Json<AddWebhookRequest>,
+) -> Result<Json<AddWebhookReply>> {
+    let secret = call.services.admin.add_webhook(&call.who, &request).await?;
+    Ok(Json(AddWebhookReply {
+        secret: secret.unwrap_or_default(),
+    }))
+}
+
+/// Remove a webhook.
+#[utoipa::path(delete, path = "/webhooks/{name}", tag = "events", responses((status = OK, body = AccessChange)))]
+async fn remove_webhook(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<AccessChange>> {
+    changed(call.services.admin.remove_webhook(&call.who, &name).await)
+}
+
+/// List the air-gap snapshots that went out and came in.
+#[utoipa::path(get, path = "/snapshots", tag = "operations", responses((status = OK, body = Snapshots)))]
+async fn list_snapshots(call: Extension<Call>) -> Result<Json<Snapshots>> {
+    let (exported, imported) = call.services.snapshots.list(&call.who).await?;
+    Ok(Json(Snapshots { exported, imported }))
+}

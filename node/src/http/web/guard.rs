@@ -1,0 +1,104 @@
+//! What protects browsers, and the one rewrite that lets a router match names with slashes.
+
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, COOKIE, ORIGIN, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+
+use crate::http::cors::Cors;
+use crate::http::error::HttpError;
+use crate::http::headers;
+use crate::http::location::Locations;
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+pub(super) fn add_security_headers(headers: &mut HeaderMap) {
+    for (name, value) in [
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (X_FRAME_OPTIONS, "DENY"),
+        // With `no-referrer`, browsers would send forms with the origin `null`.
+        (REFERRER_POLICY, "same-origin"),
+        (CACHE_CONTROL, "no-store"),
+    ] {
+        headers
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
+    }
+}
+
+/// Refuses changes that another site's page makes a browser send. Browsers send `Sec-Fetch-Site` to HTTPS and loopback,
+/// and `Origin` everywhere; no page can forge either. Unlike a token, this also covers the login form and open clusters.
+pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Result<(), HttpError> {
+    let (origin, is_api) = (
+        parts.headers.get(ORIGIN),
+        parts.uri.path().starts_with("/api/"),
+    );
+    let host = |origin: &str| {
+        origin
+            .split_once("://")
+            .map(|(_, host)| host.to_ascii_lowercase())
+    };
+    let is_own = match (headers::text(&parts.headers, "sec-fetch-site"), origin) {
+        (Some(site), _) => matches!(site, "same-origin" | "none"),
+        // By host alone: a proxy that ends TLS may not report the scheme.
+        (None, Some(origin)) => origin.to_str().ok().and_then(host).is_some_and(|given| {
+            let direct = Locations::OfRequest.origin(parts).unwrap_or_default();
+            [own_origin, &direct]
+                .into_iter()
+                .flat_map(host)
+                .any(|own| own == given)
+        }),
+        (None, None) => is_api || !parts.headers.contains_key(COOKIE),
+    };
+    // Under `*`, only what a page cannot send without a preflight, which forbids it the browser's credentials.
+    let is_preflighted = parts.method != http::Method::POST
+        || headers::text(&parts.headers, http::header::CONTENT_TYPE)
+            .is_some_and(|text| text.starts_with("application/json"));
+    let is_shared = is_api
+        && origin
+            .is_some_and(|origin| cors.names(origin) || (cors.allows(origin) && is_preflighted));
+    if parts.method.is_safe() || is_own || is_shared {
+        return Ok(());
+    }
+    let message = "the request came from another site; behind a proxy, pass the Host header on or set http.external_url";
+    Err(HttpError::named(StatusCode::FORBIDDEN, "DENIED", message))
+}
+
+/// Makes the name in `…/repositories/team/app/-/tags` one segment. `-` is no valid component, so it ends the name.
+pub(super) fn encode_repository(uri: &mut Uri) {
+    let mut prefixes = ["/api/v1/repositories/", "/ui/repositories/"].into_iter();
+    let Some((prefix, rest)) =
+        prefixes.find_map(|prefix| Some((prefix, uri.path().strip_prefix(prefix)?)))
+    else {
+        return;
+    };
+    let rest = rest.trim_end_matches('/');
+    let (name, tail) = rest.split_at(rest.find("/-/").unwrap_or(rest.len()));
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
+    if let Ok(encoded) = format!("{prefix}{}{tail}{query}", name.replace('/', "%2F")).parse() {
+        *uri = encoded;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_name_becomes_one_segment(name in "(tags|images|a-b|repositories)(/(tags|images|x)){0,3}", tail in "(/-/tags(/v1)?)?") {
+            let mut uri: Uri = format!("/api/v1/repositories/{name}{tail}?q=a/b").parse().unwrap();
+            encode_repository(&mut uri);
+            prop_assert_eq!(uri.to_string(), format!("/api/v1/repositories/{}{tail}?q=a/b", name.replace('/', "%2F")));
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! Pages of users, robots, groups, grants and tokens.
+
+use std::slice::from_ref;
+use std::time::Duration;
+
+use access::kinds::{Grants, Memberships, Robots, Users};
+use access::{AccessError, Credentials};
+use admin::{AdminError, ListedToken, Principal};
+use askama::Template;
+use axum::extract::Query;
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Extension, Form, Router};
+use metadata::resource::{Invalid, Kind, Stored};
+use proto::resource as pb;
+use serde::Deserialize;
+
+use super::page::{described, page, redirect};
+use super::show::ShowNumber as _;
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+const SECTION: &str = "access";
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/ui/access/users", get(users).post(change_user))
+        .route("/ui/access/robots", get(robots).post(change_robot))
+        .route("/ui/access/groups", get(groups).post(change_group))
+        .route("/ui/access/grants", get(grants).post(change_grant))
+        .route("/ui/access/tokens", get(tokens).post(change_token))
+        .route("/ui/account", get(account).post(change_token))
+        .route("/ui/account/password", post(change_own_password))
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Action {
+    #[default]
+    Add,
+    Remove,
+    Password,
+}
+
+/// The fields of all forms here.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    action: Action,
+    name: String,
+    password: String,
+    current: String,
+    description: String,
+    subject: String,
+    role: String,
+    repositories: String,
+    days: u32,
+}
+
+#[derive(Deserialize)]
+struct After {
+    after: Option<String>,
+}
+
+/// A page of resources, and the name after which the next one starts.
+async fn listed<K: Kind>(
+    call: &Call,
+    page: After,
+) -> Result<(Vec<Stored<K::Body>>, Option<String>)> {
+    let items = call
+        .services
+        .admin
+        .list::<K>(&call.who, page.after.as_deref())
+        .await?;
+    let next = items.get(admin::PAGE - 1).map(|last| last.name.clone());
+    Ok((items, next))
+}
+
+macro_rules! list_page {
+    ($handler:ident, $page:ident, $kind:ty, $title:literal, $template:literal) => {
+        #[derive(Template)]
+        #[template(path = $template)]
+        struct $page {
+            items: Vec<Stored<<$kind as Kind>::Body>>,
+            next: Option<String>,
+        }
+
+        async fn $handler(call: Extension<Call>, Query(after): Query<After>) -> Result<Response> {
+            let (items, next) = listed::<$kind>(&call, after).await?;
+            page($title, SECTION, &$page { items, next })
+        }
+    };
+}
+list_page!(users, UsersPage, Users, "Users", "users.html");
+list_page!(robots, RobotsPage, Robots, "Robots", "robots.html");
+list_page!(groups, GroupsPage, Memberships, "Groups", "groups.html");
+list_page!(grants, GrantsPage, Grants, "Grants", "grants.html");
+
+async fn change_user(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
+    let (admin, who, name) = (&call.services.admin, &call.who, fields.name.trim());
+    let outcome = match fields.action {
+        Action::Add => described(
+            admin.add_user(who, name, fields.password).await,
+            format!("Added {name}, who needs a grant to pull or push."),
+        ),
+        Action::Password => described(
+            admin.set_password(who, name, fields.password).await,
+            format!("Changed the password of {name}."),
+        ),
+        Action::Remove => described(
+            admin.remove_account(who, &format!("user:{name}")).await,
+            format!("Removed {name}."),
+        ),
+    };
+    redirect(&call, "/ui/access/users", outcome)
+}
+
+async fn change_robot(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
+    let (admin, who, name) = (&call.services.admin, &call.who, fields.name.trim());
+    let outcome = if fields.action == Action::Remove {
+        described(
+            admin.remove_account(who, &format!("robot:{name}")).await,
+            format!("Removed {name}."),
+        )
+    } else {
+        let robot = pb::Robot {
+            description: fields.description,
+            oidc: None,
+        };
+        described(
+            admin.add_robot(who, name, robot, false).await,
+            format!("Added {name}. It needs a token and a grant."),
+        )
+    };
+    redirect(&call, "/ui/access/robots", outcome)
+}
+
+async fn change_group(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
+    let (admin, who, group, member) = (
+        &call.services.admin,
+        &call.who,
+        fields.name.trim(),
+        fields.subject.trim().to_owned(),
+    );
+    let outcome = if fields.action == Action::Remove {
+        described(
+            admin.remove_members(who, group, from_ref(&member)).await,
+            format!("Removed {member} from {group}."),
+        )
+    } else {
+        described(
+            admin.add_members(who, group, from_ref(&member)).await,
+            format!("Added {member} to {group}."),
+        )
+    };
+    redirect(&call, "/ui/access/groups", outcome)
+}
+
+async fn change_grant(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
+    let (admin, who, subject, role) = (
+        &call.services.admin,
+        &call.who,
+        fields.subject.trim(),
+        &fields.role,
+    );
+    let patterns = [fields.repositories.trim().to_owned()];
+    let outcome = if fields.action == Action::Remove {
+        described(
+            admin.remove_grants(who, subject, role, &patterns).await,
+            "Removed the grant.".to_owned(),
+        )
+    } else {
+        described(
+            admin.add_grants(who, subject, role, &patterns).await,
+            format!("{subject} now has {role} on {}.", patterns[0]),
+        )
+    };
+    redirect(&call, "/ui/access/grants", outcome)
+}
+
+#[derive(Template)]
+#[template(path = "tokens.html")]
+struct TokensPage<'a> {
+    items: Vec<ListedToken>,
+    next: Option<String>,
+    /// The visitor, on their own page.
+    own: Option<&'a str>,
+    has_tokens: bool,
+    has_password: bool,
+    /// The lifetimes to offer; 0: never expires.
+    days: Vec<u64>,
+}
+
+const DAYS: [u64; 6] = [30, 1, 7, 90, 365, 0];
+
+async fn tokens(call: Extension<Call>, Query(after): Query<After>) -> Result<Response> {
+    call.who.authorize()?;
+    let items = call
+        .services
+        .admin
+        .tokens(&call.who, after.after.as_deref())
+        .await?;
+    let next = items.get(admin::PAGE - 1).map(|last| last.id.clone());
+    page(
+        "Tokens",
+        SECTION,
+        &TokensPage {
+            items,
+            next,
+            own: None,
+            has_tokens: true,
+            has_password: false,
+            days: DAYS.into(),
+        },
+    )
+}
+
+async fn account(call: Extension<Call>) -> Result<Response> {
+    if !call.who.is_known() {
+        call.who.authorize()?;
+    }
+    let (person, name) = (call.who.person(), call.who.name());
+    let items = if person.is_some() {
+        call.services.admin.own_tokens(&call.who).await?
+    } else {
+        Vec::new()
+    };
+    let sso = call
+        .services
+        .access
+        .options()
+        .sso
+        .as_ref()
+        .filter(|_| person.is_some_and(|person| person.oidc_groups.is_some()));
+    let is_allowed = |days: &u64| {
+        sso.is_none_or(|sso| (1..=sso.token_max_lifetime.as_secs() / 86_400).contains(days))
+    };
+    let content = TokensPage {
+        items,
+        next: None,
+        own: Some(name),
+        has_tokens: person.is_some(),
+        has_password: person.is_some_and(|person| person.oidc_groups.is_none()),
+        days: DAYS.into_iter().filter(is_allowed).collect(),
+    };
+    page("Your account", "account", &content)
+}
+
+#[derive(Template)]
+#[template(path = "secret.html")]
+pub(super) struct SecretPage<'a> {
+    pub(super) title: &'a str,
+    pub(super) secret: &'a str,
+    pub(super) usage: &'a str,
+    /// Empty if there is none.
+    pub(super) command: &'a str,
+    pub(super) back: &'a str,
+}
+
+/// A new token is rendered at once: it must not pass through a cookie or a URL.
+async fn change_token(
+    call: Extension<Call>,
+    uri: http::Uri,
+    Form(fields): Form<Fields>,
+) -> Result<Response> {
+    let (admin, back) = (&call.services.admin, uri.path());
+    if fields.action == Action::Remove {
+        return redirect(
+            &call,
+            back,
+            described(
+                admin.revoke_token(&call.who, &fields.name).await,
+                "Revoked the token.".to_owned(),
+            ),
+        );
+    }
+    let lifetime =
+        Some(Duration::from_secs(u64::from(fields.days) * 86_400)).filter(|_| fields.days > 0);
+    let owner = fields.subject.trim();
+    match admin
+        .create_token(&call.who, owner, lifetime, fields.description)
+        .await
+    {
+        Ok(created) => {
+            // A valid name has no quote.
+            let command = format!(
+                "docker login {} --username '{}'",
+                call.host(),
+                owner.rsplit(':').next().unwrap_or(owner)
+            );
+            let usage = "Use it as the password:";
+            page(
+                "New token",
+                "",
+                &SecretPage {
+                    title: "New token",
+                    secret: &created.token,
+                    usage,
+                    command: &command,
+                    back,
+                },
+            )
+        }
+        Err(error) => redirect(&call, back, Err(error)),
+    }
+}
+
+async fn change_own_password(
+    call: Extension<Call>,
+    Form(fields): Form<Fields>,
+) -> Result<Response> {
+    let name = call
+        .who
+        .person()
+        .ok_or(AdminError::LoginRequired)?
+        .name
+        .to_string();
+    let outcome = match call
+        .authenticate(&Credentials::Basic {
+            user: name.clone(),
+            password: fields.current,
+        })
+        .await
+    {
+        Ok(session) => {
+            call.services
+                .admin
+                .set_password(&Principal::Client(session), &name, fields.password)
+                .await
+        }
+        Err(AccessError::BadCredentials(_)) => {
+            Err(Invalid("the current password is wrong".to_owned()).into())
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let path = if outcome.is_ok() {
+        "/ui/login"
+    } else {
+        "/ui/account"
+    };
+    redirect(
+        &call,
+        path,
+        described(
+            outcome,
+            "Your password is changed. Log in with the new one.".to_owned(),
+        ),
+    )
+}

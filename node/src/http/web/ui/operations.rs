@@ -1,0 +1,308 @@
+//! Pages of the cluster, garbage collection, the audit log, webhooks and snapshots.
+
+use admin::cluster::{ClusterMap, MappedNode};
+use admin::gc::DryRun;
+use admin::snapshot::TrustedKeys;
+use admin::{EventFilter, EventPage};
+use askama::Template;
+use axum::extract::Query;
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Extension, Form, Router};
+use metadata::resource::Stored;
+use proto::admin::{AddWebhookRequest, GcStatusReply, WebhookStatus};
+use proto::resource::{SnapshotRecord, TrustedKey};
+use serde::Deserialize;
+
+use super::accounts::SecretPage;
+use super::page::{described, page, redirect};
+use super::show::{ShowNumber as _, ShowText as _};
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+const AUDIT_PAGE: usize = 50;
+const SNAPSHOTS_SHOWN: usize = 50;
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/ui/cluster", get(cluster))
+        .route("/ui/gc", get(gc))
+        .route("/ui/gc/run", post(run_gc))
+        .route("/ui/gc/pause", post(pause_gc))
+        .route("/ui/gc/resume", post(resume_gc))
+        .route("/ui/audit", get(audit))
+        .route("/ui/webhooks", get(webhooks).post(add_webhook))
+        .route("/ui/webhooks/remove", post(remove_webhook))
+        .route("/ui/snapshots", get(snapshots))
+}
+
+#[derive(Template)]
+#[template(path = "cluster.html")]
+struct ClusterPage {
+    map: ClusterMap,
+}
+
+impl ClusterPage {
+    fn regions(&self) -> impl Iterator<Item = &[MappedNode]> {
+        self.map.nodes.chunk_by(|a, b| a.region == b.region)
+    }
+
+    fn unreachable(&self) -> u64 {
+        self.map
+            .nodes
+            .iter()
+            .filter(|node| node.report.is_none())
+            .count() as u64
+    }
+
+    fn repairs(&self) -> u64 {
+        self.map
+            .nodes
+            .iter()
+            .flat_map(|node| &node.report)
+            .map(|report| report.repairs_running)
+            .sum()
+    }
+}
+
+/// The style and the label of a node's condition.
+fn condition(node: &MappedNode) -> (&'static str, &'static str) {
+    match (&node.report, node.state.as_str()) {
+        (None, "down") => ("bad", "Down"),
+        (None, _) => ("bad", "Unreachable"),
+        (Some(_), "draining") => ("warn", "Draining"),
+        (Some(report), _) if !report.is_ready => ("warn", "Not ready"),
+        (Some(_), _) => ("good", "Ready"),
+    }
+}
+
+async fn cluster(call: Extension<Call>) -> Result<Response> {
+    page(
+        "Cluster",
+        "cluster",
+        &ClusterPage {
+            map: call.services.cluster.map(&call.who).await?,
+        },
+    )
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct GcFields {
+    dry_run: bool,
+    after: Option<String>,
+    digest: String,
+}
+
+#[derive(Template)]
+#[template(path = "gc.html")]
+struct GcPage<'a> {
+    status: GcStatusReply,
+    plan: Option<DryRun>,
+    digest: &'a str,
+    explanation: Vec<String>,
+}
+
+async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Response> {
+    let (gc, who) = (&call.services.gc, &call.who);
+    let mut content = GcPage {
+        status: gc.status(who).await?,
+        plan: None,
+        digest: &fields.digest,
+        explanation: Vec::new(),
+    };
+    if fields.dry_run {
+        content.plan = Some(gc.dry_run(who, fields.after.as_deref()).await?);
+    }
+    if !fields.digest.is_empty() {
+        match gc.explain(who, &fields.digest).await {
+            Ok(lines) => content.explanation = lines,
+            Err(error) => return redirect(&call, "/ui/gc", Err(error)),
+        }
+    }
+    page("Garbage collection", "gc", &content)
+}
+
+async fn run_gc(call: Extension<Call>) -> Result<Response> {
+    let notice = call.services.gc.run(&call.who).await.map(|round| {
+        format!(
+            "Finished a round: purged {}, removed {}, condemned {} and deleted {}, which frees {}.",
+            round.purged_manifests.counted("manifest"),
+            round.removed_links.counted("link"),
+            round.condemned_blobs.counted("blob"),
+            round.deleted_blobs.counted("blob"),
+            round.copy_bytes.size()
+        )
+    });
+    redirect(&call, "/ui/gc", notice)
+}
+
+async fn pause_gc(call: Extension<Call>) -> Result<Response> {
+    let paused = call
+        .services
+        .gc
+        .pause(&call.who, &format!("paused by {}", call.who.name()))
+        .await;
+    redirect(
+        &call,
+        "/ui/gc",
+        paused.map(|()| "Paused garbage collection.".to_owned()),
+    )
+}
+
+async fn resume_gc(call: Extension<Call>) -> Result<Response> {
+    redirect(
+        &call,
+        "/ui/gc",
+        call.services
+            .gc
+            .resume(&call.who)
+            .await
+            .map(|()| "Resumed garbage collection.".to_owned()),
+    )
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AuditFields {
+    principal: String,
+    action: String,
+    target: String,
+    before: Option<u64>,
+}
+
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct AuditPage {
+    list: EventPage,
+    wanted: AuditFields,
+}
+
+async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Result<Response> {
+    // People type a part of a name.
+    let pattern = |text: &str| {
+        if text.contains('*') {
+            text.trim().to_owned()
+        } else {
+            format!("*{}*", text.trim())
+        }
+    };
+    let filter = EventFilter {
+        principal: pattern(&wanted.principal),
+        action: pattern(&wanted.action),
+        target: pattern(&wanted.target),
+        since_unix_ms: 0,
+    };
+    let list = call
+        .services
+        .admin
+        .events(&call.who, &filter, wanted.before, AUDIT_PAGE)
+        .await?;
+    page("Audit log", "audit", &AuditPage { list, wanted })
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WebhookFields {
+    name: String,
+    url: String,
+    format: String,
+    repositories: String,
+}
+
+#[derive(Template)]
+#[template(path = "webhooks.html")]
+struct WebhooksPage {
+    items: Vec<WebhookStatus>,
+}
+
+async fn webhooks(call: Extension<Call>) -> Result<Response> {
+    page(
+        "Webhooks",
+        "webhooks",
+        &WebhooksPage {
+            items: call.services.admin.webhooks(&call.who).await?,
+        },
+    )
+}
+
+async fn add_webhook(call: Extension<Call>, Form(fields): Form<WebhookFields>) -> Result<Response> {
+    let request = AddWebhookRequest {
+        name: fields.name.trim().to_owned(),
+        url: fields.url,
+        format: fields.format,
+        repositories: fields
+            .repositories
+            .replace(',', " ")
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect(),
+        ..AddWebhookRequest::default()
+    };
+    match call.services.admin.add_webhook(&call.who, &request).await {
+        Ok(secret) => {
+            let (title, usage) = (
+                "Signing secret",
+                "The receiver verifies each request with it, by any Standard Webhooks library.",
+            );
+            page(
+                title,
+                "webhooks",
+                &SecretPage {
+                    title,
+                    secret: &secret.unwrap_or_default(),
+                    usage,
+                    command: "",
+                    back: "/ui/webhooks",
+                },
+            )
+        }
+        Err(error) => redirect(&call, "/ui/webhooks", Err(error)),
+    }
+}
+
+async fn remove_webhook(
+    call: Extension<Call>,
+    Form(fields): Form<WebhookFields>,
+) -> Result<Response> {
+    let removed = call
+        .services
+        .admin
+        .remove_webhook(&call.who, &fields.name)
+        .await;
+    redirect(
+        &call,
+        "/ui/webhooks",
+        described(removed, format!("Removed the webhook {}.", fields.name)),
+    )
+}
+
+#[derive(Template)]
+#[template(path = "snapshots.html")]
+struct SnapshotsPage {
+    /// Each direction with its newest records.
+    lists: [(&'static str, Vec<SnapshotRecord>); 2],
+    keys: Vec<Stored<TrustedKey>>,
+}
+
+async fn snapshots(call: Extension<Call>) -> Result<Response> {
+    let (exported, imported) = call.services.snapshots.list(&call.who).await?;
+    let newest =
+        |records: Vec<SnapshotRecord>| records.into_iter().rev().take(SNAPSHOTS_SHOWN).collect();
+    let keys = call
+        .services
+        .admin
+        .list::<TrustedKeys>(&call.who, None)
+        .await?;
+    page(
+        "Snapshots",
+        "snapshots",
+        &SnapshotsPage {
+            lists: [
+                ("Exported", newest(exported)),
+                ("Imported", newest(imported)),
+            ],
+            keys,
+        },
+    )
+}

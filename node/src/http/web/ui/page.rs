@@ -1,0 +1,218 @@
+//! The frame around every page, and how a form reports its outcome.
+
+use admin::{Change, Principal};
+use askama::Template;
+use axum::Extension;
+use axum::response::{Html, IntoResponse as _, Redirect, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cookie::{Cookie, SameSite};
+use http::StatusCode;
+use http::header::{CONTENT_LENGTH, SET_COOKIE};
+use http::request::Parts;
+
+use super::assets;
+use crate::http::error::HttpError;
+use crate::http::measure::Failure;
+use crate::http::web::call::{self, Call};
+use crate::http::web::error::{self, Rendered, Result};
+use crate::http::{headers, trace};
+
+const NOTICE_COOKIE: &str = "argosy_notice";
+const NOTICE_MAX_CHARS: usize = 600;
+
+#[derive(Template)]
+#[template(path = "layout.html")]
+struct Layout<'a> {
+    page: &'a Rendered,
+    content: &'a str,
+    /// `None` if the visitor could not be checked.
+    who: Option<&'a Principal>,
+    /// Whether it is good news, and the text.
+    notice: Option<(bool, String)>,
+    here: &'a str,
+    version: &'a str,
+}
+
+impl Layout<'_> {
+    fn is(&self, test: impl Fn(&Principal) -> bool) -> bool {
+        self.who.is_some_and(test)
+    }
+
+    fn is_admin(&self) -> bool {
+        self.is(|who| who.authorize().is_ok())
+    }
+
+    fn is_open(&self) -> bool {
+        self.is(|who| who.session().is_none())
+    }
+
+    fn sees_map(&self) -> bool {
+        self.is(|who| who.require_map().is_ok())
+    }
+
+    fn user(&self) -> Option<&str> {
+        let name = self.who.filter(|who| who.is_known())?.name();
+        Some(name.strip_prefix("user:").unwrap_or(name))
+    }
+}
+
+#[derive(Template)]
+#[template(path = "error.html")]
+struct ErrorPage<'a> {
+    title: &'a str,
+    status: StatusCode,
+    message: &'a str,
+    request_id: String,
+}
+
+/// The content of a page; [`frame`] adds the rest.
+pub(super) fn page(
+    title: impl ToString,
+    section: &'static str,
+    content: &impl Template,
+) -> Result<Response> {
+    let rendered = Rendered {
+        title: title.to_string(),
+        section,
+    };
+    Ok((
+        Extension(rendered),
+        Html(content.render().map_err(error::internal)?),
+    )
+        .into_response())
+}
+
+/// An empty value removes the cookie.
+pub(super) fn set_cookie(
+    response: &mut Response,
+    call: &Call,
+    name: &str,
+    value: &str,
+    seconds: u64,
+) {
+    let cookie = Cookie::build((name, value))
+        .path("/ui")
+        .http_only(true)
+        .secure(call.is_https && !value.is_empty())
+        // Not `Strict`: the way back from a login provider, and links from elsewhere, are navigations across sites.
+        .same_site(SameSite::Lax)
+        .max_age(cookie::time::Duration::seconds(if value.is_empty() {
+            0
+        } else {
+            seconds.cast_signed()
+        }));
+    response
+        .headers_mut()
+        .append(SET_COOKIE, headers::value(&cookie.to_string()));
+}
+
+/// Redirects after a form, and has the next page show how it went.
+pub(super) fn redirect<E: Into<HttpError>>(
+    call: &Call,
+    path: &str,
+    outcome: std::result::Result<String, E>,
+) -> Result<Response> {
+    let notice = match outcome.map_err(Into::into) {
+        Ok(message) => format!("+{message}"),
+        Err(error) if matches!(error.status().as_u16(), 400 | 404 | 409) => {
+            format!("-{}", error.message())
+        }
+        Err(error) => return Err(error),
+    };
+    let mut response = (
+        StatusCode::SEE_OTHER,
+        [(http::header::LOCATION, headers::value(path))],
+    )
+        .into_response();
+    let notice = URL_SAFE_NO_PAD.encode(String::from_iter(notice.chars().take(NOTICE_MAX_CHARS)));
+    set_cookie(&mut response, call, NOTICE_COOKIE, &notice, 30);
+    Ok(response)
+}
+
+/// The notice for a change of accounts, with its warnings.
+pub(super) fn described(change: admin::Result<Change>, done: String) -> admin::Result<String> {
+    let change = change?;
+    let late = change
+        .unconfirmed
+        .iter()
+        .map(|node| format!("node {node} has not confirmed it yet"));
+    Ok(change
+        .warnings
+        .iter()
+        .cloned()
+        .chain(late)
+        .fold(done, |text, warning| format!("{text} Note: {warning}.")))
+}
+
+pub(in crate::http::web) async fn frame(
+    call: &Call,
+    request: &Parts,
+    outcome: Result<Response>,
+) -> Response {
+    let target = request
+        .uri
+        .path_and_query()
+        .filter(|_| request.method.is_safe());
+    let here = target.map_or("/ui/", |target| target.as_str());
+    let mut response = match outcome {
+        Ok(response) => response,
+        Err(error) if error.status() == StatusCode::UNAUTHORIZED && call.is_identified => {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .append_pair("next", here)
+                .finish();
+            return Redirect::to(&format!("/ui/login?{query}")).into_response();
+        }
+        Err(error) => error_page(&error).unwrap_or_else(error::for_api),
+    };
+    let Some(page) = response.extensions_mut().remove::<Rendered>() else {
+        return response;
+    };
+    let notice = call::cookie(request, NOTICE_COOKIE);
+    if notice.is_some() {
+        set_cookie(&mut response, call, NOTICE_COOKIE, "", 0);
+    }
+    let notice =
+        notice.and_then(|value| String::from_utf8(URL_SAFE_NO_PAD.decode(value).ok()?).ok());
+    let (mut parts, body) = response.into_parts();
+    let content = axum::body::to_bytes(body, usize::MAX)
+        .await
+        .unwrap_or_default();
+    let layout = Layout {
+        page: &page,
+        content: &String::from_utf8_lossy(&content),
+        who: call.is_identified.then_some(&call.who),
+        notice: notice.and_then(|text| Some((text.starts_with('+'), text.get(1..)?.to_owned()))),
+        here,
+        version: &assets::VERSION,
+    };
+    parts.headers.remove(CONTENT_LENGTH);
+    match layout.render() {
+        Ok(html) => Response::from_parts(parts, html.into()),
+        Err(failure) => error::for_api(error::internal(failure)),
+    }
+}
+
+fn error_page(error: &HttpError) -> Result<Response> {
+    let status = error.status();
+    let title = match status.as_u16() {
+        401 | 403 => "Not allowed",
+        404 => "Not found",
+        429 => "Too many requests",
+        503 => "The cluster is unavailable",
+        _ => "That did not work",
+    };
+    let mut response = page(
+        title,
+        "",
+        &ErrorPage {
+            title,
+            status,
+            message: error.message(),
+            request_id: trace::request_id(),
+        },
+    )?;
+    *response.status_mut() = status;
+    response.extensions_mut().insert(Failure(error.code()));
+    Ok(response)
+}

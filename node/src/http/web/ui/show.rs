@@ -1,0 +1,75 @@
+//! Numbers, times and digests as templates show them.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use askama::filters::Safe;
+
+/// The end of the year 9999, beyond which there is no RFC 3339.
+const LATEST_MS: u64 = 253_402_300_799_000;
+
+pub(super) trait ShowNumber {
+    fn size(&self) -> String;
+    /// Of Unix milliseconds. The script turns it into "3 hours ago".
+    fn time(&self) -> Safe<String>;
+    /// Of milliseconds, in the two largest units.
+    fn duration(&self) -> String;
+    /// With a noun whose plural adds an s.
+    fn counted(&self, noun: &str) -> String;
+}
+
+impl ShowNumber for u64 {
+    fn size(&self) -> String {
+        bytesize::ByteSize(*self).display().iec().to_string()
+    }
+
+    fn time(&self) -> Safe<String> {
+        let exact = humantime::format_rfc3339_seconds(
+            UNIX_EPOCH + Duration::from_millis(LATEST_MS.min(*self)),
+        )
+        .to_string();
+        let text = exact.replace('T', " ").replace('Z', " UTC");
+        Safe(format!(
+            "<time datetime=\"{exact}\" title=\"{text}\">{text}</time>"
+        ))
+    }
+
+    fn duration(&self) -> String {
+        let text = humantime::format_duration(Duration::from_secs(self.div_ceil(1000))).to_string();
+        text.split(' ')
+            .take(2)
+            .collect::<Vec<_>>()
+            .join(" ")
+            .replace("day", " day")
+    }
+
+    fn counted(&self, noun: &str) -> String {
+        format!("{self} {noun}{}", if *self == 1 { "" } else { "s" })
+    }
+}
+
+pub(super) trait ShowText {
+    /// The first twelve digits of a digest.
+    fn short(&self) -> &str;
+    /// The name of a kind of manifest.
+    fn kind_name(&self) -> &'static str;
+}
+
+impl ShowText for str {
+    fn short(&self) -> &str {
+        self.split_once(':')
+            .and_then(|(_, hex)| hex.get(..12))
+            .unwrap_or(self)
+    }
+
+    fn kind_name(&self) -> &'static str {
+        match self {
+            "image" => "Image",
+            "index" => "Image index",
+            "chart" => "Helm chart",
+            "signature" => "Signature",
+            "sbom" => "SBOM",
+            "attestation" => "Attestation",
+            _ => "Artifact",
+        }
+    }
+}

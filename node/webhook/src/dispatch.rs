@@ -1,0 +1,240 @@
+//! One task for each webhook, while this node leads.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use access::vault::Vault;
+use metadata::event;
+use metadata::ids::LogIndex;
+use metadata::log::{self, LogError, MetadataLog};
+use metadata::query;
+use metadata::resource::{self, Invalid, Stored};
+use metadata::view::{MetadataView, ViewError};
+use prost::Message as _;
+use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
+use runtime::{Backoff, Clock, Shutdown};
+use tokio_util::sync::DropGuard;
+
+use crate::endpoint::{DeliveryError, Endpoint};
+use crate::envelope::{Format, Message, Source};
+use crate::kinds::{self, Progress, Webhooks};
+
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(250);
+/// A cursor is committed after this many events or this long. At most so much is sent again by the next leader.
+const BATCH_EVENTS: usize = 100;
+const BATCH_TIME: Duration = Duration::from_secs(2);
+/// Lets events gather, so that a busy registry does not commit a cursor for each.
+const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+const RETRY_LONGEST: Duration = Duration::from_secs(60);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    View(#[from] ViewError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+}
+
+/// Sends the events of the cluster.
+#[derive(Clone)]
+pub struct Dispatcher {
+    /// The state and the event table.
+    pub log: Arc<dyn MetadataLog>,
+    /// Holds URLs, headers and signing keys.
+    pub vault: Vault,
+    /// Scheme and host of the registry, for the URLs in events.
+    pub origin: String,
+}
+
+impl Dispatcher {
+    /// Runs until `work` closes.
+    pub fn start(self, work: &Shutdown) {
+        let supervise = work
+            .token()
+            .run_until_cancelled_owned(self.supervise(work.clone()));
+        drop(work.spawn("supervise webhooks", supervise));
+    }
+
+    async fn supervise(self, work: Shutdown) {
+        // By name and revision: a changed webhook starts again, without its back-off.
+        let mut running: HashMap<(String, LogIndex), DropGuard> = HashMap::new();
+        loop {
+            let mut wanted = Vec::new();
+            if self.log.is_leader() && self.log.has_quorum() {
+                let listed = log::read(&*self.log, |view| {
+                    resource::list::<Webhooks>(view, "", None, usize::MAX)
+                });
+                wanted = listed
+                    .inspect_err(|error| tracing::error!(%error, "failed to list webhooks"))
+                    .unwrap_or_default();
+            }
+            running.retain(|(name, revision), _| {
+                wanted
+                    .iter()
+                    .any(|one| one.name == *name && one.revision == *revision)
+            });
+            for webhook in wanted {
+                running
+                    .entry((webhook.name.clone(), webhook.revision))
+                    .or_insert_with(|| {
+                        let stop = work.token().child_token();
+                        let worker = Worker {
+                            dispatcher: self.clone(),
+                            webhook,
+                            endpoint: None,
+                        };
+                        drop(work.spawn(
+                            "deliver a webhook",
+                            stop.clone().run_until_cancelled_owned(worker.run()),
+                        ));
+                        stop.drop_guard()
+                    });
+            }
+            tokio::time::sleep(SUPERVISE_INTERVAL).await;
+        }
+    }
+}
+
+struct Worker {
+    dispatcher: Dispatcher,
+    webhook: Stored<Webhook>,
+    endpoint: Option<Endpoint>,
+}
+
+/// What one step sends.
+struct Batch {
+    stored: Stored<WebhookProgress>,
+    /// With the events that no longer fit the backlog dropped.
+    progress: WebhookProgress,
+    messages: Vec<Message>,
+    /// The cursor once all are delivered.
+    end: u64,
+}
+
+impl Worker {
+    async fn run(mut self) {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_LONGEST);
+        loop {
+            let pause = match self.step().await {
+                Ok(true) => {
+                    backoff.reset();
+                    PAUSE
+                }
+                Ok(false) => backoff.next_delay(),
+                Err(error) => {
+                    tracing::warn!(webhook = self.webhook.name, %error, "failed to advance a webhook");
+                    backoff.next_delay()
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// False if the endpoint failed.
+    async fn step(&mut self) -> Result<bool, StepError> {
+        let log = self.dispatcher.log.clone();
+        let format = Format::parse(&self.webhook.body.format)?;
+        // Without progress the webhook is being removed.
+        let Some(Batch {
+            stored,
+            mut progress,
+            messages,
+            end,
+        }) = log::read(&*log, |view| self.batch(view, format))?
+        else {
+            return Ok(true);
+        };
+        if end == stored.body.cursor {
+            event::wait(&*log, end, Instant::now() + RETRY_LONGEST).await;
+            return Ok(true);
+        }
+        let outcome = self.deliver(&messages, end, &mut progress).await;
+        if let Err(error) = &outcome {
+            tracing::warn!(webhook = self.webhook.name, %error, "failed to deliver an event");
+            (progress.failures, progress.last_error) = (progress.failures + 1, error.to_string());
+        }
+        // A rejection means that another leader was faster; the next step reads what it wrote.
+        let put = resource::put::<Progress>(&stored.name, progress, Some(stored.revision))?;
+        log.propose(put, "", Instant::now() + COMMIT_TIMEOUT)
+            .await?;
+        Ok(outcome.is_ok())
+    }
+
+    fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
+        let Some(stored) = resource::get::<Progress>(view, &self.webhook.name)? else {
+            return Ok(None);
+        };
+        let (webhook, chain, mut progress) =
+            (&self.webhook.body, event::chain(view)?, stored.body.clone());
+        let oldest = chain
+            .removed
+            .max(chain.last - kinds::backlog(webhook, &progress, chain.last));
+        progress.dropped += oldest.saturating_sub(progress.cursor);
+        progress.cursor = progress.cursor.max(oldest);
+        let selected = event::after(view, progress.cursor, BATCH_EVENTS, |event| {
+            kinds::wants(webhook, event) && format.can_express(event)
+        })?;
+        let cluster_id = query::cluster(view)?
+            .map(|cluster| cluster.cluster_id)
+            .unwrap_or_default();
+        let source = Source {
+            cluster_id: &cluster_id,
+            origin: &self.dispatcher.origin,
+        };
+        let messages = selected
+            .events
+            .iter()
+            .map(|event| format.message(view, &source, event));
+        Ok(Some(Batch {
+            stored,
+            progress,
+            messages: messages.collect::<Result<_, _>>()?,
+            end: selected.cursor,
+        }))
+    }
+
+    async fn deliver(
+        &mut self,
+        messages: &[Message],
+        end: u64,
+        progress: &mut WebhookProgress,
+    ) -> Result<(), DeliveryError> {
+        let started = Instant::now();
+        for message in messages {
+            progress.cursor = message.sequence - 1;
+            if started.elapsed() > BATCH_TIME {
+                return Ok(());
+            }
+            self.endpoint()?.post(message).await?;
+            progress.delivered += 1;
+            (progress.failures, progress.last_error) = (0, String::new());
+            progress.last_success_unix_ms = Some(Clock::system().unix_ms());
+        }
+        progress.cursor = end;
+        Ok(())
+    }
+
+    fn endpoint(&mut self) -> Result<&Endpoint, DeliveryError> {
+        match &mut self.endpoint {
+            Some(endpoint) => Ok(endpoint),
+            none => {
+                let slot = self
+                    .dispatcher
+                    .vault
+                    .get(&kinds::secret_name(&self.webhook.name))
+                    .ok();
+                let secret =
+                    slot.and_then(|slot| WebhookSecret::decode(slot.value?.as_slice()).ok());
+                Ok(none.insert(Endpoint::new(
+                    &self.webhook.body,
+                    &secret.ok_or(DeliveryError::NoSecret)?,
+                )?))
+            }
+        }
+    }
+}

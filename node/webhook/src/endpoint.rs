@@ -1,0 +1,152 @@
+//! Posts to one URL, signed as the Standard Webhooks specification says.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use metadata::resource::Invalid;
+use proto::resource::{Webhook, WebhookSecret};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Client, StatusCode, Url};
+use runtime::Clock;
+use sha2::Sha256;
+use trust::web::CertificateDer;
+
+use crate::envelope::Message;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const URL_MAX_BYTES: usize = 2048;
+const HEADERS_MAX: usize = 32;
+const RESERVED_HEADERS: [&str; 5] = [
+    "host",
+    "content-length",
+    "content-type",
+    "transfer-encoding",
+    "connection",
+];
+
+/// Why an attempt failed. The text is stored and shown, so it never has the whole URL or the response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeliveryError {
+    #[error("the endpoint responded with {0}")]
+    Status(StatusCode),
+    #[error("{0}")]
+    Transport(String),
+    #[error(
+        "its secret cannot be read with this cluster's key; add the webhook again with --replace"
+    )]
+    NoSecret,
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+}
+
+impl From<reqwest::Error> for DeliveryError {
+    fn from(error: reqwest::Error) -> DeliveryError {
+        DeliveryError::Transport(trust::web::describe(&error.without_url()))
+    }
+}
+
+fn parse_url(text: &str) -> Result<Url, Invalid> {
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https") && text.len() <= URL_MAX_BYTES);
+    url.ok_or_else(|| {
+        Invalid(format!(
+            "a webhook needs an http or https URL of at most {URL_MAX_BYTES} bytes"
+        ))
+    })
+}
+
+/// Only the origin: many services put a secret in the path.
+pub(crate) fn displayed(text: &str) -> Result<String, Invalid> {
+    Ok(parse_url(text)?.origin().ascii_serialization())
+}
+
+pub(crate) fn authorities(webhook: &Webhook) -> Result<Vec<CertificateDer<'static>>, Invalid> {
+    if webhook.ca_pem.is_empty() {
+        return Ok(Vec::new());
+    }
+    trust::pem::certificates(webhook.ca_pem.as_bytes())
+        .map_err(|error| Invalid(format!("invalid CA: {error}")))
+}
+
+fn parse_headers(lines: &[String]) -> Result<HeaderMap, Invalid> {
+    let parse = |line: &String| {
+        let (name, value) = line.split_once(':')?;
+        let name = HeaderName::try_from(name.trim()).ok()?;
+        let is_ours =
+            RESERVED_HEADERS.contains(&name.as_str()) || name.as_str().starts_with("webhook-");
+        Some((name, HeaderValue::try_from(value.trim()).ok()?))
+            .filter(|_| !is_ours && lines.len() <= HEADERS_MAX)
+    };
+    // Without the line: it may hold a token.
+    let message = || {
+        Invalid(format!(
+            "give at most {HEADERS_MAX} headers as \"Name: value\", none of webhook-*, {}",
+            RESERVED_HEADERS.join(", ")
+        ))
+    };
+    lines
+        .iter()
+        .map(parse)
+        .collect::<Option<_>>()
+        .ok_or_else(message)
+}
+
+/// Validates the secret parts of a webhook, and gives them a new signing key.
+pub fn new_secret(url: &str, headers: &[String]) -> Result<WebhookSecret, Invalid> {
+    parse_headers(headers)?;
+    Ok(WebhookSecret {
+        url: parse_url(url)?.into(),
+        key: rand::random::<[u8; 32]>().to_vec().into(),
+        headers: headers.to_vec(),
+    })
+}
+
+/// The key as receivers' libraries take it.
+pub fn signing_secret(secret: &WebhookSecret) -> String {
+    format!("whsec_{}", STANDARD.encode(&secret.key))
+}
+
+pub(crate) struct Endpoint {
+    client: Client,
+    url: Url,
+    signer: Hmac<Sha256>,
+}
+
+impl Endpoint {
+    pub(crate) fn new(
+        webhook: &Webhook,
+        secret: &WebhookSecret,
+    ) -> Result<Endpoint, DeliveryError> {
+        let client = trust::web::client(&authorities(webhook)?).timeout(TIMEOUT);
+        Ok(Endpoint {
+            client: client
+                .default_headers(parse_headers(&secret.headers)?)
+                .build()?,
+            url: parse_url(&secret.url)?,
+            signer: Hmac::new_from_slice(&secret.key).map_err(|_| DeliveryError::NoSecret)?,
+        })
+    }
+
+    pub(crate) async fn post(&self, message: &Message) -> Result<(), DeliveryError> {
+        let timestamp = Clock::system().unix_ms() / 1000;
+        let signer = self
+            .signer
+            .clone()
+            .chain_update(format!("{}.{timestamp}.", message.id));
+        let signature = STANDARD.encode(signer.chain_update(&message.body).finalize().into_bytes());
+        let request = self
+            .client
+            .post(self.url.clone())
+            .header(CONTENT_TYPE, message.content_type)
+            .header("webhook-id", &message.id)
+            .header("webhook-timestamp", timestamp)
+            .header("webhook-signature", format!("v1,{signature}"));
+        match request.body(message.body.clone()).send().await?.status() {
+            status if status.is_success() => Ok(()),
+            status => Err(DeliveryError::Status(status)),
+        }
+    }
+}

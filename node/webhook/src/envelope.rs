@@ -1,0 +1,185 @@
+//! Events as request bodies: the envelope of Docker's registry, or CloudEvents 1.0 in structured mode.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use metadata::event::{self, Event};
+use metadata::query;
+use metadata::resource::Invalid;
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, MediaType, RepositoryName};
+use serde_json::{Value, json};
+
+/// The end of the year 9999, beyond which there is no RFC 3339.
+const LATEST_MS: u64 = 253_402_300_799_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Docker,
+    CloudEvents,
+}
+
+/// One request.
+pub(crate) struct Message {
+    /// The same in every attempt.
+    pub(crate) id: String,
+    pub(crate) content_type: &'static str,
+    pub(crate) body: String,
+    /// The event that it carries.
+    pub(crate) sequence: u64,
+}
+
+/// Who sends.
+pub(crate) struct Source<'s> {
+    pub(crate) cluster_id: &'s str,
+    /// Scheme and host of the registry.
+    pub(crate) origin: &'s str,
+}
+
+impl Format {
+    pub(crate) fn parse(text: &str) -> Result<Format, Invalid> {
+        match text.to_lowercase().as_str() {
+            "" | "docker" => Ok(Format::Docker),
+            "cloudevents" => Ok(Format::CloudEvents),
+            _ => Err(Invalid(format!(
+                "unknown format {text:?}: use docker or cloudevents"
+            ))),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Format::Docker => "docker",
+            Format::CloudEvents => "cloudevents",
+        }
+    }
+
+    /// Docker's envelope has no form for administration.
+    pub(crate) fn can_express(self, event: &Event) -> bool {
+        self == Format::CloudEvents || event::repository(event).is_some()
+    }
+
+    /// One event a request, as Docker's registry sends them: many receivers read only the first of an envelope.
+    pub(crate) fn message(
+        self,
+        view: &dyn MetadataView,
+        source: &Source<'_>,
+        event: &Event,
+    ) -> Result<Message, ViewError> {
+        let id = format!("{}-{}", source.cluster_id, event.sequence);
+        let time = UNIX_EPOCH + Duration::from_millis(event.unix_ms.min(LATEST_MS));
+        let time = humantime::format_rfc3339_millis(time).to_string();
+        let (content_type, body) = match event::repository(event).filter(|_| self == Format::Docker)
+        {
+            Some(repository) => {
+                let target = target(view, source, event, &repository)?;
+                (
+                    "application/vnd.docker.distribution.events.v1+json",
+                    docker(source, event, &id, &time, &target),
+                )
+            }
+            None => (
+                "application/cloudevents+json",
+                cloud_event(source, event, &id, &time),
+            ),
+        };
+        Ok(Message {
+            id,
+            content_type,
+            body: body.to_string(),
+            sequence: event.sequence,
+        })
+    }
+}
+
+fn cloud_event(source: &Source<'_>, event: &Event, id: &str, time: &str) -> Value {
+    let mut body = json!({
+        "specversion": "1.0",
+        "id": id,
+        "source": format!("urn:argosy:{}", source.cluster_id),
+        "type": format!("argosy.{}", event.action),
+        "time": time,
+        "datacontenttype": "application/json",
+        "data": event,
+    });
+    // The attribute must not be empty.
+    if !event.target.is_empty() {
+        body["subject"] = event.target.as_str().into();
+    }
+    body
+}
+
+fn docker_action(event: &Event) -> &'static str {
+    match event.action.split_once('.') {
+        Some((_, "delete" | "collect")) => "delete",
+        Some((_, "mount")) => "mount",
+        _ => "push",
+    }
+}
+
+/// One entry for each tag.
+fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Value) -> Value {
+    let host = source
+        .origin
+        .split_once("://")
+        .map_or(source.origin, |(_, host)| host);
+    let name = event
+        .principal
+        .strip_prefix("user:")
+        .unwrap_or(&event.principal);
+    let entry = |index: usize| {
+        let mut target = target.clone();
+        if let Some(tag) = event.tags.get(index) {
+            target["tag"] = tag.as_str().into();
+        }
+        json!({
+            "id": format!("{id}-{index}"),
+            "timestamp": time,
+            "action": docker_action(event),
+            "target": target,
+            "request": { "id": id, "host": host },
+            "actor": if name.is_empty() { json!({}) } else { json!({ "name": name }) },
+            "source": { "addr": host, "instanceID": source.cluster_id },
+        })
+    };
+    json!({ "events": Vec::from_iter((0..event.tags.len().max(1)).map(entry)) })
+}
+
+/// Type and size come from the state, and are absent if the content was collected before the event is sent.
+fn target(
+    view: &dyn MetadataView,
+    source: &Source<'_>,
+    event: &Event,
+    repository: &RepositoryName,
+) -> Result<Value, ViewError> {
+    let mut target = json!({ "repository": event.target });
+    let Ok(digest) = Digest::parse(&event.digest) else {
+        return Ok(target);
+    };
+    target["digest"] = event.digest.as_str().into();
+    if docker_action(event) == "delete" {
+        return Ok(target);
+    }
+    let (path, content) = if event.action.starts_with("blob.") {
+        (
+            "blobs",
+            query::blob(view, &digest)?.map(|blob| (MediaType::octet_stream(), blob.size_bytes)),
+        )
+    } else {
+        let deleted =
+            query::deleted_manifest(view, repository, &digest)?.map(|deleted| deleted.manifest);
+        let manifest = query::manifest(view, repository, &digest)?.or(deleted);
+        (
+            "manifests",
+            manifest.map(|manifest| (manifest.media_type, manifest.size_bytes)),
+        )
+    };
+    target["url"] = format!("{}/v2/{repository}/{path}/{digest}", source.origin).into();
+    if let Some((media_type, size)) = content {
+        (target["mediaType"], target["size"], target["length"]) =
+            (media_type.as_str().into(), size.into(), size.into());
+    }
+    if let Some(from) = event.detail.strip_prefix("from ") {
+        target["fromRepository"] = from.into();
+    }
+    Ok(target)
+}

@@ -1,0 +1,151 @@
+//! The resources of a webhook.
+
+use access::Name;
+use metadata::event::{self, Event};
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Invalid, Kind};
+use metadata::view::{MetadataView, ViewError};
+use oci::glob_matches;
+use proto::admin::{AddWebhookRequest, WebhookStatus};
+use proto::resource::{Webhook, WebhookProgress};
+
+use crate::endpoint;
+use crate::envelope::Format;
+
+const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
+const DEFAULT_BACKLOG: u64 = 100_000;
+const PATTERNS_MAX: usize = 64;
+
+/// Webhooks, by name.
+pub struct Webhooks;
+/// Their cursors, by the same name.
+pub struct Progress;
+
+impl Kind for Webhooks {
+    type Body = Webhook;
+    const NAME: &'static str = "webhook";
+
+    fn validate(name: &str, body: &Webhook) -> Result<(), Invalid> {
+        Name::account(name)?;
+        Format::parse(&body.format)?;
+        let is_action = |text: &String| {
+            (1..=128).contains(&text.len())
+                && text
+                    .chars()
+                    .all(|c| c.is_ascii_lowercase() || "*.-".contains(c))
+        };
+        if let Some(action) = body.actions.iter().find(|action| !is_action(action)) {
+            return Err(Invalid(format!(
+                "invalid action {action:?}: use a pattern such as manifest.push or '*.delete'"
+            )));
+        }
+        if let Some(pattern) = body
+            .repositories
+            .iter()
+            .find(|text| RepositoryPattern::parse(text).is_none())
+        {
+            return Err(Invalid(format!(
+                "invalid repository pattern {pattern:?}: use a lower-case name, with * for any characters"
+            )));
+        }
+        if body.actions.len().max(body.repositories.len()) > PATTERNS_MAX {
+            return Err(Invalid(format!(
+                "a webhook has at most {PATTERNS_MAX} patterns of each kind"
+            )));
+        }
+        endpoint::authorities(body).map(drop)
+    }
+
+    fn redact(body: Webhook) -> Webhook {
+        body
+    }
+
+    fn summary(body: &Webhook) -> String {
+        format!("{} to {}", body.actions.join(","), body.url)
+    }
+}
+
+impl Kind for Progress {
+    type Body = WebhookProgress;
+    const NAME: &'static str = "webhook-progress";
+    const IS_BOOKKEEPING: bool = true;
+
+    fn redact(body: WebhookProgress) -> WebhookProgress {
+        body
+    }
+}
+
+/// The part of a request that is not secret, with defaults filled in.
+pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
+    let mut actions: Vec<String> = request
+        .actions
+        .iter()
+        .map(|action| action.to_lowercase())
+        .collect();
+    if actions.is_empty() {
+        actions = DEFAULT_ACTIONS.map(str::to_owned).into();
+    }
+    Ok(Webhook {
+        url: endpoint::displayed(&request.url)?,
+        format: Format::parse(&request.format)?.name().to_owned(),
+        actions,
+        repositories: request.repositories.clone(),
+        max_backlog: Some(request.max_backlog)
+            .filter(|events| *events > 0)
+            .unwrap_or(DEFAULT_BACKLOG),
+        ca_pem: request.ca_pem.clone(),
+    })
+}
+
+/// The name of a webhook's secret in the vault.
+pub fn secret_name(name: &str) -> String {
+    format!("webhook/{name}")
+}
+
+pub(crate) fn wants(webhook: &Webhook, event: &Event) -> bool {
+    let any = |patterns: &[String], text: &str| {
+        patterns.iter().any(|pattern| glob_matches(pattern, text))
+    };
+    any(&webhook.actions, &event.action)
+        && (webhook.repositories.is_empty()
+            || event::repository(event)
+                .is_some_and(|name| any(&webhook.repositories, name.as_str())))
+}
+
+/// The events up to `last` that are still to be passed. Only a failing webhook loses any to `max_backlog`: a burst of
+/// events that it does not even want must not cost a healthy one anything.
+pub(crate) fn backlog(webhook: &Webhook, progress: &WebhookProgress, last: u64) -> u64 {
+    let limit = if progress.failures > 0 {
+        webhook.max_backlog
+    } else {
+        u64::MAX
+    };
+    last.saturating_sub(progress.cursor).min(limit)
+}
+
+/// Every webhook with its progress.
+pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError> {
+    let last = event::chain(view)?.last;
+    let all = resource::list::<Webhooks>(view, "", None, usize::MAX)?.into_iter();
+    let status = |stored: resource::Stored<Webhook>| {
+        let progress = resource::get::<Progress>(view, &stored.name)?
+            .map(|stored| stored.body)
+            .unwrap_or_default();
+        let (backlog, webhook) = (backlog(&stored.body, &progress, last), stored.body);
+        Ok(WebhookStatus {
+            name: stored.name,
+            url: webhook.url,
+            format: webhook.format,
+            actions: webhook.actions,
+            repositories: webhook.repositories,
+            backlog,
+            max_backlog: webhook.max_backlog,
+            delivered: progress.delivered,
+            dropped: progress.dropped,
+            failures: progress.failures,
+            last_error: progress.last_error,
+            last_success_unix_ms: progress.last_success_unix_ms,
+        })
+    };
+    all.map(status).collect()
+}

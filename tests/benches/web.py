@@ -1,0 +1,88 @@
+"""What a list costs as the registry grows, and what metrics and tracing cost a manifest GET."""
+
+import contextlib
+import os
+import statistics
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from benches.logins import rate
+from benches.servers import start_argosy
+from harness.http_raw import Client
+from harness.receiver import receiver
+from harness.registry import Registry, expect, in_parallel, sha256
+
+ROUNDS = 9
+PAGES = [
+    "/ui/",
+    "/api/v1/repositories",
+    "/api/v1/repositories?after=team5",
+    "/api/v1/repositories?q=team",
+    "/api/v1/repositories?q=nothing",
+    "/ui/repositories/team1",
+    "/ui/repositories/bench/many",
+    "/api/v1/repositories/bench/many/-/tags",
+]
+
+
+def fill(registry: Registry, repositories: int) -> None:
+    """Ten tags in each repository, and as many again in one."""
+    image = registry.image("bench/many", "v1", layers=0)
+
+    def tag(name: str, tags: range) -> None:
+        query = "&".join(f"tag=v{number}" for number in tags)
+        expect(registry.put_manifest(name, f"{image.digest}?{query}", image.body), 201)
+
+    def create(number: int) -> None:
+        mount = f"/v2/team{number}/blobs/uploads/?mount={sha256(image.config)}&from=bench/many"
+        expect(registry.request("POST", mount), 201)
+        tag(f"team{number}", range(10))
+        tag("bench/many", range(10 * number, 10 * number + 10))
+
+    in_parallel(create, range(repositories))
+
+
+def milliseconds(registry: Registry, path: str) -> float:
+    started = time.perf_counter()
+    expect(registry.request("GET", path), 200)
+    return 1000 * (time.perf_counter() - started)
+
+
+def lists(bench: Any) -> None:
+    with contextlib.ExitStack() as stack:
+        home, registries = stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)), []
+        for repositories in (1_000, 10_000):
+            server = start_argosy(f"{home}/{repositories}", f"{bench.options.binaries}/argosy", 1)
+            stack.callback(server.stop)
+            registries.append(Registry(Client([f"http://{server.endpoints[0]}"])))
+            fill(registries[-1], repositories)
+        for path in PAGES:
+            rounds = [[milliseconds(registry, path) for registry in registries] for _ in range(5 * ROUNDS)]
+            small, large = (statistics.median(column) for column in zip(*rounds, strict=True))
+            print(f"{path}: {small:.1f} ms, {large:.1f} ms ({large / small:.2f}x); first {rounds[0][1]:.0f} ms")
+
+
+def telemetry(bench: Any) -> None:
+    """ARGOSY_BENCH_BASELINE names a binary without request metrics, which cannot be turned off."""
+    binary = str(Path(bench.options.binaries) / "argosy")
+    with contextlib.ExitStack() as stack:
+        home = stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir))
+        tracing = f'[telemetry]\notlp_endpoint = "{stack.enter_context(receiver()).url}"\ntrace_sample_ratio = 0.01\n'
+        variants = {"baseline": (os.environ.get("ARGOSY_BENCH_BASELINE"), "")}
+        variants |= {"metrics": (binary, ""), "metrics, OTLP and 1 % tracing": (binary, tracing)}
+        servers = {}
+        for number, (name, (program, settings)) in enumerate(variants.items()):
+            if program:
+                servers[name] = start_argosy(f"{home}/{number}", program, 1, settings)
+                stack.callback(servers[name].stop)
+                Registry(Client([f"http://{servers[name].endpoints[0]}"])).image("bench/app", "v1")
+        rounds = [[rate(server.endpoints, None) for server in servers.values()] for _ in range(ROUNDS)]
+        for number, name in enumerate(servers):
+            ratio = statistics.median(one[number] / one[0] for one in rounds)
+            print(f"{name}: {statistics.median(one[number] for one in rounds):,.0f}/s ({ratio:.2f}x)")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "telemetry": telemetry}

@@ -1,0 +1,56 @@
+"""Images with real configs, charts and attachments, pushed as their tools would."""
+
+import random
+from typing import Any
+
+from .registry import OCI_CONFIG, OCI_EMPTY, OCI_INDEX, OCI_LAYER, OCI_MANIFEST, Registry, descriptor, encode
+
+HELM_CONFIG = "application/vnd.cncf.helm.config.v1+json"
+
+
+def push(
+    registry: Registry, name: str, tag: str | None, config: tuple[str, Any], layers: list[Any], **fields: Any
+) -> dict[str, Any]:
+    """`config` and `layers` are media types with content. Returns the manifest's descriptor."""
+    blobs = [(config[0], encode(config[1])), *layers]
+    for _, data in blobs:
+        registry.push_blob(name, data)
+    first, *rest = [descriptor(*blob) for blob in blobs]
+    body = encode({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": first, "layers": rest, **fields})
+    registry.push_manifest(name, tag, body)
+    result: dict[str, Any] = descriptor(OCI_MANIFEST, body)
+    return result
+
+
+def image(
+    registry: Registry, name: str, tag: str | None, size: int = 1000, text: str = "", architecture: str = "amd64"
+) -> dict[str, Any]:
+    """`text` goes everywhere that a client can write."""
+    config = {
+        "architecture": architecture,
+        "os": "linux",
+        "config": {"Entrypoint": ["/app"], "Env": [f"NOTE={text}"], "Labels": {f"label{text}": text}},
+        "history": [{"created_by": "ENV A=b", "empty_layer": True}, {"created_by": f"COPY app / {text}"}],
+    }
+    layers = [(OCI_LAYER, random.randbytes(size))]
+    pushed = push(registry, name, tag, (OCI_CONFIG, config), layers, annotations={f"note{text}": text})
+    return {**pushed, "platform": {"os": "linux", "architecture": architecture}}
+
+
+def index(registry: Registry, name: str, tag: str, size: int = 1000) -> dict[str, Any]:
+    children = [image(registry, name, None, size, architecture=one) for one in ("amd64", "arm64")]
+    body = encode({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": children})
+    registry.push_manifest(name, tag, body, OCI_INDEX)
+    result: dict[str, Any] = descriptor(OCI_INDEX, body)
+    return result
+
+
+def attach(registry: Registry, name: str, subject: dict[str, Any], artifact_type: str) -> None:
+    layers = [(artifact_type, random.randbytes(300))]
+    push(registry, name, None, (OCI_EMPTY, {}), layers, artifactType=artifact_type, subject=subject)
+
+
+def chart(registry: Registry, name: str, version: str) -> None:
+    config = {"name": name.rpartition("/")[2], "version": version, "appVersion": "4.2", "description": "The shop"}
+    layers = [("application/vnd.cncf.helm.chart.content.v1.tar+gzip", random.randbytes(4000))]
+    push(registry, name, version.replace("+", "_"), (HELM_CONFIG, config), layers)
