@@ -6,7 +6,8 @@ COPY --chown=65532:65532 data /data
 # For the cluster's secret, on a volume that the nodes of one machine share or a mount of a file.
 COPY --chown=65532:65532 data /cluster
 USER 65532:65532
-ENV ARGOSY__NODE__DATA_DIR=/data \
+ENV ARGOSY_IN_CONTAINER=1 \
+    ARGOSY__NODE__DATA_DIR=/data \
     ARGOSY__HTTP__LISTEN=0.0.0.0:5000 \
     ARGOSY__GRPC__LISTEN=0.0.0.0:5100
 VOLUME /data

@@ -9,6 +9,7 @@ const JSON: &[&str] = &[
     "admin.v1.AccessChange",
     "admin.v1.AddWebhookReply",
     "admin.v1.AddWebhookRequest",
+    "admin.v1.BucketStatus",
     "admin.v1.CreateTokenReply",
     "admin.v1.DeleteRepositoryReply",
     "admin.v1.DeletedManifest",
@@ -26,12 +27,19 @@ const JSON: &[&str] = &[
     "admin.v1.Repository",
     "admin.v1.RepositoryPage",
     "admin.v1.RestoreTagReply",
+    "admin.v1.SyncStatus",
     "admin.v1.TagPage",
+    "admin.v1.UpstreamStatus",
     "admin.v1.WebhookStatus",
     "record.v1.Event",
     "resource.v1.Grant",
     "resource.v1.Membership",
+    "resource.v1.RemoteEndpoint",
     "resource.v1.SnapshotRecord",
+    "resource.v1.SyncProgress",
+    "resource.v1.SyncRule",
+    "resource.v1.SyncRun",
+    "resource.v1.Upstream",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

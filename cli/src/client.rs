@@ -194,7 +194,7 @@ impl Endpoints {
     }
 
     /// Connects to the first that answers.
-    async fn channel(&self) -> Result<Channel, CommandError> {
+    pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
         let mut failures = Vec::new();
         let in_turn = self.addresses.iter().enumerate().cycle();
         let in_turn = in_turn.skip(self.first.load(Ordering::Relaxed));

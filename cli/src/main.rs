@@ -31,8 +31,9 @@ use access::Access;
 use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
-    audit, backup, certs, check, events, gc, health, help, init, leader, manifest, member,
-    placement, rebalance, recover, repair, repo, scrub, snapshot, status, tag, webhook,
+    audit, backup, bucket, certs, check, events, gc, health, help, init, leader, manifest, member,
+    placement, rebalance, recover, repair, repo, scrub, snapshot, status, sync, tag, upstream,
+    webhook,
 };
 use output::Format;
 
@@ -99,6 +100,12 @@ enum Command {
     /// Send events to HTTP endpoints.
     #[command(subcommand)]
     Webhook(webhook::Command),
+    /// Cache other registries, such as Docker Hub.
+    #[command(subcommand)]
+    Upstream(upstream::Command),
+    /// Replicate images from or to other registries.
+    #[command(subcommand)]
+    Sync(sync::Command),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
@@ -123,6 +130,9 @@ enum Command {
     /// Manage and verify blob placement rules.
     #[command(subcommand)]
     Placement(placement::Command),
+    /// Show the object storage that holds the blobs.
+    #[command(subcommand)]
+    Bucket(bucket::Command),
     /// Spread existing blobs onto new nodes.
     #[command(subcommand)]
     Rebalance(rebalance::Command),
@@ -184,6 +194,8 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Gc(command) => gc::run(&nodes()?, output, command).await,
         Command::Events(events) => events::run(&nodes()?, output, events).await,
         Command::Webhook(command) => webhook::run(&nodes()?, output, command).await,
+        Command::Upstream(command) => upstream::run(&nodes()?, output, command).await,
+        Command::Sync(command) => sync::run(&nodes()?, output, command).await,
         Command::Repo(command) => repo::run(&nodes()?, output, command).await,
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,
@@ -193,6 +205,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
             Box::pin(snapshot::foreign::run(&nodes()?, output, import)).await
         }
         Command::Placement(command) => placement::run(&nodes()?, command, output).await,
+        Command::Bucket(command) => bucket::run(&nodes()?, output, command).await,
         Command::Rebalance(command) => rebalance::run(&nodes()?, command, output).await,
         Command::Repair(command) => repair::run(&nodes()?, command, output).await,
         Command::Scrub(command) => scrub::run(&nodes()?, command, output).await,

@@ -13,3 +13,12 @@ pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     ms.filter(|ms| *ms > 0)
         .ok_or_else(|| "expected a duration such as 12h or 30d".to_owned())
 }
+
+/// [`duration_ms`], or 0.
+pub(crate) fn duration_or_zero_ms(text: &str) -> Result<u64, String> {
+    if matches!(text, "0" | "0s") {
+        Ok(0)
+    } else {
+        duration_ms(text)
+    }
+}

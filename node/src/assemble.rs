@@ -61,6 +61,15 @@ pub enum StartupError {
     /// A login source.
     #[error(transparent)]
     Logins(#[from] access::SourceError),
+    /// A setting.
+    #[error(transparent)]
+    Config(#[from] crate::config::ConfigError),
+    /// The bucket's settings.
+    #[error("[bucket]: {0}")]
+    Bucket(#[from] bucket::BucketError),
+    /// The storage that is to be imported.
+    #[error("storage.import_from: {0}")]
+    Import(#[from] mirror::MirrorError),
     /// There is no secret.
     #[error(
         "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \
@@ -115,6 +124,9 @@ impl StartupError {
             StartupError::Trust(_)
             | StartupError::Tls(_)
             | StartupError::Logins(_)
+            | StartupError::Config(_)
+            | StartupError::Bucket(_)
+            | StartupError::Import(_)
             | StartupError::NoSecret
             | StartupError::NotOurs(_)
             | StartupError::Join(_)
@@ -287,7 +299,8 @@ impl Node {
             socket.serve(&raft, &credentials, &work);
         }
         let clients = Clients::default();
-        let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work);
+        let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
+        let remotes = crate::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let grpc_stop = CancellationToken::new();
         let stopping = Arc::new(AtomicBool::new(false));
         let parts = fronts::Parts {
@@ -296,6 +309,7 @@ impl Node {
             raft: &raft,
             registry: &upper.registry,
             blobs: &stores.blobs,
+            remotes: &remotes,
         };
         let collector = parts.collector(&credentials);
         otlp::export_metrics(collector.clone(), &work);

@@ -63,7 +63,7 @@ pub(crate) fn changed(
 }
 
 /// Where this node, whose data is in `data`, has the secret of its cluster.
-pub(crate) fn secret_file(config: &Config, data: &Path) -> PathBuf {
+pub fn secret_file(config: &Config, data: &Path) -> PathBuf {
     let named = &config.raw.cluster.secret_file;
     match named.as_os_str().is_empty() {
         true => data.join(OWN_SECRET),

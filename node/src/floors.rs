@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bucket::{Bucket, Store};
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog;
 use registry::{Bounds, ReadLevel, ReadOptions, Registry, RegistryOptions};
 use replication::client::{Directory, GrpcPeers};
+use replication::objects::ObjectHolder;
 use replication::peers::BlobPeers;
 use replication::server::{BlobServer, ServerOptions, UploadHandler};
 use replication::{Replication, ReplicationOptions};
@@ -15,6 +17,7 @@ use runtime::{Clients, Shutdown};
 use storage::blob::{BlobStore, DirectoryBlobs};
 use trust::Dialer;
 
+use crate::assemble::StartupError;
 use crate::config::{self, Config};
 
 /// The offline window of an idle node is shorter than configured by at most twice this.
@@ -24,6 +27,9 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Upper {
     pub(crate) registry: Arc<Registry>,
     pub(crate) blob_server: BlobServer,
+    pub(crate) peers: Arc<dyn BlobPeers>,
+    pub(crate) directory: Directory,
+    pub(crate) bucket: Option<(Store, Arc<Bucket>)>,
 }
 
 /// Starts both on top of `raft`. `clients` are those the front will serve.
@@ -34,7 +40,7 @@ pub(crate) fn start(
     dialer: &Dialer,
     clients: &Clients,
     work: &Shutdown,
-) -> Upper {
+) -> Result<Upper, StartupError> {
     let log: Arc<dyn MetadataLog> = raft.clone();
     let blobs: Arc<dyn BlobStore> = blobs.clone();
     let node = NodeId(config.raw.node.id);
@@ -46,15 +52,32 @@ pub(crate) fn start(
     let peers: Arc<dyn BlobPeers> = GrpcPeers::new(
         node,
         dialer.clone(),
-        directory,
+        directory.clone(),
         clients.clone(),
         options.copies_timeout,
         work,
     );
-    let replication = Replication::new(
+    let store = config
+        .raw
+        .bucket
+        .options()?
+        .as_ref()
+        .map(Store::open)
+        .transpose()?;
+    let bucket = store.map(|store| {
+        (
+            store.clone(),
+            Bucket::new(store, log.clone(), blobs.clone()),
+        )
+    });
+    let objects = bucket
+        .as_ref()
+        .map(|(_, bucket)| -> Arc<dyn ObjectHolder> { bucket.clone() });
+    let replication = Replication::with_objects(
         log.clone(),
         blobs.clone(),
         peers.clone(),
+        objects,
         options,
         work.clone(),
     );
@@ -62,15 +85,22 @@ pub(crate) fn start(
         log,
         blobs.clone(),
         replication,
-        peers,
+        peers.clone(),
         registry_options(config),
         work.clone(),
     );
     let blob_server = blob_server(&registry, blobs, clients, work);
-    Upper {
+    if let Some((_, bucket)) = &bucket {
+        bucket.start(config.gc.walk_interval, work);
+        blob_server.fall_back_to(bucket.clone());
+    }
+    Ok(Upper {
         registry,
         blob_server,
-    }
+        peers,
+        directory,
+        bucket,
+    })
 }
 
 /// What other nodes ask of this one.
@@ -100,7 +130,7 @@ fn replication_options(config: &Config) -> ReplicationOptions {
     let raw = &config.raw;
     let is_edge = raw.node.blobs == config::BlobDuty::Cache;
     ReplicationOptions {
-        cache_max_bytes: if is_edge {
+        cache_max_bytes: if is_edge || !raw.bucket.url.is_empty() {
             raw.storage.cache_max_bytes
         } else {
             0

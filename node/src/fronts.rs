@@ -45,6 +45,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
+    pub(crate) remotes: &'a crate::remotes::Remotes,
 }
 
 impl Parts<'_> {
@@ -95,6 +96,8 @@ pub(crate) fn services(
         administration: admin.clone(),
         catalog: web.catalog.clone(),
         snapshots: web.snapshots.clone(),
+        remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
+        cache: parts.remotes.cache.clone(),
         join: tokens,
         raft: raft.clone(),
         blobs: blob_server,
@@ -124,6 +127,7 @@ pub(crate) fn serve_http(
         clients,
         gate,
     );
+    front.attach(parts.remotes.cache.clone(), parts.remotes.pending.clone());
     let https = security.tls.clone().map(|tls| Https {
         plain: front.clone().plain_router(tls.clone()),
         tls,
@@ -133,6 +137,7 @@ pub(crate) fn serve_http(
         serves_metrics: listeners.metrics.is_none(),
         cors_origins: config.raw.http.cors_origins.clone(),
         web: Some(web),
+        prefix: config.raw.http.prefix.clone(),
     };
     let metrics = listeners.metrics.map(|listener| {
         let options = ServeOptions {

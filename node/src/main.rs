@@ -3,6 +3,7 @@
 //! Exit codes: 0 stopped in order, 1 a node failed or could not start, 2 the configuration or the command line is
 //! wrong. Of `fsck`: 0 nothing is wrong, 1 something is, 2 not everything could be checked.
 
+mod distribution_commands;
 mod recovery_commands;
 
 use std::ffi::OsString;
@@ -56,6 +57,15 @@ enum Command {
     ///
     /// Exit codes: 0 no errors, 1 errors found, 2 check incomplete.
     Fsck(Fsck),
+    /// Ask the running node for a round of garbage collection, as the command of Docker's registry did.
+    GarbageCollect {
+        #[command(flatten)]
+        settings: Settings,
+        #[command(flatten)]
+        flags: distribution_commands::GcFlags,
+    },
+    /// Print an htpasswd entry with a bcrypt hash.
+    Htpasswd(distribution_commands::Htpasswd),
     /// Print a shell completion script: source <(argosy completions bash).
     Completions {
         /// The shell to generate completions for.
@@ -129,11 +139,16 @@ enum ConfigCommand {
     Check(Settings),
     /// Print every setting and its source.
     Show(Settings),
+    /// Print the TOML file that equals a config.yml of Docker's registry and its REGISTRY_* variables, with their secrets.
+    Convert(Settings),
 }
 
 /// Where settings come from. Flags beat ARGOSY__SECTION__KEY variables, which beat the file.
 #[derive(Debug, Args)]
 struct Settings {
+    /// A config.yml of Docker's registry. REGISTRY_* variables override it, and Argosy's own settings override both.
+    #[arg(value_name = "CONFIG_YML")]
+    distribution: Option<PathBuf>,
     /// TOML configuration file. ARGOSY__SECTION__KEY variables override it, and flags override both.
     #[arg(long, env = "ARGOSY_CONFIG")]
     config: Option<PathBuf>,
@@ -173,30 +188,33 @@ impl Settings {
         // Variables of others may be no text, over which `vars` panics.
         let text = |text: OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        config::load(self.config.as_deref(), environment, &flags)
+        config::load_with_distribution(
+            self.config.as_deref(),
+            self.distribution.as_deref(),
+            environment,
+            &flags,
+        )
+    }
+
+    fn then(self, command: impl FnOnce(&Loaded) -> ExitCode) -> ExitCode {
+        self.load()
+            .map_or_else(|error| refuse(&error), |loaded| command(&loaded))
     }
 }
 
 fn main() -> ExitCode {
     let _armed = storage::failpoints::arm();
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Arguments::try_parse_from(distribution_commands::arguments()) {
         Ok(arguments) => arguments,
         Err(error) => return refuse_arguments(&error),
     };
     match arguments.command {
-        Command::Serve(settings) => match settings.load() {
-            Ok(loaded) => serve(&loaded),
-            Err(error) => refuse(&error),
-        },
+        Command::Serve(settings) => settings.then(serve),
         Command::AcceptCopy(AcceptCopy { directory }) => accept_copy(&directory),
-        Command::Recover(Recover { settings, without }) => match settings.load() {
-            Ok(loaded) => complete(&loaded, recovery_commands::recover(&loaded.config, without)),
-            Err(error) => refuse(&error),
-        },
-        Command::Salvage(Salvage { settings, to }) => match settings.load() {
-            Ok(loaded) => complete(&loaded, recovery_commands::salvage(&loaded.config, &to)),
-            Err(error) => refuse(&error),
-        },
+        Command::Recover(Recover { settings, without }) => settings
+            .then(|loaded| complete(loaded, recovery_commands::recover(&loaded.config, without))),
+        Command::Salvage(Salvage { settings, to }) => settings
+            .then(|loaded| complete(loaded, recovery_commands::salvage(&loaded.config, &to))),
         Command::Fsck(Fsck {
             directories,
             quick,
@@ -210,20 +228,31 @@ fn main() -> ExitCode {
             };
             node::fsck::run(&options).print(output == Output::Json)
         }
-        Command::Config(ConfigCommand::Check(settings)) => match settings.load() {
-            Ok(loaded) => check(&loaded),
-            Err(error) => refuse(&error),
-        },
-        Command::Config(ConfigCommand::Show(settings)) => match settings.load() {
-            Ok(loaded) => {
-                print!("{}", loaded.describe());
-                ExitCode::SUCCESS
-            }
-            Err(error) => refuse(&error),
-        },
+        Command::Config(ConfigCommand::Check(settings)) => settings.then(check),
+        Command::Config(ConfigCommand::Show(settings)) => {
+            settings.then(|loaded| print(&loaded.describe()))
+        }
+        Command::Config(ConfigCommand::Convert(settings)) => settings.then(|loaded| {
+            loaded
+                .warnings
+                .iter()
+                .for_each(|warning| eprintln!("argosy: {warning}"));
+            print(&loaded.converted())
+        }),
+        Command::GarbageCollect { settings, flags } => {
+            settings.then(|loaded| distribution_commands::garbage_collect(&loaded.config, &flags))
+        }
+        Command::Htpasswd(flags) => distribution_commands::htpasswd(flags),
         Command::Completions { shell } => completions(shell),
         Command::Man { dir } => man(dir.as_deref()),
     }
+}
+
+fn print(text: &str) -> ExitCode {
+    report_write(
+        "the configuration",
+        std::io::stdout().write_all(text.as_bytes()),
+    )
 }
 
 fn completions(shell: clap_complete::Shell) -> ExitCode {

@@ -18,6 +18,11 @@ pub fn check(config: &Config) -> Result<(), StartupError> {
     let raw = &config.raw;
     credentials::check_files(config)?;
     security::check_files(config)?;
+    raw.bucket
+        .options()?
+        .as_ref()
+        .map(bucket::Store::open)
+        .transpose()?;
     storage::layout::check(&raw.node.data_dir, NodeId(raw.node.id))?;
     let http = bindable(&raw.http.listen).map_err(refused("http.listen", &raw.http.listen))?;
     let grpc = bindable(&raw.grpc.listen).map_err(refused("grpc.listen", &raw.grpc.listen))?;

@@ -54,6 +54,10 @@ schema! {
     blob, "argosy.blob.v1.rs"
 }
 schema! {
+    /// Cache misses that nodes forward to each other.
+    mirror, "argosy.mirror.v1.rs"
+}
+schema! {
     /// What a node asks that does not belong to the cluster yet.
     join, "argosy.join.v1.rs"
 }

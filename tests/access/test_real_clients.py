@@ -1,29 +1,18 @@
-"""Real clients log in, push and pull over TLS that they verify.
+"""Real clients log in, push and pull over TLS that they verify."""
 
-Docker does not verify loopback addresses, so the registry has a name and an address on a bridge of this test. The
-clients share a mount namespace with their own /etc/hosts and /etc/docker.
-"""
-
-import contextlib
-import ipaddress
 import json
-import secrets
-import shutil
-import tempfile
-from pathlib import Path
 
 import pytest
 
 from harness import pki
 from harness.cluster import Cluster
 from harness.daemons import daemon, round_robin
-from harness.images import layout_digest, root_file_system
+from harness.engine import NAME, isolated_machine
+from harness.images import layout_digest
 from harness.logins import PASSWORD, add_user
 from harness.ports import free_ports
 from harness.probes import admin
 from harness.shell import run
-
-NAME = "registry.test"
 
 NGINX = """\
 daemon off; pid {directory}/nginx.pid; error_log stderr; user root; events {{}}
@@ -43,63 +32,9 @@ http {{
 """
 
 
-class Machine:
-    def __init__(self, directory, address, pid):
-        self.directory, self.address, self.pid = directory, address, pid
-        self.ca = pki.issue(directory, "ca")
-        self.server = pki.issue(directory, "server", self.ca, (NAME,))
-
-    def run(self, *command, **named):
-        files = {"DOCKER_CONFIG": f"{self.directory}/client", "REGISTRY_AUTH_FILE": f"{self.directory}/auth.json"}
-        return run("nsenter", "--mount", "--target", self.pid, *command, **files, **named)
-
-    def docker(self, *words, **named):
-        return self.run("docker", "--host", f"unix://{self.directory}/docker.sock", *words, **named)
-
-    def trust(self, host):
-        (self.directory / "etc/certs.d" / host).mkdir(parents=True)
-        shutil.copy(self.ca.file, self.directory / "etc/certs.d" / host / "ca.crt")
-
-    def docker_round_trip(self, reference):
-        salt = secrets.token_hex(8)
-        run("tar", "-C", root_file_system(self.directory / salt, salt), "-cf", self.directory / "root.tar", ".")
-        image = self.docker("import", self.directory / "root.tar", reference)
-        self.docker("push", reference)
-        self.docker("rmi", reference)
-        self.docker("pull", reference)
-        assert self.docker("inspect", "--format", "{{.Id}}", reference) == image
-
-
 @pytest.fixture(scope="module")
 def machine():
-    (number,) = free_ports(1)
-    bridge, address = f"argosy{number}", str(ipaddress.ip_address("198.18.0.1") + 4 * number)
-    with contextlib.ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="argosy-")))
-        run("ip", "link", "add", bridge, "type", "bridge")
-        stack.callback(run, "ip", "link", "delete", bridge)
-        run("ip", "address", "add", f"{address}/30", "dev", bridge)
-        run("ip", "link", "set", bridge, "up")
-        (directory / "hosts").write_text(f"127.0.0.1 localhost\n{address} {NAME}\n")
-        (directory / "etc").mkdir()
-        Path("/etc/docker").mkdir(exist_ok=True)
-        (directory / "containerd.toml").write_text(
-            f'version = 2\nroot = "{directory}/root"\nstate = "{directory}/state"\n'
-            f'disabled_plugins = ["io.containerd.grpc.v1.cri"]\n[grpc]\naddress = "{directory}/containerd.sock"\n'
-        )
-        script = 'mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/etc" /etc/docker'
-        script += ' && exec containerd -c "$0/containerd.toml"'
-        isolated = ["unshare", "--mount", "sh", "-c", script, directory]
-        pid = stack.enter_context(daemon(directory / "containerd.log", directory / "containerd.sock", *isolated)).pid
-        # With --bridge=none it would delete the machine's docker0.
-        dockerd = ["dockerd", f"--bridge={bridge}", "--iptables=false", "--ip-forward=false", "--ip-masq=false"]
-        dockerd += [f"--host=unix://{directory}/docker.sock", f"--containerd={directory}/containerd.sock"]
-        dockerd += [f"--{name}={directory}/{name}" for name in ("data-root", "exec-root", "pidfile")]
-        inside = ["nsenter", "--mount", "--target", pid, *dockerd, "--storage-driver=vfs"]
-        stack.enter_context(daemon(directory / "docker.log", directory / "docker.sock", *inside))
-        machine = Machine(directory, address, pid)
-        # It listens before it serves.
-        machine.docker("version")
+    with isolated_machine() as machine:
         yield machine
 
 

@@ -67,6 +67,12 @@ class Tour:
         # No event matches, so nothing is sent.
         self.call("webhook add", "hook", self.node.url, "--action", "none")
         self.call("webhook list")
+        # The cluster is its own upstream, and does not have the digest.
+        self.call("upstream add", "own", self.node.url)
+        for number in range(32):
+            self.node.registry().manifest(f"own/none{number}", sha256(b""))
+        self.call("upstream list")
+        self.call("upstream remove", "own")
         self.names.update(f"metric {name}" for node in (self.node, edge) for name in interface.metrics(node))
 
     def inspect(self) -> None:

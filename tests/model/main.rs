@@ -4,6 +4,7 @@
 //! `mutants.rs` which shortcuts must be caught. The figures are in `node/docs/reliability.md`.
 
 mod actions;
+mod bucket;
 mod commands;
 mod mutants;
 mod properties;

@@ -10,6 +10,7 @@ mod faults;
 mod functions;
 mod globs;
 mod imports;
+mod layers;
 mod lexer;
 mod modules;
 mod paths;
@@ -105,7 +106,7 @@ fn functions_are_short() {
 #[test]
 fn unfinished_work_stays_in_tests() {
     let outside_tests = |package: &Package, file: &modules::File| {
-        if file.is_test || imports::TEST_PACKAGES.contains(&package.name.as_str()) {
+        if file.is_test || layers::TEST_PACKAGES.contains(&package.name.as_str()) {
             Vec::new()
         } else {
             words::banned(&file.text)
@@ -163,7 +164,7 @@ fn every_failpoint_is_documented() {
     let packages = Workspace::read().packages;
     let in_product = packages
         .iter()
-        .filter(|package| !imports::TEST_PACKAGES.contains(&package.name.as_str()));
+        .filter(|package| !layers::TEST_PACKAGES.contains(&package.name.as_str()));
     let code = in_product
         .flat_map(|package| modules::tree(package).files)
         .flat_map(|file| failpoints::in_code(&file.text))

@@ -6,11 +6,9 @@ use clap::{Args, Subcommand};
 use proto::admin::{AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, WebhookStatus};
 use serde_json::json;
 
-use super::access::{read_input, report};
+use super::access::{read_text, report};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
-
-const FILE_MAX_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -52,7 +50,7 @@ pub(crate) struct Add {
     /// While the endpoint fails, keep this many events and drop older ones.
     #[arg(long, value_name = "COUNT", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     max_backlog: u64,
-    /// Change an existing webhook. It keeps its secret and its backlog, and retries at once.
+    /// Replace all settings of an existing webhook. It keeps its secret and its backlog, and retries at once.
     #[arg(long)]
     replace: bool,
 }
@@ -118,19 +116,8 @@ pub(crate) async fn run(
 
 impl Add {
     fn into_request(mut self) -> Result<AddWebhookRequest, CommandError> {
-        let text = |path: Option<PathBuf>| {
-            let bytes = path
-                .map(|path| read_input(&path, FILE_MAX_BYTES))
-                .transpose()?
-                .unwrap_or_default();
-            Ok::<_, CommandError>(
-                String::from_utf8_lossy(&bytes)
-                    .trim_start_matches('\u{feff}')
-                    .to_owned(),
-            )
-        };
         self.headers.extend(
-            text(self.header_file)?
+            read_text(self.header_file.as_deref())?
                 .lines()
                 .filter(|line| !line.trim().is_empty())
                 .map(str::to_owned),
@@ -142,7 +129,7 @@ impl Add {
             actions: self.actions,
             repositories: self.repositories,
             headers: self.headers,
-            ca_pem: text(self.ca_file)?,
+            ca_pem: read_text(self.ca_file.as_deref())?,
             max_backlog: self.max_backlog,
             replace: self.replace,
         })

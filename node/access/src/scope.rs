@@ -78,7 +78,8 @@ impl Scope {
             .collect())
     }
 
-    pub(crate) fn repository(&self) -> Option<RepositoryName> {
+    /// The repository that it is about, if any.
+    pub fn repository(&self) -> Option<RepositoryName> {
         RepositoryName::parse(&self.name)
             .ok()
             .filter(|_| self.kind == REPOSITORY)

@@ -100,6 +100,7 @@ impl From<RegistryError> for AdminError {
             | RegistryError::TooFewCopies { .. }
             | RegistryError::NodesDown(_)
             | RegistryError::OwnerUnreachable
+            | RegistryError::BucketUnavailable
             | RegistryError::UploadUnknown
             | RegistryError::BodyInterrupted => AdminError::Unavailable(message),
             RegistryError::Internal(_) => AdminError::Internal(message),

@@ -16,6 +16,7 @@ mod feed;
 pub mod gc;
 mod grants;
 mod principal;
+mod remotes;
 mod self_service;
 pub mod snapshot;
 mod webhooks;
@@ -37,6 +38,7 @@ pub use auth::{AuthStatus, Decision};
 pub use change::Change;
 pub use error::AdminError;
 pub use principal::Principal;
+pub use remotes::Remotes;
 pub use self_service::ListedToken;
 
 /// The outcome of an operation.

@@ -5,6 +5,7 @@
 //! commands and records gets the next level, until a release has gone out with it; whoever adds a command says so here.
 
 use crate::command::{Command, Precondition};
+use crate::ids::NodeId;
 use crate::profile::NodeProfile;
 
 /// The level of the first programs, and of clusters that say nothing of one.
@@ -15,6 +16,9 @@ pub const IRREGULAR_MANIFESTS_LEVEL: u32 = 3;
 
 /// From this level on there are resources and events, and every node enforces logins.
 pub const RESOURCES_LEVEL: u32 = 3;
+
+/// From this level on object storage can be a holder.
+pub const BUCKET_LEVEL: u32 = 3;
 
 impl Command {
     /// The level that has to be in force before it is proposed.
@@ -29,6 +33,12 @@ impl Command {
                 if matches!(put.precondition, Precondition::CreateOnly(_)) =>
             {
                 RESOURCES_LEVEL
+            }
+            Command::CommitBlob(commit) if commit.holders.contains(&NodeId::BUCKET) => BUCKET_LEVEL,
+            Command::AddPlacements(add)
+                if add.placements.iter().any(|one| one.node == NodeId::BUCKET) =>
+            {
+                BUCKET_LEVEL
             }
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::DeleteResource(_)

@@ -6,9 +6,17 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
+impl NodeId {
+    /// Object storage among the holders of a blob. No node can be configured with this ID.
+    pub const BUCKET: NodeId = NodeId(u64::MAX);
+}
+
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        match *self {
+            NodeId::BUCKET => f.write_str("bucket"),
+            NodeId(id) => write!(f, "{id}"),
+        }
     }
 }
 

@@ -174,12 +174,14 @@ impl Topology {
 
     /// Whether a copy on the node may be counted.
     pub fn may_hold(&self, rules: &[RuleId], node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(Standing::holds) && self.may_store(rules, node)
+        (node == NodeId::BUCKET || self.nodes.get(&node).is_some_and(Standing::holds))
+            && self.may_store(rules, node)
     }
 
     /// Whether a copy on the node counts towards what the rules ask for: it may be there, and the node is up and stays.
     pub fn is_lasting(&self, rules: &[RuleId], node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(Standing::takes_copies) && self.may_store(rules, node)
+        (node == NodeId::BUCKET || self.nodes.get(&node).is_some_and(Standing::takes_copies))
+            && self.may_store(rules, node)
     }
 
     /// Those of the holders whose copies last.
@@ -196,6 +198,12 @@ impl Topology {
         let Some(terms) = self.terms(rule) else {
             return Tally::default();
         };
+        if is_in_bucket(terms, holders) {
+            return Tally {
+                reached: 1,
+                wanted: 1,
+            };
+        }
         let in_regions = |node: &&Standing| node.holds() && terms.has(&node.profile.region);
         let live: Vec<&Standing> = holders
             .iter()
@@ -293,7 +301,8 @@ impl Topology {
         if left.is_empty() || !self.is_complete(rules, &left) {
             return surplus;
         }
-        for node in order.iter().rev().filter(|node| holders.contains(node)) {
+        let is_candidate = |node: &&NodeId| holders.contains(node) && **node != NodeId::BUCKET;
+        for node in order.iter().rev().filter(is_candidate) {
             let others: Vec<NodeId> = left.iter().copied().filter(|one| one != node).collect();
             if others.len() < left.len() && self.is_complete(rules, &others) {
                 left = others;
@@ -306,6 +315,13 @@ impl Topology {
     /// Whether the copy on `node` may stop counting when `others` are left. One that lasts goes when nothing is missing
     /// without it. Any other one is there for safety only, and where it leaves from there may be no room for more.
     pub fn without(&self, rules: &[RuleId], others: &[NodeId], node: NodeId) -> Tally {
+        // The bucket stands for all copies, so it may go only where the rules no longer allow it.
+        if node == NodeId::BUCKET && self.is_lasting(rules, node) {
+            return Tally {
+                reached: 0,
+                wanted: 1,
+            };
+        }
         if self.is_lasting(rules, node) {
             let reached = count(self.lasting(rules, others).len());
             let wanted = reached + self.missing(rules, others);
@@ -321,7 +337,7 @@ impl Topology {
     pub fn live_copies(&self, holders: &[NodeId]) -> u32 {
         let nodes = holders.iter().filter_map(|node| self.nodes.get(node));
         let live = nodes.filter(|node| node.holds() && !node.state.is_down);
-        count(live.count())
+        count(live.count() + usize::from(holders.contains(&NodeId::BUCKET)))
     }
 
     /// How many copies a rule asks for.
@@ -344,6 +360,9 @@ impl Topology {
     }
 
     fn unmet_of(&self, terms: &PlacementTerms, holders: &[NodeId]) -> usize {
+        if is_in_bucket(terms, holders) {
+            return 0;
+        }
         let places = self.nodes.iter();
         let places = places
             .filter(|(_, node)| node.takes_copies() && terms.has(&node.profile.region))
@@ -359,6 +378,11 @@ impl Topology {
             + zones(&places).min(copies).saturating_sub(zones(&held))
             + regions
     }
+}
+
+/// The bucket is in no region, and its one copy satisfies every rule that names none.
+fn is_in_bucket(terms: &PlacementTerms, holders: &[NodeId]) -> bool {
+    terms.regions.is_empty() && holders.contains(&NodeId::BUCKET)
 }
 
 type Place<'a> = (&'a NodeId, &'a Standing);

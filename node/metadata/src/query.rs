@@ -29,8 +29,8 @@ mod placement;
 pub use content::{is_linked_by, manifest_digests, references, tags_with_prefix};
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,
-    blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on, stats,
-    under_replicated, under_replicated_for,
+    blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on,
+    object_ticket, stats, under_replicated, under_replicated_for,
 };
 pub use explain::{Deletion, ExplainedLink, ExplainedManifest, Explanation, Naming, explain};
 pub use gc::{
@@ -416,7 +416,9 @@ pub fn blob(view: &dyn MetadataView, digest: &Digest) -> Result<Option<BlobRecor
 pub fn live_holders(view: &dyn MetadataView, holders: &[NodeId]) -> Result<Vec<NodeId>, ViewError> {
     let mut live = Vec::with_capacity(holders.len());
     for holder in holders {
-        if node(view, *holder)?.is_some_and(|known| !known.state.is_down) {
+        if *holder == NodeId::BUCKET
+            || node(view, *holder)?.is_some_and(|known| !known.state.is_down)
+        {
             live.push(*holder);
         }
     }

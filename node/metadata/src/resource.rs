@@ -10,6 +10,7 @@ use crate::command::{Command, DeleteResource, PutResource};
 use crate::feature_level::RESOURCES_LEVEL;
 use crate::ids::LogIndex;
 use crate::key::{self, Reader, Table};
+use crate::log::{self, MetadataLog};
 use crate::record::RevisionRecord;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -145,6 +146,23 @@ pub fn list<K: Kind>(
     scan::page(view, &prefix, after.as_deref(), limit, |key, value| {
         Ok(Some(decode(key, value)?))
     })
+}
+
+/// A name with a revision: a changed resource has another.
+pub type Version = (String, LogIndex);
+
+/// All resources of a kind while this node leads with a quorum, and otherwise none.
+#[allow(clippy::type_complexity, reason = "pairs for a supervisor")]
+pub fn while_leading<K: Kind>(
+    log: &dyn MetadataLog,
+) -> Result<Vec<(Version, Stored<K::Body>)>, ViewError> {
+    if !log.is_leader() || !log.has_quorum() {
+        return Ok(Vec::new());
+    }
+    let all = log::read(log, |view| list::<K>(view, "", None, usize::MAX))?.into_iter();
+    Ok(all
+        .map(|one| ((one.name.clone(), one.revision), one))
+        .collect())
 }
 
 /// The last entry that changed any resource. Whatever was derived from resources holds while this stays the same.

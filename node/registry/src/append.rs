@@ -135,7 +135,10 @@ impl Registry {
 
     /// Copies follow the bytes as soon as these have outgrown memory; smaller blobs travel whole at the end.
     fn spread_when_large(&self, session: &Session, receiving: &mut Receiving) {
-        if receiving.spread.is_some() || receiving.staged.in_memory().is_some() {
+        if receiving.spread.is_some()
+            || receiving.staged.in_memory().is_some()
+            || self.goes_to_bucket(&session.repository).unwrap_or(false)
+        {
             return;
         }
         let reader = receiving.staged.reader();

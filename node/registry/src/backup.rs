@@ -95,6 +95,11 @@ impl Registry {
                 let is_known = blob.is_some();
                 let mut holders = blob.map(|blob| blob.holders).unwrap_or_default();
                 holders.sort_by_key(is_away);
+                // Clients of this read the bucket through a node.
+                holders
+                    .iter_mut()
+                    .filter(|holder| **holder == NodeId::BUCKET)
+                    .for_each(|holder| *holder = self.log.node_id());
                 located.push(Located { is_known, holders });
             }
             Ok((located, nodes))

@@ -36,7 +36,7 @@ pub struct BlobInfo {
 }
 
 /// A blob of a repository as the state has it.
-struct Found {
+pub(crate) struct Found {
     blob: LinkedBlob,
     /// Its grace ends before a client that found it could use it.
     is_ending: bool,
@@ -179,24 +179,15 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Option<Seen<BlobInfo>>> {
         self.require_writable()?;
-        // Clients try to mount whatever they push: a mount that cannot work should cost no log entry.
-        let found = self
-            .find(caller, |view| mountable(view, from, repository, digest))
-            .await;
-        let (blob, live) = match found {
-            Ok(found) => found.value,
-            Err(RegistryError::BlobUnknown(_)) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        if self.is_last_copy_damaged(&blob, &live).await {
-            return Ok(None);
-        }
-        let (registry, caller, digest) = (self.clone(), caller.clone(), *digest);
         let command = MountBlob {
             from: from.cloned(),
             repository: repository.clone(),
-            digest,
+            digest: *digest,
         };
+        if !self.is_mountable(caller, &command).await? {
+            return Ok(None);
+        }
+        let (registry, caller, digest) = (self.clone(), caller.clone(), *digest);
         let task = async move {
             hit("mount_before_propose")?;
             registry
@@ -220,6 +211,24 @@ impl Registry {
         }
     }
 
+    /// Clients try to mount whatever they push: a mount that cannot work should cost no log entry.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn is_mountable(&self, caller: &Caller, mount: &MountBlob) -> Result<bool> {
+        let found = self.find(caller, |view| {
+            mountable(view, mount.from.as_ref(), &mount.repository, &mount.digest)
+        });
+        match found.await {
+            Ok(Seen {
+                value: (blob, live),
+                ..
+            }) => Ok(!self.is_last_copy_damaged(&blob, &live).await),
+            Err(RegistryError::BlobUnknown(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Whether a blob can be read from one node only, and that knows its copy to be damaged. With more copies nobody is asked:
     /// a bad one is replaced.
     async fn is_last_copy_damaged(&self, blob: &BlobInfo, live: &[NodeId]) -> bool {
@@ -230,9 +239,13 @@ impl Registry {
             return self.is_damaged(&blob.digest).await;
         }
         // From the end on: no bytes, but an answer.
-        let asked = self
-            .peers
-            .fetch(*last, &blob.digest, blob.size_bytes, Flow::Eager);
+        let asked = self.replication.fetch(
+            *last,
+            &blob.digest,
+            blob.size_bytes,
+            blob.size_bytes,
+            Flow::Eager,
+        );
         let answer = timeout(COPY_PATIENCE, asked).await;
         matches!(answer, Ok(Err(PeerError::Absent { .. })))
     }
@@ -248,7 +261,7 @@ impl Registry {
 
     /// The blob, when the repository may serve it. Whether the repository exists at all makes no difference to a
     /// client that knows a digest.
-    fn linked(
+    pub(crate) fn linked(
         &self,
         view: &dyn MetadataView,
         repository: &RepositoryName,

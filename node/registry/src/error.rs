@@ -119,6 +119,9 @@ pub enum RegistryError {
     /// Too few copies can be made while these nodes are down; the client may retry.
     #[error("not enough copies can be made while nodes are down: {}", listed(.0))]
     NodesDown(Vec<NodeId>),
+    /// Object storage did not take the blob; the client may retry.
+    #[error("the bucket is unavailable")]
+    BucketUnavailable,
     /// The node that owns the upload is unreachable; the client may retry or start anew.
     #[error("the node that holds the upload is unreachable")]
     OwnerUnreachable,

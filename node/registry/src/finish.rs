@@ -95,6 +95,10 @@ impl Registry {
         {
             return Ok(seen);
         }
+        if self.goes_to_bucket(&goal.repository)? {
+            self.store_for_bucket(session, writer, &goal.digest).await?;
+            return self.commit_stored(session, writer, goal).await;
+        }
         let copies = self.store(session, writer, goal).await?;
         match self.commit_copies(session, writer, goal, copies).await {
             // Since they were made a node went down, or the cluster grew and asks for more.
@@ -120,6 +124,9 @@ impl Registry {
         }
         let end = push_end(session, goal, stored.size_bytes);
         let copies = match &mut stored.spread {
+            None if self.goes_to_bucket(&goal.repository)? => {
+                self.copy_to_bucket(session, &goal.digest).await?
+            }
             Some(spread) => finish_spread(spread, end).await?,
             None => {
                 let mut spread = self.spread_again(session, stored).await?;
@@ -175,7 +182,8 @@ impl Registry {
             }
         })?;
         let is_safe = match &live.value[..] {
-            [] => false,
+            // An object cannot be pinned, and checking it costs more than writing it again.
+            [] | [NodeId::BUCKET] => false,
             [last] => {
                 self.is_whole_on(*last, &goal.digest, session.ticket())
                     .await

@@ -54,6 +54,7 @@ pub mod heal;
 pub mod lists;
 pub mod manifests;
 mod memory;
+mod objects;
 pub mod open_blob;
 pub mod options;
 mod pages;

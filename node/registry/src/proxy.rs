@@ -265,6 +265,7 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         | RegistryError::Unwritable
         | RegistryError::TooFewCopies { .. }
         | RegistryError::OwnerUnreachable
+        | RegistryError::BucketUnavailable
         | RegistryError::Unavailable(_)
         | RegistryError::ContentUnavailable(_)
         | RegistryError::Internal(_)) => UploadAnswer::Unavailable {

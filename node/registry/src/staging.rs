@@ -9,7 +9,7 @@ use metadata::placement::Topology;
 use oci::{Digest, MediaType, RepositoryName};
 
 use crate::finish::Goal;
-use crate::{Caller, Chunk, Registry, RegistryError, Result, facts};
+use crate::{BlobInfo, Caller, Chunk, Registry, RegistryError, Result, Seen, facts};
 
 /// A parsed manifest.
 pub struct Prepared {
@@ -78,6 +78,7 @@ impl Registry {
         digest: &Digest,
         chunk: Chunk,
     ) -> Result<()> {
+        self.require_writable()?;
         let goal = Goal {
             caller: caller.clone(),
             repository: repository.clone(),
@@ -85,6 +86,26 @@ impl Registry {
             is_staged: true,
         };
         self.push_whole(goal, chunk).await.map(drop)
+    }
+
+    /// [`Registry::push_blob`] for what the cluster fetches by itself, which a read-only node stores too.
+    ///
+    /// # Errors
+    /// Those of [`Registry::push_blob`].
+    pub async fn fill_blob(
+        self: &Arc<Self>,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: &Digest,
+        chunk: Chunk,
+    ) -> Result<Seen<BlobInfo>> {
+        let goal = Goal {
+            caller: caller.clone(),
+            repository: repository.clone(),
+            digest: *digest,
+            is_staged: false,
+        };
+        self.push_whole(goal, chunk).await
     }
 
     /// Checks a manifest as a push would.

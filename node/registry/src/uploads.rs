@@ -247,13 +247,8 @@ impl Registry {
         digest: &Digest,
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
-        let goal = Goal {
-            caller: caller.clone(),
-            repository: repository.clone(),
-            digest: *digest,
-            is_staged: false,
-        };
-        self.push_whole(goal, chunk).await
+        self.require_writable()?;
+        self.fill_blob(caller, repository, digest, chunk).await
     }
 
     pub(crate) async fn push_whole(
@@ -262,7 +257,6 @@ impl Registry {
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
         let (caller, repository) = (&goal.caller, &goal.repository);
-        self.require_writable()?;
         self.require_quorum(caller).await?;
         let (opened, upload) = self.open_session(caller, repository).await?;
         let owner = NodeId(upload.owner);

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog};
 use metadata::profile::BlobDuty;
 use metadata::query;
@@ -44,6 +45,8 @@ pub struct Cache {
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
     max_bytes: u64,
+    /// A node that holds copies caches, too: what is in the bucket.
+    has_bucket: bool,
     /// Known once this process has seen a state that is not older than any it acted on before it was started.
     order: OnceCell<Mutex<Order>>,
     /// Held by who makes room, until it is used.
@@ -104,12 +107,17 @@ impl Cache {
             log,
             blobs,
             max_bytes,
+            has_bucket: false,
             order: OnceCell::new(),
             turn: tokio::sync::Mutex::default(),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn of_bucket(self, has_bucket: bool) -> Cache {
+        Cache { has_bucket, ..self }
     }
 
     /// Learns what is here, and remembers now and then in which order it was used, until `stop`.
@@ -202,8 +210,18 @@ impl Cache {
             return Ok(false);
         }
         let known = log::read(&*self.log, |view| query::blob(view, digest))?;
-        let fits = known.is_some_and(|blob| self.could_hold(blob.size_bytes));
-        Ok(fits && duty(&*self.log)? == BlobDuty::Cache && state::may_store(&*self.log, digest)?)
+        let Some(blob) = known.filter(|blob| self.could_hold(blob.size_bytes)) else {
+            return Ok(false);
+        };
+        let is_cacheable = match duty(&*self.log)? {
+            BlobDuty::Cache => true,
+            BlobDuty::Hold => {
+                blob.holders.contains(&NodeId::BUCKET)
+                    && !blob.holders.contains(&self.log.node_id())
+            }
+            BlobDuty::None => false,
+        };
+        Ok(is_cacheable && state::may_store(&*self.log, digest)?)
     }
 
     /// Evicts what was used least recently until so many bytes more fit; `None` when they cannot.
@@ -275,7 +293,8 @@ impl Cache {
 
     /// What is here, the least recently used first; `None` on a node that is no edge, or does not know yet.
     async fn order(&self) -> Option<&Mutex<Order>> {
-        if self.max_bytes == 0 || !matches!(duty(&*self.log), Ok(BlobDuty::Cache)) {
+        let caches = |duty| duty == BlobDuty::Cache || (duty == BlobDuty::Hold && self.has_bucket);
+        if self.max_bytes == 0 || !duty(&*self.log).is_ok_and(caches) {
             return None;
         }
         let known = self.order.get_or_try_init(|| async {
@@ -296,7 +315,11 @@ impl Cache {
         loop {
             let page = self.blobs.list(after.as_ref(), PAGE).await?;
             for stat in &page {
-                order.add(stat.digest, stat.size_bytes);
+                if !self.has_bucket
+                    || !state::holders(&*self.log, &stat.digest)?.contains(&self.log.node_id())
+                {
+                    order.add(stat.digest, stat.size_bytes);
+                }
             }
             match page.last() {
                 Some(last) => after = Some(last.digest),
@@ -309,7 +332,7 @@ impl Cache {
         tracing::info!(
             blobs = order.len(),
             bytes = order.bytes(),
-            "this node is an edge"
+            "this node caches blobs"
         );
         Ok(Mutex::new(order))
     }

@@ -17,6 +17,7 @@ pub mod error;
 mod fetch;
 mod follow;
 pub mod memory;
+pub mod objects;
 mod options;
 pub mod peers;
 pub mod placement;
@@ -44,6 +45,7 @@ use tokio::sync::Semaphore;
 pub use fetch::FetchReader;
 pub use options::{COMMIT_TIMEOUT, ReplicationOptions};
 pub use spread::{Copies, Spread};
+pub use transport::channel;
 
 use crate::cache::Cache;
 use crate::fetch::Fetches;
@@ -56,6 +58,7 @@ pub struct Replication {
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
     peers: Arc<dyn BlobPeers>,
+    objects: Option<Arc<dyn objects::ObjectHolder>>,
     options: ReplicationOptions,
     shutdown: Shutdown,
     fetches: Fetches,
@@ -79,8 +82,21 @@ impl Replication {
         options: ReplicationOptions,
         shutdown: Shutdown,
     ) -> Arc<Replication> {
+        Replication::with_objects(log, blobs, peers, None, options, shutdown)
+    }
+
+    /// The same on a node that can reach object storage, and caches what is there.
+    pub fn with_objects(
+        log: Arc<dyn MetadataLog>,
+        blobs: Arc<dyn BlobStore>,
+        peers: Arc<dyn BlobPeers>,
+        objects: Option<Arc<dyn objects::ObjectHolder>>,
+        options: ReplicationOptions,
+        shutdown: Shutdown,
+    ) -> Arc<Replication> {
         let fetches = Fetches::new(options.fetches_max);
-        let cache = Cache::new(log.clone(), blobs.clone(), options.cache_max_bytes);
+        let cache = Cache::new(log.clone(), blobs.clone(), options.cache_max_bytes)
+            .of_bucket(objects.is_some());
         let repair_pacer = Pacer::new(options.repair_bytes_per_second);
         let rebalance_pacer = Pacer::new(options.rebalance_bytes_per_second);
         let straggler_memory = Semaphore::new(options.straggler_memory_bytes);
@@ -89,6 +105,7 @@ impl Replication {
             log,
             blobs,
             peers,
+            objects,
             options,
             shutdown,
             fetches,

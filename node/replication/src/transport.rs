@@ -60,6 +60,25 @@ pub(crate) fn client(
     address: &str,
     flow: Flow,
 ) -> Result<Client, tonic::transport::Error> {
+    let channel = InterceptedService::new(
+        channel(dialer, node, address, flow)?,
+        name_request as BeforeCall,
+    );
+    Ok(Client::new(channel)
+        .max_decoding_message_size(MESSAGE_MAX_BYTES)
+        .max_encoding_message_size(MESSAGE_MAX_BYTES))
+}
+
+/// A lazy connection to a node, tuned for streams of bytes.
+///
+/// # Errors
+/// The address is malformed.
+pub fn channel(
+    dialer: &Dialer,
+    node: NodeId,
+    address: &str,
+    flow: Flow,
+) -> Result<Channel, tonic::transport::Error> {
     let endpoint = dialer
         .endpoint(address, Bearer::Node(node.0).name())?
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -71,11 +90,7 @@ pub(crate) fn client(
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(link::BULK_PING_TIMEOUT)
         .keep_alive_while_idle(true);
-    let channel =
-        InterceptedService::new(link::connect_lazy(&endpoint), name_request as BeforeCall);
-    Ok(Client::new(channel)
-        .max_decoding_message_size(MESSAGE_MAX_BYTES)
-        .max_encoding_message_size(MESSAGE_MAX_BYTES))
+    Ok(link::connect_lazy(&endpoint))
 }
 
 /// The peer's log lines shall carry the same id.

@@ -14,6 +14,7 @@ pub mod metrics;
 mod pacer;
 mod request_scope;
 mod shutdown;
+mod supervise;
 pub mod trace;
 
 pub use backoff::Backoff;
@@ -22,3 +23,4 @@ pub use clock::{Clock, ManualClock};
 pub use pacer::Pacer;
 pub use request_scope::{REQUEST_ID_HEADER, RequestScope};
 pub use shutdown::{Shutdown, StillInside};
+pub use supervise::supervise;

@@ -86,6 +86,9 @@ impl TryFrom<RawConfig> for Config {
         check_times(&raw)?;
         raw.telemetry.check()?;
         super::web::check(&raw)?;
+        super::bucket::check(&raw)?;
+        raw.mirror.upstream()?;
+        raw.notifications.webhooks()?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;
         let prefetch = edge::check(&raw)?;

@@ -6,7 +6,12 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use super::{Config, ConfigError, RawConfig};
+use super::distribution::{self, Translation};
+use super::{Config, ConfigError, RawConfig, Secret};
+
+/// The variables of `deploy/Dockerfile` that settings of Docker's registry replace.
+const IMAGE_PRESETS: [(&str, &str); 2] =
+    [("node.data_dir", "/data"), ("http.listen", "0.0.0.0:5000")];
 
 /// Environment variables that start with this are configuration, e.g. `ARGOSY__RAFT__HEARTBEAT_MS`.
 const PREFIX: &str = "ARGOSY__";
@@ -26,6 +31,8 @@ pub enum Source {
     Environment(String),
     /// A flag.
     Flag(String),
+    /// What Docker's registry does by default, or what follows from its other settings.
+    Distribution,
 }
 
 impl std::fmt::Display for Source {
@@ -34,6 +41,7 @@ impl std::fmt::Display for Source {
             Source::File(path) => write!(f, "{}", path.display()),
             Source::Environment(name) => write!(f, "{name}"),
             Source::Flag(name) => write!(f, "--{name}"),
+            Source::Distribution => write!(f, "as in Docker's registry"),
         }
     }
 }
@@ -47,11 +55,23 @@ pub struct Loaded {
     pub sources: BTreeMap<String, Source>,
     /// About variables that look like settings and are ignored.
     pub warnings: Vec<String>,
+    /// All layers but the defaults, as TOML.
+    given: Secret,
 }
 
 /// Reads all layers. `environment` is every variable of the process; `flags` are `(flag name, section.key, value)`.
 pub fn load(
     file: Option<&Path>,
+    environment: impl IntoIterator<Item = (String, String)>,
+    flags: &[(&str, &str, String)],
+) -> Result<Loaded, ConfigError> {
+    load_with_distribution(file, None, environment, flags)
+}
+
+/// [`load`] with a YAML file of Docker's registry below the other layers.
+pub fn load_with_distribution(
+    file: Option<&Path>,
+    yaml_file: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
     flags: &[(&str, &str, String)],
 ) -> Result<Loaded, ConfigError> {
@@ -79,6 +99,10 @@ pub fn load(
         set(&mut table, path, value, &format!("--{name}"))?;
         sources.insert((*path).to_owned(), Source::Flag((*name).to_owned()));
     }
+    let mut translation = distribution::translate(yaml_file, &others)?;
+    let warnings = warnings.chain(std::mem::take(&mut translation.warnings));
+    underlay(&mut table, &mut sources, translation)?;
+    let given = Secret(table.to_string());
     let raw =
         RawConfig::deserialize(Value::Table(table)).map_err(|error| ConfigError::Override {
             origin: "configuration".into(),
@@ -91,7 +115,49 @@ pub fn load(
         config: Config::try_from(raw)?,
         sources,
         warnings: warnings.collect(),
+        given,
     })
+}
+
+/// Adds the translated settings that Argosy's own layers leave open. What its image presets counts as open.
+fn underlay(
+    table: &mut Table,
+    sources: &mut BTreeMap<String, Source>,
+    mut translation: Translation,
+) -> Result<(), ConfigError> {
+    let text = |table: &Table, path: &str| {
+        let (section, key) = path.split_once('.')?;
+        Some(table.get(section)?.get(key)?.as_str()?.to_owned())
+    };
+    if let Some((root, source)) = translation.root {
+        let (own, beside) = (
+            text(table, "node.data_dir").map_or(RawConfig::default().node.data_dir, PathBuf::from),
+            root.join("argosy"),
+        );
+        // A node that has data stays with it.
+        if beside.exists()
+            || !own
+                .read_dir()
+                .is_ok_and(|mut entries| entries.next().is_some())
+        {
+            translation.values.push((
+                "node.data_dir",
+                beside.to_string_lossy().into_owned().into(),
+                source,
+            ));
+        }
+    }
+    for (path, value, source) in translation.values {
+        let is_preset = matches!(sources.get(path), Some(Source::Environment(_)))
+            && IMAGE_PRESETS
+                .iter()
+                .any(|(key, preset)| *key == path && text(table, path).as_deref() == Some(preset));
+        if !sources.contains_key(path) || (translation.is_in_image && is_preset) {
+            set(table, path, &value.to_string(), &source.to_string())?;
+            sources.insert(path.to_owned(), source);
+        }
+    }
+    Ok(())
 }
 
 /// A warning if the name differs from a setting's only by underscores or case.
@@ -169,6 +235,11 @@ fn set(table: &mut Table, path: &str, text: &str, origin: &str) -> Result<(), Co
 }
 
 impl Loaded {
+    /// What is not a default, as a TOML file. It contains the secrets that the settings do.
+    pub fn converted(&self) -> String {
+        self.given.0.clone()
+    }
+
     /// Every value and where it comes from, as TOML with comments.
     pub fn describe(&self) -> String {
         let mut text = String::new();

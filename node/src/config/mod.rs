@@ -1,15 +1,19 @@
 //! Configuration: every key, its default, and what makes it valid.
 //!
-//! Defaults < TOML file < environment (`ARGOSY__SECTION__KEY`) < flags. A [`Config`] that exists is valid.
+//! Defaults < settings of Docker's registry < TOML file < environment (`ARGOSY__SECTION__KEY`) < flags. A [`Config`] that exists is valid.
 
 mod auth;
+mod bucket;
 mod check;
+mod distribution;
 mod edge;
 mod gc;
 mod heal;
 mod limits;
 mod load;
 pub(crate) mod log_filter;
+mod mirror;
+mod notifications;
 mod sections;
 mod telemetry;
 #[cfg(test)]
@@ -18,6 +22,8 @@ mod tls;
 mod values;
 mod web;
 
+pub use self::bucket::BucketSection;
+pub use self::mirror::MirrorSection;
 pub use self::tls::{AcmeChallenge, AcmeSection, TlsSection};
 pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
 pub use check::ConfigError;
@@ -25,12 +31,15 @@ pub use edge::EdgeSection;
 pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
-pub use load::{Loaded, Source, load};
+pub use load::{Loaded, Source, load, load_with_distribution};
+pub(crate) use notifications::WEBHOOK_PREFIX;
+pub use notifications::{Endpoint, NotificationsSection};
 pub use sections::{
     BlobDuty, ClusterSection, GrpcSection, HttpSection, Member, NodeSection, RaftSection,
     RawConfig, ReadLevel, RegistrySection, ReplicationSection, StorageSection,
 };
 pub use telemetry::{AccessLog, LogFormat, TelemetrySection};
+pub use values::Secret;
 pub use web::{OidcSection, UiSection};
 
 use metadata::profile::NodeProfile;

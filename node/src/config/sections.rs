@@ -42,6 +42,12 @@ pub struct RawConfig {
     pub raft: RaftSection,
     /// Disk.
     pub storage: StorageSection,
+    /// Object storage.
+    pub bucket: super::bucket::BucketSection,
+    /// Other registries.
+    pub mirror: super::mirror::MirrorSection,
+    /// Webhooks.
+    pub notifications: super::notifications::NotificationsSection,
     /// Copies of blobs.
     pub replication: ReplicationSection,
     /// Missing copies, and copies too many.
@@ -123,6 +129,8 @@ pub struct HttpSection {
     pub absolute_urls: bool,
     /// Send complete URLs under this scheme and host instead; empty: none.
     pub external_url: String,
+    /// Also serve `/v2/` under this path; empty: none.
+    pub prefix: String,
     /// Addresses or CIDR ranges of proxies whose `X-Forwarded-For` names the client.
     #[serde(deserialize_with = "values::list")]
     pub trusted_proxies: Vec<String>,
@@ -138,6 +146,7 @@ impl Default for HttpSection {
             advertise: String::new(),
             absolute_urls: false,
             external_url: String::new(),
+            prefix: String::new(),
             trusted_proxies: Vec::new(),
             cors_origins: Vec::new(),
         }
@@ -306,6 +315,8 @@ pub struct StorageSection {
     /// Most that an edge keeps of what was read or pushed through it.
     #[serde(deserialize_with = "values::bytes")]
     pub cache_max_bytes: u64,
+    /// The storage of Docker's registry, imported once before the node serves: a directory, or `bucket`.
+    pub import_from: String,
     /// Block cache of the replicated state.
     #[serde(deserialize_with = "values::bytes")]
     pub state_cache_bytes: u64,
@@ -322,6 +333,7 @@ impl Default for StorageSection {
             trash_max_bytes: 16 << 30,
             quarantine_max_bytes: 16 << 30,
             cache_max_bytes: 64 << 30,
+            import_from: String::new(),
             state_cache_bytes: 16 << 20,
         }
     }

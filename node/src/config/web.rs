@@ -75,6 +75,14 @@ pub(super) fn check(raw: &RawConfig) -> Result<(), ConfigError> {
             "must be from 1 minute to 24 hours",
         );
     }
+    if !raw
+        .http
+        .prefix
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-._~".contains(c))
+    {
+        return invalid("http", "prefix", "must be a path such as /registry");
+    }
     let is_origin = |text: &str| {
         values::is_url(text, &["http", "https"])
             && text.trim_end_matches('/').matches('/').count() == 2

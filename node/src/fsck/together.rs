@@ -101,7 +101,9 @@ fn enough_copies(
                     .collect();
                 // A holder whose directory was not given is believed.
                 let good = holders.len() - missing.len();
-                if good < topology.least_copies(&blob.rule_ids()) as usize {
+                if !holders.contains(&NodeId::BUCKET)
+                    && good < topology.least_copies(&blob.rule_ids()) as usize
+                {
                     poor.push((digest, good));
                 }
             })?;

@@ -63,12 +63,13 @@ impl Unaccounted<'_> {
         })
     }
 
-    /// An edge keeps what the state knows.
+    /// An edge keeps what the state knows, and any node what is in the bucket.
     fn is_cached(&self, digest: &Digest) -> Result<bool, ViewError> {
         self.state.read(|view| {
             let node = query::node(view, self.node)?;
             let is_edge = node.is_some_and(|node| node.profile.blobs == BlobDuty::Cache);
-            Ok(is_edge && query::blob(view, digest)?.is_some())
+            Ok(query::blob(view, digest)?
+                .is_some_and(|blob| is_edge || blob.holders.contains(&NodeId::BUCKET)))
         })
     }
 

@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod audit;
 mod backup;
+mod bucket;
 mod check;
 mod content;
 mod events;
@@ -15,10 +16,12 @@ mod greeting;
 mod guard;
 pub(crate) mod heal;
 mod join;
+mod mirror;
 mod nodes;
 mod overview;
 mod peers;
 mod placement;
+mod remotes;
 mod snapshot;
 mod status;
 
@@ -36,6 +39,7 @@ use tonic::transport::server::TcpIncoming;
 use trust::{Dialer, LiveCredentials};
 
 pub use self::admin::AdminFront;
+pub(crate) use self::mirror::MirrorPeers;
 pub use backup::BackupFront;
 pub use gc::GcFront;
 pub use heal::HealFront;
@@ -61,6 +65,10 @@ pub struct Services {
     pub catalog: ::admin::catalog::Catalog,
     /// Air-gap snapshots.
     pub snapshots: ::admin::snapshot::Snapshots,
+    /// Upstreams and sync rules.
+    pub remotes: ::admin::Remotes,
+    /// Cache misses of other nodes.
+    pub cache: Arc<::mirror::cache::Cache>,
     /// Garbage collection.
     pub gc: GcFront,
     /// Self-healing.
@@ -113,9 +121,12 @@ pub fn serve(
     let administration = services.administration;
     let router = Routes::new(consensus::service(services.raft.clone()))
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
+        .add_service(bucket::service(services.raft.clone()))
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(audit::service(administration.clone()))
         .add_service(events::service(administration.clone()))
+        .add_service(remotes::service(services.remotes))
+        .add_service(mirror::service(services.cache))
         .add_service(content::service(services.catalog))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())

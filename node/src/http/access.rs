@@ -42,6 +42,11 @@ pub(super) enum Need {
     Credentials,
     Catalog,
     Role(RepositoryName, Role),
+    /// A pull from the default upstream. Its challenge must not reveal that the requested name is not local.
+    Alias {
+        requested: RepositoryName,
+        cached: RepositoryName,
+    },
 }
 
 impl Need {
@@ -82,6 +87,9 @@ impl Need {
             Need::Credentials => Ok(()),
             Need::Catalog => session.catalog().map(drop),
             Need::Role(repository, role) => session.require(repository, *role),
+            Need::Alias { requested, cached } => session
+                .require(cached, Role::Pull)
+                .or_else(|_| session.require(requested, Role::Pull)),
         }
     }
 
@@ -90,6 +98,7 @@ impl Need {
             Need::Credentials => None,
             Need::Catalog => Some(Scope::catalog()),
             Need::Role(repository, role) => Some(Scope::for_role(repository, *role)),
+            Need::Alias { requested, .. } => Some(Scope::for_role(requested, Role::Pull)),
         }
     }
 }

@@ -24,7 +24,11 @@ const BYTES: HeaderValue = HeaderValue::from_static("bytes");
 /// Browsers must not guess that a blob is a page.
 pub(super) const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-fn blob_headers(status: StatusCode, digest: &Digest, revision: LogIndex) -> response::Builder {
+pub(super) fn blob_headers(
+    status: StatusCode,
+    digest: &Digest,
+    revision: LogIndex,
+) -> response::Builder {
     let builder = http::Response::builder()
         .status(status)
         .header(ACCEPT_RANGES, BYTES)
@@ -70,6 +74,19 @@ impl Front {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Response, HttpError> {
+        if let Some(url) = self
+            .registry
+            .blob_redirect(&head.caller, repository, digest)
+            .await?
+        {
+            let builder = http::Response::builder()
+                .status(StatusCode::TEMPORARY_REDIRECT)
+                .header(CACHE_CONTROL, "no-store");
+            return finish(
+                with_digest(builder, digest).header(LOCATION, value(&url)),
+                Body::empty(),
+            );
+        }
         let found = self
             .registry
             .open_blob(&head.caller, repository, digest)

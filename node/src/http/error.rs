@@ -235,6 +235,7 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         | RegistryError::TooFewCopies { .. }
         | RegistryError::NodesDown(_)
         | RegistryError::OwnerUnreachable
+        | RegistryError::BucketUnavailable
         | RegistryError::Unavailable(_)
         | RegistryError::ContentUnavailable(_) => {
             (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable)

@@ -29,7 +29,7 @@ pub(super) fn json_response(
 }
 
 /// Parameters of the next page: the same `n`, and everything after the last entry.
-fn with_link(
+pub(super) fn with_link(
     builder: response::Builder,
     path: &str,
     page: &Page,

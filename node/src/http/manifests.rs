@@ -69,6 +69,28 @@ fn manifest_headers(status: StatusCode, found: &Seen<ManifestInfo>) -> response:
     with_revision(with_digest(builder, &info.digest), found.revision)
 }
 
+/// Without `body`, the response to a HEAD.
+pub(super) fn respond(
+    head: &Head,
+    found: &Seen<ManifestInfo>,
+    body: Option<Bytes>,
+) -> Result<Response, HttpError> {
+    if not_modified(head, &found.value.digest) {
+        return finish(
+            manifest_headers(StatusCode::NOT_MODIFIED, found),
+            Body::empty(),
+        );
+    }
+    let builder = manifest_headers(StatusCode::OK, found);
+    match body {
+        Some(body) => finish(builder, Body::from(body)),
+        None => finish(
+            builder.header(CONTENT_LENGTH, found.value.size_bytes),
+            Body::empty(),
+        ),
+    }
+}
+
 impl Front {
     pub(super) async fn get_manifest(
         &self,
@@ -85,13 +107,7 @@ impl Front {
             revision: found.revision,
             value: info,
         };
-        if not_modified(head, &info.value.digest) {
-            return finish(
-                manifest_headers(StatusCode::NOT_MODIFIED, &info),
-                Body::empty(),
-            );
-        }
-        finish(manifest_headers(StatusCode::OK, &info), Body::from(body))
+        respond(head, &info, Some(body))
     }
 
     pub(super) async fn head_manifest(
@@ -104,15 +120,7 @@ impl Front {
             .registry
             .manifest_info(&head.caller, repository, reference)
             .await?;
-        if not_modified(head, &found.value.digest) {
-            return finish(
-                manifest_headers(StatusCode::NOT_MODIFIED, &found),
-                Body::empty(),
-            );
-        }
-        let length = HeaderValue::from(found.value.size_bytes);
-        let builder = manifest_headers(StatusCode::OK, &found).header(CONTENT_LENGTH, length);
-        finish(builder, Body::empty())
+        respond(head, &found, None)
     }
 
     pub(super) async fn put_manifest(

@@ -14,6 +14,7 @@ mod location;
 mod manifests;
 mod measure;
 mod peer;
+mod prefix;
 mod probes;
 mod ranges;
 mod read_buffer;
@@ -25,9 +26,10 @@ mod serve;
 mod token;
 mod trace;
 mod uploads;
+mod upstream;
 mod web;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -49,6 +51,7 @@ pub use web::WebServices;
 
 use self::access::Need;
 use crate::carried::carry;
+use crate::takeover::Pending;
 use error::HttpError;
 use request::Head;
 
@@ -88,6 +91,8 @@ pub struct Front {
     /// `None`: everybody may do everything.
     gate: Option<Gate>,
     forms: Semaphore,
+    mirror: OnceLock<Arc<mirror::cache::Cache>>,
+    pending: OnceLock<Pending>,
 }
 
 /// What the main port serves besides `/v2/`.
@@ -98,6 +103,8 @@ pub struct Site {
     pub cors_origins: Vec<String>,
     /// Behind `/api/` and `/ui/`; `None`: neither is served.
     pub web: Option<WebServices>,
+    /// `/v2/` is also served under this path; empty: none.
+    pub prefix: String,
 }
 
 /// What `/readyz` and `/metrics` report.
@@ -142,7 +149,19 @@ impl Front {
             clients,
             gate,
             forms: Semaphore::new(token::FORMS_BYTES),
+            mirror: OnceLock::new(),
+            pending: OnceLock::new(),
         })
+    }
+
+    /// Lets upstreams serve what is not here, and holds clients back while something is `pending`.
+    pub(crate) fn attach(&self, cache: Arc<mirror::cache::Cache>, pending: Pending) {
+        self.mirror.get_or_init(|| cache);
+        self.pending.get_or_init(|| pending);
+    }
+
+    fn pending_reason(&self) -> Option<String> {
+        self.pending.get()?.borrow().clone()
     }
 
     /// Everything the front answers. Names with slashes are not the router's business: one fallback takes `/v2`.
@@ -151,6 +170,7 @@ impl Front {
             serves_metrics: true,
             cors_origins: Vec::new(),
             web: None,
+            prefix: String::new(),
         })
     }
 
@@ -171,9 +191,13 @@ impl Front {
         if let Some(layer) = cors.layer() {
             router = router.layer(layer);
         }
-        router
-            .layer(axum::middleware::from_fn(trace::trace))
-            .with_state(self)
+        router = router.layer(axum::middleware::from_fn(trace::trace));
+        let path = site.prefix.trim_matches('/');
+        if !path.is_empty() {
+            let path: Arc<str> = format!("/{path}").into();
+            router = router.layer(axum::middleware::from_fn_with_state(path, prefix::strip));
+        }
+        router.with_state(self)
     }
 }
 
@@ -211,7 +235,9 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     if let Some(lag) = seen.lag() {
         answered.insert(headers::ARGOSY_LAG, read_level::lag_value(&lag));
     }
-    if let Some((origin, path)) = origin.zip(headers::text(answered, LOCATION)) {
+    if let Some((origin, path)) =
+        origin.zip(headers::text(answered, LOCATION).filter(|path| path.starts_with('/')))
+    {
         answered.insert(LOCATION, headers::value(&format!("{origin}{path}")));
         if front.options.locations == Locations::OfRequest {
             answered.append(http::header::VARY, location::SOURCES);
@@ -226,14 +252,34 @@ impl Front {
     /// Takes `body` when the operation has one; what is left in it afterwards was not wanted.
     async fn answer(&self, head: &mut Head, body: &mut Body) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.options.header_max_bytes)?;
+        if let Some(reason) = self.pending_reason() {
+            return Err(HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::Unavailable,
+                reason,
+            )
+            .retry_later());
+        }
         if head.parts.uri.path() == token::PATH {
             return Box::pin(self.token(head, body)).await;
         }
         let route = route_of(&head.parts)?;
         head.read_consistency()?;
         let (need, freshness) = Need::of(&route);
+        let (target, need) = match self.upstream_of(head, &route).await? {
+            Some((target, need)) => (Some(target), need),
+            None => (None, need),
+        };
         self.admit(head, &need, freshness).await?;
-        let outcome = self.dispatch(head, route, body).await;
+        self.require_pushable(&route)?;
+        // Without the role on the cache, the requested name is an ordinary one that does not exist.
+        let outcome = match target.filter(|target| {
+            !matches!(need, Need::Alias { .. })
+                || head.may(Some(&target.local), ::access::Role::Pull)
+        }) {
+            Some(target) => Box::pin(self.pull_through(head, &target, route)).await,
+            None => self.dispatch(head, route, body).await,
+        };
         self.recheck_open(head, &need, outcome.is_err())?;
         outcome
     }

@@ -53,7 +53,11 @@ async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
         .gate
         .as_ref()
         .is_some_and(|gate| gate.is_open().is_err());
-    match ready().await {
+    match front
+        .pending_reason()
+        .map_or(Ok(()), Err)
+        .and(ready().await)
+    {
         Ok(()) if is_pending => unavailable(super::PENDING),
         Ok(()) => "ready\n".into_response(),
         Err(reason) => unavailable(&reason),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use access::{Credentials, IssuedToken, Scope};
+use access::{Credentials, IssuedToken, Role, Scope};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::{Front, lists};
 /// Under `/v2/`, which is all that many proxies forward. No route of the specification has this path.
 pub(super) const PATH: &str = "/v2/token";
 
+const ALIASED_MAX: usize = 8;
 const FORM_MAX_BYTES: u32 = 32 * 1024;
 /// For all forms and JSON bodies under way.
 pub(super) const FORMS_BYTES: usize = 8 << 20;
@@ -44,7 +45,22 @@ impl Front {
                 .map(|(_, value)| value.as_ref())
         };
         let one = |name| all(name).next().unwrap_or_default().to_owned();
-        let requested = Scope::parse_all(all("scope")).map_err(bad_request)?;
+        let mut requested = Scope::parse_all(all("scope")).map_err(bad_request)?;
+        // Docker asks for the name that it knows, and for no other when challenged.
+        if let Some(cache) = self.mirror.get() {
+            let names: Vec<_> = requested
+                .iter()
+                .filter_map(Scope::repository)
+                .take(ALIASED_MAX)
+                .collect();
+            for name in names {
+                requested.extend(
+                    cache
+                        .default_alias(&name)?
+                        .map(|alias| Scope::for_role(&alias, Role::Pull)),
+                );
+            }
+        }
         let need = Need::Credentials;
         let credentials = match (&head.parts.method, one("grant_type").as_str()) {
             (&Method::POST, "password") => Credentials::Basic {

@@ -1,12 +1,10 @@
 //! One task for each webhook, while this node leads.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::vault::Vault;
 use metadata::event;
-use metadata::ids::LogIndex;
 use metadata::log::{self, LogError, MetadataLog};
 use metadata::query;
 use metadata::resource::{self, Invalid, Stored};
@@ -14,13 +12,11 @@ use metadata::view::{MetadataView, ViewError};
 use prost::Message as _;
 use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
 use runtime::{Backoff, Clock, Shutdown};
-use tokio_util::sync::DropGuard;
 
 use crate::endpoint::{DeliveryError, Endpoint};
 use crate::envelope::{Format, Message, Source};
 use crate::kinds::{self, Progress, Webhooks};
 
-const SUPERVISE_INTERVAL: Duration = Duration::from_millis(250);
 /// A cursor is committed after this many events or this long. At most so much is sent again by the next leader.
 const BATCH_EVENTS: usize = 100;
 const BATCH_TIME: Duration = Duration::from_secs(2);
@@ -54,49 +50,23 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Runs until `work` closes.
     pub fn start(self, work: &Shutdown) {
-        let supervise = work
-            .token()
-            .run_until_cancelled_owned(self.supervise(work.clone()));
-        drop(work.spawn("supervise webhooks", supervise));
-    }
-
-    async fn supervise(self, work: Shutdown) {
-        // By name and revision: a changed webhook starts again, without its back-off.
-        let mut running: HashMap<(String, LogIndex), DropGuard> = HashMap::new();
-        loop {
-            let mut wanted = Vec::new();
-            if self.log.is_leader() && self.log.has_quorum() {
-                let listed = log::read(&*self.log, |view| {
-                    resource::list::<Webhooks>(view, "", None, usize::MAX)
-                });
-                wanted = listed
-                    .inspect_err(|error| tracing::error!(%error, "failed to list webhooks"))
-                    .unwrap_or_default();
+        let log = self.log.clone();
+        // A changed webhook starts again, without its back-off.
+        let wanted = move || {
+            let listed = resource::while_leading::<Webhooks>(&*log);
+            listed
+                .inspect_err(|error| tracing::error!(%error, "failed to list webhooks"))
+                .unwrap_or_default()
+        };
+        let run = move |webhook| {
+            Worker {
+                dispatcher: self.clone(),
+                webhook,
+                endpoint: None,
             }
-            running.retain(|(name, revision), _| {
-                wanted
-                    .iter()
-                    .any(|one| one.name == *name && one.revision == *revision)
-            });
-            for webhook in wanted {
-                running
-                    .entry((webhook.name.clone(), webhook.revision))
-                    .or_insert_with(|| {
-                        let stop = work.token().child_token();
-                        let worker = Worker {
-                            dispatcher: self.clone(),
-                            webhook,
-                            endpoint: None,
-                        };
-                        drop(work.spawn(
-                            "deliver a webhook",
-                            stop.clone().run_until_cancelled_owned(worker.run()),
-                        ));
-                        stop.drop_guard()
-                    });
-            }
-            tokio::time::sleep(SUPERVISE_INTERVAL).await;
-        }
+            .run()
+        };
+        runtime::supervise(work, "deliver a webhook", wanted, run);
     }
 }
 

@@ -103,3 +103,14 @@ pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, Command
         Err(error) => Err(CommandError::Usage(format!("{}: {error}", path.display()))),
     }
 }
+
+/// A small text file without its BOM; empty without a path.
+pub(super) fn read_text(path: Option<&Path>) -> Result<String, CommandError> {
+    let bytes = path
+        .map(|path| read_input(path, 64 << 10))
+        .transpose()?
+        .unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes)
+        .trim_start_matches('\u{feff}')
+        .to_owned())
+}

@@ -60,7 +60,7 @@ impl Place {
             }
             None => {
                 let prefix = prefix_of(url)?;
-                (Arc::new(bucket(url).map_err(failed)?), prefix)
+                (bucket(url).map_err(failed)?, prefix)
             }
         };
         Ok(Place {
@@ -302,9 +302,9 @@ fn directory_of(url: &str) -> Option<&str> {
 
 /// What is in front of every name in the bucket.
 fn prefix_of(url: &str) -> Result<Path, CommandError> {
-    let path = url.strip_prefix("s3://").ok_or_else(|| {
+    let path = ["s3://", "gs://", "az://"].iter().find_map(|scheme| url.strip_prefix(scheme)).ok_or_else(|| {
         CommandError::Usage(format!(
-            "{url:?} is neither a directory nor s3://BUCKET/PREFIX"
+            "{url:?} is neither a directory nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         ))
     })?;
     let (_bucket, prefix) = path.split_once('/').unwrap_or((path, ""));

@@ -1,14 +1,17 @@
-//! The client for an S3-compatible store: its timeouts and retries.
+//! The client for an object store: its timeouts and retries.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, RetryConfig};
 
 /// How long a store may send nothing.
@@ -27,19 +30,48 @@ const RETRY: RetryConfig = RetryConfig {
     retry_timeout: Duration::from_secs(7 * 24 * 3600),
 };
 
-/// The bucket of an `s3://` URL, configured by the `AWS_` variables.
-pub(super) fn bucket(url: &str) -> Result<impl ObjectStore, Error> {
-    let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-        .iter()
-        .find_map(|name| std::env::var(name).ok());
+/// The bucket of an `s3://`, `gs://` or `az://` URL, configured by the `AWS_`, `GOOGLE_` or `AZURE_` variables.
+pub(super) fn bucket(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
     // Whoever writes http:// means it.
-    let is_plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-    AmazonS3Builder::from_env()
-        .with_url(url)
-        .with_allow_http(is_plain)
-        .with_http_connector(Connector { silence: SILENCE })
-        .with_retry(RETRY)
-        .build()
+    let is_plain = |names: &[&str]| {
+        names
+            .iter()
+            .find_map(|name| std::env::var(name).ok())
+            .is_some_and(|endpoint| endpoint.starts_with("http://"))
+    };
+    let connector = Connector { silence: SILENCE };
+    Ok(if url.starts_with("gs://") {
+        Arc::new(
+            GoogleCloudStorageBuilder::from_env()
+                .with_url(url)
+                .with_http_connector(connector)
+                .with_retry(RETRY)
+                .build()?,
+        )
+    } else if url.starts_with("az://") {
+        let builder = MicrosoftAzureBuilder::from_env()
+            .with_allow_http(is_plain(&["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]));
+        Arc::new(
+            builder
+                .with_url(url)
+                .with_http_connector(connector)
+                .with_retry(RETRY)
+                .build()?,
+        )
+    } else {
+        let builder = AmazonS3Builder::from_env().with_allow_http(is_plain(&[
+            "AWS_ENDPOINT_URL_S3",
+            "AWS_ENDPOINT_URL",
+            "AWS_ENDPOINT",
+        ]));
+        Arc::new(
+            builder
+                .with_url(url)
+                .with_http_connector(connector)
+                .with_retry(RETRY)
+                .build()?,
+        )
+    })
 }
 
 #[derive(Debug)]

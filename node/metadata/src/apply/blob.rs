@@ -30,7 +30,8 @@ pub(super) fn commit(
 ) -> Result<Response, Refusal> {
     let topology = scope.topology()?;
     let upload = ticket::check_open(scope, command.ticket, TicketKind::Upload)?;
-    let is_unknown = |holder: &&NodeId| !topology.nodes.contains_key(holder);
+    let is_unknown =
+        |holder: &&NodeId| **holder != NodeId::BUCKET && !topology.nodes.contains_key(holder);
     if let Some(unknown) = command.holders.iter().find(is_unknown) {
         return Err(Rejection::NodeUnknown(*unknown).into());
     }
@@ -45,6 +46,7 @@ pub(super) fn commit(
     rules.push(rule);
     let mut holders: BTreeSet<NodeId> = command.holders.iter().copied().collect();
     holders.retain(|holder| topology.may_hold(&rules, *holder));
+    let has_object = holders.contains(&NodeId::BUCKET);
     holders.extend(before.iter().flat_map(|known| &known.holders));
     let holders: Vec<NodeId> = holders.into_iter().collect();
     topology.acknowledged(rule, &holders).check()?;
@@ -66,6 +68,10 @@ pub(super) fn commit(
         review::link(scope, repository, rule, &command.digest, &mut after)?;
     }
     index::put_blob(scope, &command.digest, before.as_ref(), &after)?;
+    if has_object {
+        // It replaces an earlier object, which may be damaged.
+        index::put_object(scope, &command.digest, command.ticket);
+    }
     index::put_ticket(scope, command.ticket, Some(&upload), None);
     let repair_ticket =
         (command.stragglers > 0).then(|| open_repair_ticket(scope, &upload, command.stragglers));

@@ -80,6 +80,14 @@ pub(super) fn put_blob(
     Ok(())
 }
 
+/// Records which object of the bucket is the blob's, in the placement that [`put_blob`] made.
+pub(super) fn put_object(scope: &mut Scope<'_, '_>, digest: &Digest, ticket: TicketId) {
+    let value = ticket.as_u64().to_be_bytes().to_vec();
+    scope
+        .state
+        .put(key::placement(NodeId::BUCKET, digest), value);
+}
+
 /// The rules and holders of a blob.
 type Group = (Vec<RuleId>, Vec<NodeId>);
 

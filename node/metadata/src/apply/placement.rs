@@ -52,13 +52,15 @@ fn add_one(
     } = *placement;
     let open = ticket::check_open(scope, ticket, TicketKind::Repair)?;
     let standing = topology.nodes.get(&node);
-    let standing = standing.ok_or(Rejection::NodeUnknown(node))?;
+    if standing.is_none() && node != NodeId::BUCKET {
+        return Err(Rejection::NodeUnknown(node).into());
+    }
     let before = known_blob(scope, &digest)?;
     if before.holders.contains(&node) {
         // Counted already. The use stays for another straggler; the deadline closes what nobody uses.
         return Ok(());
     }
-    if !standing.takes_copies() {
+    if standing.is_some_and(|standing| !standing.takes_copies()) {
         return Err(Rejection::NodeNotUp(node).into());
     }
     if !topology.may_hold(&before.rule_ids(), node) {
@@ -68,6 +70,9 @@ fn add_one(
     after.holders.push(node);
     after.holders.sort();
     index::put_blob(scope, &digest, Some(&before), &after)?;
+    if node == NodeId::BUCKET {
+        index::put_object(scope, &digest, ticket);
+    }
     let uses = open.uses.saturating_sub(1);
     let left = (uses > 0).then_some(TicketRecord { uses, ..open });
     index::put_ticket(scope, ticket, Some(&open), left.as_ref());

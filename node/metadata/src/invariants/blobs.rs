@@ -21,7 +21,7 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let ascending = blob.holders.is_sorted_by(|a, b| a < b);
         checker.expect(ascending, "holders are ascending and distinct", key);
         for node in &blob.holders {
-            let registered = checker.nodes.contains(node);
+            let registered = checker.nodes.contains(node) || *node == NodeId::BUCKET;
             checker.expect(registered, "every holder is registered", key);
             let placement = key::placement(*node, &digest);
             checker.expect_key(&placement, "every holder has a placement", key)?;
@@ -69,6 +69,10 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let blob: Option<BlobRecord> = checker.load(&key::blob(&digest))?;
         let holds = blob.is_some_and(|blob| blob.holders.contains(&node));
         checker.expect(holds, "every placement is a holder", key);
+        if node == NodeId::BUCKET {
+            let has_ticket = crate::query::object_ticket(checker.view, &digest).is_ok();
+            checker.expect(has_ticket, "every object has a ticket", key);
+        }
         Ok(())
     })?;
     checker.each(Table::GroupedBlob, |checker, key, mut parts| {

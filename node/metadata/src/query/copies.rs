@@ -6,7 +6,7 @@
 use oci::Digest;
 
 use crate::codec::Record;
-use crate::ids::{NodeId, RuleId};
+use crate::ids::{NodeId, RuleId, TicketId};
 use crate::key::{self, Reader, Table};
 use crate::placement::Topology;
 use crate::record::{BlobGroupRecord, TotalsRecord};
@@ -35,6 +35,23 @@ pub fn blobs_of_node(
             Ok(Some(parts.digest()?))
         },
     )
+}
+
+/// The ticket under which the blob's object was written; `None` if the bucket is not among its holders.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn object_ticket(
+    view: &dyn MetadataView,
+    digest: &Digest,
+) -> Result<Option<TicketId>, ViewError> {
+    let value = view.get(&key::placement(NodeId::BUCKET, digest))?;
+    let bytes = value
+        .map(|value| <[u8; 8]>::try_from(&value[..]))
+        .transpose();
+    let bytes =
+        bytes.map_err(|_| ViewError(format!("the object of {digest} has no ticket").into()))?;
+    Ok(bytes.map(|bytes| TicketId::from_u64(u64::from_be_bytes(bytes))))
 }
 
 /// The blobs that have their rules and holders in common.

@@ -59,7 +59,12 @@ pub fn blobs_without_live_copy(
 /// [`ViewError`].
 pub fn blobs_outside(view: &dyn MetadataView, nodes: &[NodeId]) -> Result<u64, ViewError> {
     let groups = blob_groups(view)?.into_iter();
-    let outside = groups.filter(|group| !group.holders.iter().any(|node| nodes.contains(node)));
+    let outside = groups.filter(|group| {
+        !group
+            .holders
+            .iter()
+            .any(|node| nodes.contains(node) || *node == NodeId::BUCKET)
+    });
     Ok(outside.map(|group| group.held.blobs).sum())
 }
 

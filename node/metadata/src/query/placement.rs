@@ -77,7 +77,10 @@ pub fn placement_status(view: &dyn MetadataView) -> Result<PlacementStatus, View
         let live = holders.iter().filter_map(|node| topology.nodes.get(node));
         let live: Vec<_> = live.filter(|node| !node.state.is_down).collect();
         for place in &mut places {
-            if !live.is_empty() && live.iter().all(|node| place.has(node)) {
+            if !live.is_empty()
+                && !holders.contains(&NodeId::BUCKET)
+                && live.iter().all(|node| place.has(node))
+            {
                 add(&mut place.only_here, held);
             }
         }

@@ -70,7 +70,15 @@ impl Registry {
     fn due_surplus(&self) -> crate::Result<Vec<Digest>> {
         let me = self.log.node_id();
         let seen = self.look(|view| Ok((surplus_groups(view, me)?, query::time(view)?.0.0)));
-        let (groups, now_ms) = seen?.value;
+        let (mut groups, now_ms) = seen?.value;
+        // A node that has never reached the bucket does not rely on it.
+        if !self
+            .replication
+            .objects()
+            .is_some_and(|objects| objects.is_verified())
+        {
+            groups.retain(|(_, holders, _)| !holders.contains(&NodeId::BUCKET));
+        }
         let delay_ms = self.options.heal.trim_delay_ms;
         let due = self.heal.memory().surplus.due(groups, now_ms, delay_ms);
         match due.is_empty() {

@@ -266,7 +266,7 @@ impl Replication {
         offset_bytes: u64,
         flow: Flow,
     ) -> Result<ByteStream, PeerError> {
-        let fetched = self.peers.fetch(node, digest, offset_bytes, flow);
+        let fetched = self.fetch(node, digest, size_bytes, offset_bytes, flow);
         let patience = self.options.fetch_answer_timeout;
         let fetched = timeout(patience, fetched)
             .await
@@ -279,6 +279,15 @@ impl Replication {
         Err(PeerError::Refused { node, reason })
     }
 
+    /// The holder has a new copy.
+    pub fn clear_suspicion(&self, node: NodeId, digest: &Digest) {
+        self.fetches.suspects.remove(node, digest);
+    }
+
+    pub(crate) fn is_suspect(&self, node: NodeId, digest: &Digest) -> bool {
+        self.fetches.suspects.contains(node, digest)
+    }
+
     /// Holders by round trip; unreachable ones and suspects last. Those that became holders meanwhile count as well.
     fn nearest_first(&self, digest: &Digest, holders: &[NodeId]) -> Vec<NodeId> {
         let mut nodes = holders.to_vec();
@@ -288,7 +297,13 @@ impl Replication {
         nodes.retain(|&node| node != self.log.node_id());
         nodes.sort_by_key(|&node| {
             let suspect = self.fetches.suspects.contains(node, digest);
-            (suspect, self.peers.round_trip_us(node).unwrap_or(u64::MAX))
+            // The bucket comes after the nodes that respond, and before those that do not.
+            let round_trip_us = if node == NodeId::BUCKET {
+                Some(u64::MAX - 1)
+            } else {
+                self.peers.round_trip_us(node)
+            };
+            (suspect, round_trip_us.unwrap_or(u64::MAX))
         });
         nodes
     }

@@ -28,6 +28,11 @@ impl Suspects {
         suspects.push_back((node, digest, Instant::now()));
     }
 
+    pub(super) fn remove(&self, node: NodeId, digest: &Digest) {
+        let mut suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        suspects.retain(|(suspect, blob, _)| *suspect != node || blob != digest);
+    }
+
     pub(super) fn contains(&self, node: NodeId, digest: &Digest) -> bool {
         let suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         suspects.iter().any(|(suspect, blob, since)| {

@@ -12,6 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::{Shared, blob_status};
+use crate::error::PeerError;
 
 /// Chunks read and verified ahead of the one being sent.
 const READ_AHEAD: usize = 2;
@@ -66,6 +67,36 @@ pub(super) fn stream(
             let _ = &turn;
         })
         .boxed())
+}
+
+/// The same for a blob that is not here. The receiver checks the digest.
+pub(super) async fn from_bucket(
+    shared: &Shared,
+    digest: &oci::Digest,
+    offset: u64,
+    turn: OwnedSemaphorePermit,
+) -> Result<BoxStream<'static, Result<wire::FetchBlobReply, Status>>, Status> {
+    let absent = || Status::not_found("no such blob");
+    let failed = move |error| match error {
+        PeerError::Absent { .. } => absent(),
+        error => Status::aborted(error.to_string()),
+    };
+    let fetched = shared
+        .objects
+        .get()
+        .ok_or_else(absent)?
+        .fetch(digest, offset)
+        .await
+        .map_err(failed)?;
+    let data = fetched.bytes.map(move |bytes| {
+        let _ = &turn;
+        bytes.map(|bytes| reply(Part::Data(bytes))).map_err(failed)
+    });
+    Ok(
+        stream::iter([Ok(reply(Part::SizeBytes(fetched.size_bytes)))])
+            .chain(data)
+            .boxed(),
+    )
 }
 
 fn reply(part: Part) -> wire::FetchBlobReply {

@@ -82,6 +82,7 @@ struct Shared {
     blobs: Arc<dyn BlobStore>,
     uploads: UploadHandler,
     damage: OnceLock<DamageHandler>,
+    objects: OnceLock<Arc<dyn crate::objects::ObjectHolder>>,
     options: ServerOptions,
     clients: Clients,
     /// The blobs here could not be written when that was last looked at.
@@ -112,6 +113,7 @@ impl BlobServer {
             blobs,
             uploads,
             damage: OnceLock::new(),
+            objects: OnceLock::new(),
             options,
             clients,
             refuses_copies: AtomicBool::new(false),
@@ -133,6 +135,11 @@ impl BlobServer {
     /// From now on `handler` is told of every blob that another node asked for in vain. The first handler stays.
     pub fn report_damage_to(&self, handler: DamageHandler) {
         let _ = self.0.damage.set(handler);
+    }
+
+    /// Lets backups and snapshots read through this node what only the bucket has.
+    pub fn fall_back_to(&self, objects: Arc<dyn crate::objects::ObjectHolder>) {
+        let _ = self.0.objects.set(objects);
     }
 
     /// For a router tuned by [`tune`].
@@ -269,10 +276,12 @@ impl BlobService for BlobServer {
             .await
             .inspect_err(|_| self.0.unreadable(&digest))
             .map_err(|error| blob_status(&error))?;
-        let reader = reader.ok_or_else(|| {
+        let Some(reader) = reader else {
             self.0.unreadable(&digest);
-            Status::not_found("no such blob")
-        })?;
+            return fetch::from_bucket(&self.0, &digest, request.offset_bytes, turn)
+                .await
+                .map(Response::new);
+        };
         // Nothing is read from the end on: the peer asks whether the copy is good, as far as that is known.
         if request.offset_bytes == reader.size_bytes() {
             let damaged = self.0.blobs.damaged().await;

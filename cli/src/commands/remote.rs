@@ -1,0 +1,50 @@
+//! The options that say how to reach another registry.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use proto::resource::RemoteEndpoint;
+
+use super::access::read_text;
+use crate::client::CommandError;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Connection")]
+pub(super) struct Connection {
+    /// The login at the other registry.
+    #[arg(long, requires = "password_stdin")]
+    username: Option<String>,
+    /// Read its password or token from standard input. It is stored encrypted.
+    #[arg(long, requires = "username")]
+    password_stdin: bool,
+    /// Log in by a helper from the nodes' mirror.credential_helpers, for ECR, Artifact Registry or ACR.
+    #[arg(long, value_name = "NAME", conflicts_with = "username")]
+    credential_helper: Option<String>,
+    /// A PEM file with the other registry's CA.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// An HTTP proxy, instead of the nodes' HTTPS_PROXY. It is stored encrypted.
+    #[arg(
+        long,
+        value_name = "URL",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub(super) proxy: String,
+}
+
+impl Connection {
+    pub(super) fn endpoint(&self, url: String) -> Result<RemoteEndpoint, CommandError> {
+        Ok(RemoteEndpoint {
+            url,
+            username: self.username.clone().unwrap_or_default(),
+            credential_helper: self.credential_helper.clone().unwrap_or_default(),
+            ca_pem: read_text(self.ca_file.as_deref())?,
+        })
+    }
+
+    pub(super) fn password(&self) -> Result<String, CommandError> {
+        let text = read_text(self.password_stdin.then_some(Path::new("-")))?;
+        Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+    }
+}

@@ -1,0 +1,302 @@
+//! `clusterctl sync`.
+
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args, Subcommand};
+use proto::admin::remotes_client::RemotesClient;
+use proto::admin::{AddSyncRequest, ListRemotesRequest, RemoteName, SyncStatus};
+use proto::resource::{SyncRule, SyncRun};
+use serde_json::json;
+
+use super::access::report;
+use super::remote::Connection;
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{self, Format};
+use crate::values;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long `sync run` waits through a change of leader.
+const OUTAGE_LONGEST: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add a rule that copies images from or to another registry, with their signatures and other referrers.
+    Add(Box<Add>),
+    /// Run a rule now and wait for it. Exits with 1 if an image could not be copied.
+    Run {
+        /// Rule name.
+        name: String,
+        /// Return at once.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show rules with their progress and last run.
+    #[command(alias = "list")]
+    Status {
+        /// Only this rule, with its failures.
+        name: Option<String>,
+    },
+    /// Remove a rule. What it copied stays.
+    Remove {
+        /// Rule name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("direction").required(true).args(["from", "to"])))]
+pub(crate) struct Add {
+    /// Rule name.
+    name: String,
+    /// Pull from this registry, on `sync run` or with --every.
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Push to this registry: what exists now, and then each change.
+    #[arg(long, value_name = "URL")]
+    to: Option<String>,
+    /// Repositories at the source, such as 'team/*'. A pattern needs the source's catalog.
+    #[arg(
+        long = "repos",
+        value_name = "PATTERN",
+        value_delimiter = ',',
+        required = true
+    )]
+    repositories: Vec<String>,
+    /// Only these tags, such as 'v*'.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    tags: Vec<String>,
+    /// Remove this from the start of source names.
+    #[arg(long, value_name = "PATH")]
+    strip_prefix: Option<String>,
+    /// Put this before the names at the destination.
+    #[arg(long, value_name = "PATH")]
+    prefix: Option<String>,
+    /// Run now, and again this long after each run.
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_ms)]
+    every: Option<u64>,
+    /// With --to: do not push on changes.
+    #[arg(long, conflicts_with = "from")]
+    no_events: bool,
+    /// Leave tags that exist at the destination.
+    #[arg(long)]
+    no_overwrite: bool,
+    /// Replace all settings of an existing rule.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let remotes = async || endpoints.channel().await.map(RemotesClient::new);
+    match command {
+        Command::Add(add) => add_rule(endpoints, format, *add).await?,
+        Command::Run { name, no_wait } => {
+            let run = remotes()
+                .await?
+                .run_sync(request(RemoteName { name: name.clone() }))
+                .await?
+                .into_inner()
+                .run;
+            match format {
+                _ if !no_wait => return wait(endpoints, format, &name, run).await,
+                Format::Json => println!("{:#}", json!({ "run": run })),
+                Format::Table => println!("requested a run of {name}"),
+            }
+        }
+        Command::Status { name } => {
+            let rules = statuses(endpoints, name.as_deref()).await?;
+            output::list(
+                format,
+                &rules,
+                [
+                    "NAME",
+                    "DIRECTION",
+                    "REPOSITORIES",
+                    "TRIGGER",
+                    "STATE",
+                    "LAST RUN",
+                ],
+                row,
+                |one| json!(one),
+            );
+            if name.is_some() && format == Format::Table {
+                rules
+                    .iter()
+                    .filter_map(|rule| rule.progress.as_ref()?.last.as_ref())
+                    .for_each(print_failures);
+            }
+        }
+        Command::Remove { name } => {
+            let done = format!("removed sync {name}");
+            report(
+                format,
+                remotes()
+                    .await?
+                    .remove_sync(request(RemoteName { name }))
+                    .await?,
+                &done,
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
+    let rule = SyncRule {
+        is_push: add.to.is_some(),
+        on_events: add.to.is_some() && !add.no_events,
+        endpoint: Some(
+            add.connection
+                .endpoint(add.from.or(add.to).unwrap_or_default())?,
+        ),
+        repositories: add.repositories,
+        tags: add.tags,
+        strip_prefix: add.strip_prefix.unwrap_or_default(),
+        add_prefix: add.prefix.unwrap_or_default(),
+        interval_ms: add.every.unwrap_or(0),
+        no_overwrite: add.no_overwrite,
+    };
+    let next = if rule.on_events || rule.interval_ms > 0 {
+        "it is running; see `clusterctl sync status"
+    } else {
+        "start it with `clusterctl sync run"
+    };
+    let done = format!("added sync {0}; {next} {0}`", add.name);
+    let (password, proxy) = (add.connection.password()?, add.connection.proxy);
+    let add = AddSyncRequest {
+        name: add.name,
+        rule: Some(rule),
+        password,
+        proxy,
+        replace: add.replace,
+    };
+    report(
+        format,
+        RemotesClient::new(endpoints.channel().await?)
+            .add_sync(request(add))
+            .await?,
+        &done,
+    );
+    Ok(())
+}
+
+async fn statuses(
+    endpoints: &Endpoints,
+    name: Option<&str>,
+) -> Result<Vec<SyncStatus>, CommandError> {
+    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    let mut rules = remotes
+        .list_syncs(request(ListRemotesRequest {}))
+        .await?
+        .into_inner()
+        .rules;
+    rules.retain(|rule| name.is_none_or(|name| rule.name == name.to_lowercase()));
+    match name {
+        Some(name) if rules.is_empty() => Err(CommandError::Refused(format!(
+            "the sync {name} does not exist"
+        ))),
+        _ => Ok(rules),
+    }
+}
+
+async fn wait(
+    endpoints: &Endpoints,
+    format: Format,
+    name: &str,
+    run: u64,
+) -> Result<(), CommandError> {
+    let (mut answered, mut reported) = (Instant::now(), String::new());
+    let last = loop {
+        match statuses(endpoints, None).await {
+            Ok(rules) => {
+                let progress = rules
+                    .into_iter()
+                    .find(|rule| rule.name == name.to_lowercase())
+                    .and_then(|rule| rule.progress);
+                let progress = progress
+                    .ok_or_else(|| CommandError::Refused(format!("the sync {name} was removed")))?;
+                if progress.finished >= run {
+                    break progress.last.unwrap_or_default();
+                } else if !progress.error.is_empty() && progress.error != reported {
+                    eprintln!(
+                        "clusterctl: warning: {}; the cluster keeps trying",
+                        output::printable(&progress.error)
+                    );
+                }
+                (answered, reported) = (Instant::now(), progress.error);
+            }
+            Err(error) if answered.elapsed() > OUTAGE_LONGEST => return Err(error),
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    match format {
+        Format::Json => println!("{:#}", json!(last)),
+        Format::Table => {
+            println!("{}", counts(&last));
+            print_failures(&last);
+        }
+    }
+    match last.failed_tags {
+        0 => Ok(()),
+        failed => Err(CommandError::Refused(format!(
+            "the run is incomplete: {failed} failed"
+        ))),
+    }
+}
+
+fn counts(run: &SyncRun) -> String {
+    format!(
+        "tags: {} copied ({}), {} unchanged, {} failed",
+        run.copied_tags,
+        output::size(run.copied_bytes),
+        run.unchanged_tags,
+        run.failed_tags
+    )
+}
+
+fn print_failures(run: &SyncRun) {
+    for failure in &run.failures {
+        println!("failed: {}", output::printable(failure));
+    }
+}
+
+fn row(one: &SyncStatus) -> [String; 6] {
+    let (rule, progress) = (
+        one.rule.clone().unwrap_or_default(),
+        one.progress.clone().unwrap_or_default(),
+    );
+    let triggers = [
+        rule.on_events.then(|| "events".to_owned()),
+        (rule.interval_ms > 0).then(|| format!("every {}", output::duration(rule.interval_ms))),
+    ];
+    [
+        one.name.clone(),
+        format!(
+            "{} {}",
+            if rule.is_push { "to" } else { "from" },
+            rule.endpoint.unwrap_or_default().url
+        ),
+        rule.repositories.join(","),
+        triggers
+            .into_iter()
+            .flatten()
+            .reduce(|all, one| format!("{all}, {one}"))
+            .unwrap_or_else(|| "manual".to_owned()),
+        match &progress.current {
+            _ if !progress.error.is_empty() => format!("failing: {}", progress.error),
+            Some(run) => format!("at {}; {}", run.repository, counts(run)),
+            None if progress.requested > progress.finished => "starting".to_owned(),
+            None => "idle".to_owned(),
+        },
+        progress.last.map_or_else(
+            || "-".to_owned(),
+            |run| format!("{}; {}", output::moment(run.finished_unix_ms), counts(&run)),
+        ),
+    ]
+}

@@ -1,0 +1,138 @@
+//! `clusterctl upstream`.
+
+use clap::{Args, Subcommand};
+use proto::admin::remotes_client::RemotesClient;
+use proto::admin::{AddUpstreamRequest, ListRemotesRequest, RemoteName, UpstreamStatus};
+use proto::resource::Upstream;
+use serde_json::json;
+
+use super::access::report;
+use super::remote::Connection;
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{self, Format};
+use crate::values;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Serve another registry's repositories under NAME/, fetching them when they are first pulled.
+    Add(Box<Add>),
+    /// List upstreams with what is cached of them.
+    List,
+    /// Remove an upstream and everything cached of it.
+    Remove {
+        /// Upstream name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Add {
+    /// Upstream name, and the first part of its repositories' names.
+    name: String,
+    /// The registry, such as docker.io or https://ghcr.io.
+    url: String,
+    /// Also serve its repositories without the prefix, for docker's registry-mirrors. Local names win.
+    #[arg(long)]
+    default: bool,
+    /// The name by which containerd asks for it. The default is the URL's host.
+    #[arg(long, value_name = "HOST")]
+    namespace: Option<String>,
+    /// How long a tag is served before it is checked again; 0 checks on every pull.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::duration_or_zero_ms)]
+    ttl: u64,
+    /// Evict the least recently pulled images above this size.
+    #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
+    max_size: Option<u64>,
+    /// Evict images that were not pulled for this long; 0 keeps them.
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = values::duration_or_zero_ms)]
+    max_idle: u64,
+    /// Replace all settings of an existing upstream. Its cache stays.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    match command {
+        Command::Add(add) => {
+            let done = format!(
+                "added upstream {0}; pull from it as {0}/REPOSITORY",
+                add.name.to_lowercase()
+            );
+            let upstream = Upstream {
+                endpoint: Some(add.connection.endpoint(add.url)?),
+                namespace: add.namespace.unwrap_or_default(),
+                is_default: add.default,
+                ttl_ms: add.ttl,
+                max_bytes: add.max_size.unwrap_or(0),
+                max_idle_ms: add.max_idle,
+            };
+            let (password, proxy) = (add.connection.password()?, add.connection.proxy);
+            let add = AddUpstreamRequest {
+                name: add.name,
+                upstream: Some(upstream),
+                password,
+                proxy,
+                replace: add.replace,
+            };
+            report(format, remotes.add_upstream(request(add)).await?, &done);
+        }
+        Command::List => {
+            let listed = remotes
+                .list_upstreams(request(ListRemotesRequest {}))
+                .await?
+                .into_inner()
+                .upstreams;
+            let columns = [
+                "NAME",
+                "URL",
+                "NAMESPACE",
+                "DEFAULT",
+                "TTL",
+                "MANIFESTS",
+                "SIZE",
+                "MAX SIZE",
+                "MAX IDLE",
+            ];
+            output::list(format, &listed, columns, row, |one| json!(one));
+        }
+        Command::Remove { name } => {
+            let done = format!("removed upstream {name} and its cache");
+            // No deadline: a large cache takes a while.
+            report(
+                format,
+                remotes.remove_upstream(RemoteName { name }).await?,
+                &done,
+            );
+        }
+    }
+    Ok(())
+}
+
+fn row(one: &UpstreamStatus) -> [String; 9] {
+    let upstream = one.upstream.clone().unwrap_or_default();
+    let limit = |value: u64, show: fn(u64) -> String| {
+        if value == 0 {
+            "-".to_owned()
+        } else {
+            show(value)
+        }
+    };
+    [
+        one.name.clone(),
+        upstream.endpoint.unwrap_or_default().url,
+        upstream.namespace,
+        if upstream.is_default { "yes" } else { "no" }.to_owned(),
+        output::duration(upstream.ttl_ms),
+        one.cached_manifests.to_string(),
+        output::size(one.cached_bytes),
+        limit(upstream.max_bytes, output::size),
+        limit(upstream.max_idle_ms, output::duration),
+    ]
+}

@@ -1,0 +1,297 @@
+//! Upstreams of the pull-through cache, and sync rules.
+
+use std::sync::Arc;
+
+use access::Name;
+use access::vault::Vault;
+use metadata::command::Command;
+use metadata::event;
+use metadata::query::browse;
+use metadata::resource::{self, ABSENT, Invalid, Kind};
+use metadata::view::MetadataView;
+use mirror::cache::{self, Cache, Upstreams};
+use mirror::sync::{self, Progress, Rules};
+use mirror::{MirrorError, normalize_endpoint};
+use prost::Message as _;
+use proto::admin::{AddSyncRequest, AddUpstreamRequest, SyncStatus, UpstreamStatus};
+use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress};
+
+use crate::change::Plan;
+use crate::{Admin, AdminError, Change, Principal, Result};
+
+/// Of each kind.
+const REMOTES_MAX: usize = 64;
+
+/// The service. Clones share everything.
+#[derive(Clone)]
+pub struct Remotes {
+    admin: Admin,
+    cache: Arc<Cache>,
+}
+
+impl From<MirrorError> for AdminError {
+    fn from(error: MirrorError) -> AdminError {
+        if error.is_retryable() {
+            AdminError::Unavailable(error.to_string())
+        } else {
+            Invalid(error.to_string()).into()
+        }
+    }
+}
+
+/// The command that adds or replaces a resource.
+fn put<K: Kind>(
+    view: &dyn MetadataView,
+    name: &str,
+    body: K::Body,
+    replace: bool,
+) -> Result<Command> {
+    let existing = resource::get::<K>(view, name)?.map(|stored| stored.revision);
+    if existing.is_some() && !replace {
+        return Err(AdminError::Exists(format!("the {} {name}", K::NAME)));
+    } else if existing.is_none()
+        && resource::list::<K>(view, "", None, REMOTES_MAX)?.len() == REMOTES_MAX
+    {
+        return Err(AdminError::Precondition(format!(
+            "a cluster has at most {REMOTES_MAX} of the kind {}",
+            K::NAME
+        )));
+    }
+    Ok(resource::put::<K>(
+        name,
+        body,
+        Some(existing.unwrap_or(ABSENT)),
+    )?)
+}
+
+impl Remotes {
+    /// The service of the node that `admin` and `cache` belong to.
+    pub fn new(admin: Admin, cache: Arc<Cache>) -> Remotes {
+        Remotes { admin, cache }
+    }
+
+    /// The command that stores a login, or drops an earlier one.
+    fn secret(
+        &self,
+        name: &str,
+        endpoint: &RemoteEndpoint,
+        password: String,
+        proxy: String,
+    ) -> Result<Command> {
+        if endpoint.username.is_empty() != password.is_empty() {
+            return Err(Invalid("a username and a password go together".to_owned()).into());
+        }
+        let secret = RemoteSecret {
+            password,
+            proxy,
+            url: endpoint.url.clone(),
+        };
+        self.cache.connector().check(endpoint, &secret)?;
+        if secret.password.is_empty() && secret.proxy.is_empty() {
+            return Ok(Vault::delete_command(name));
+        }
+        Ok(self
+            .admin
+            .access
+            .vault()
+            .put_command(name, &secret.encode_to_vec(), None)?)
+    }
+
+    /// Serves a registry's repositories under `NAME/`.
+    pub async fn add_upstream(
+        &self,
+        principal: &Principal,
+        request: AddUpstreamRequest,
+    ) -> Result<Change> {
+        principal.authorize()?;
+        let (name, mut upstream) = (
+            request.name.to_lowercase(),
+            request.upstream.unwrap_or_default(),
+        );
+        let endpoint = upstream.endpoint.get_or_insert_default();
+        let namespace = normalize_endpoint(endpoint)?;
+        let secret = self.secret(
+            &cache::secret_name(&name),
+            endpoint,
+            request.password,
+            request.proxy,
+        )?;
+        upstream.namespace = if upstream.namespace.is_empty() {
+            namespace
+        } else {
+            upstream.namespace.to_lowercase()
+        };
+        let listed = self.upstreams(principal).await?;
+        for other in listed
+            .iter()
+            .filter(|other| other.name != name || other.is_configured)
+        {
+            if other.name == name {
+                return Err(AdminError::Precondition(format!(
+                    "the upstream {name} is set in the node's configuration"
+                )));
+            } else if upstream.is_default
+                && other
+                    .upstream
+                    .as_ref()
+                    .is_some_and(|other| other.is_default)
+            {
+                return Err(AdminError::Precondition(format!(
+                    "the upstream {} is the default already",
+                    other.name
+                )));
+            }
+        }
+        let is_new = listed.iter().all(|other| other.name != name);
+        self.admin.change(principal, |view| {
+            let pushed = browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| is_new)?.0.pop();
+            Ok(Plan {
+                last: Some(put::<Upstreams>(view, &name, upstream, request.replace)?),
+                commands: vec![secret],
+                warnings: pushed.map(|pushed| format!("repositories that exist under {name}/, such as {pushed}, stay local")).into_iter().collect(),
+            })
+        })
+        .await
+    }
+
+    /// Removes an upstream with what is cached of it.
+    pub async fn remove_upstream(&self, principal: &Principal, name: &str) -> Result<Change> {
+        let name = name.to_lowercase();
+        if self
+            .upstreams(principal)
+            .await?
+            .iter()
+            .any(|one| one.name == name && one.is_configured)
+        {
+            return Err(AdminError::Precondition(format!(
+                "the upstream {name} is set in the node's configuration"
+            )));
+        }
+        let removal = self.admin.change(principal, |view| {
+            let commands = vec![
+                resource::delete::<Upstreams>(&name, None),
+                Vault::delete_command(&cache::secret_name(&name)),
+            ];
+            Ok(resource::get::<Upstreams>(view, &name)?
+                .map(|_| commands.into())
+                .unwrap_or_default())
+        });
+        let (mut change, cache) = (removal.await?, self.cache.clone());
+        // Also without the upstream, so that an interrupted removal can be repeated.
+        let purged = name.clone();
+        change.changed += self
+            .admin
+            .tracked(async move { Ok(cache.purge(&purged).await?) })
+            .await?;
+        Some(change)
+            .filter(|change| change.changed > 0)
+            .ok_or(AdminError::NotFound(format!("the upstream {name}")))
+    }
+
+    /// Every upstream with what is cached of it.
+    pub async fn upstreams(&self, principal: &Principal) -> Result<Vec<UpstreamStatus>> {
+        self.admin.read(principal, |_| Ok(())).await?;
+        Ok(self.cache.statuses().await?)
+    }
+
+    /// Adds a sync rule. Unless it is manual, its first run starts at once.
+    pub async fn add_sync(&self, principal: &Principal, request: AddSyncRequest) -> Result<Change> {
+        principal.authorize()?;
+        let (name, mut rule) = (
+            Name::account(&request.name)?,
+            request.rule.unwrap_or_default(),
+        );
+        let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
+        normalize_endpoint(endpoint)?;
+        let secret = self.secret(
+            &sync::secret_name(name),
+            endpoint,
+            request.password,
+            request.proxy,
+        )?;
+        for prefix in [&mut rule.strip_prefix, &mut rule.add_prefix] {
+            *prefix = prefix.trim_matches('/').to_owned();
+        }
+        self.admin
+            .change(principal, |view| {
+                let before = resource::get::<Progress>(view, name)?
+                    .map(|stored| stored.body)
+                    .unwrap_or_default();
+                let progress = SyncProgress {
+                    requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
+                    event_cursor: event::chain(view)?.last,
+                    current: None,
+                    error: String::new(),
+                    ..before
+                };
+                Ok(Plan {
+                    last: Some(put::<Rules>(view, name, rule, request.replace)?),
+                    ..vec![secret, resource::put::<Progress>(name, progress, None)?].into()
+                })
+            })
+            .await
+    }
+
+    /// Removes a sync rule. What it copied stays.
+    pub async fn remove_sync(&self, principal: &Principal, name: &str) -> Result<Change> {
+        let name = Name::account(name)?;
+        let name = name.as_str();
+        self.admin
+            .change(principal, |view| {
+                resource::get::<Rules>(view, name)?
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                Ok(Plan {
+                    last: Some(resource::delete::<Rules>(name, None)),
+                    ..vec![
+                        resource::delete::<Progress>(name, None),
+                        Vault::delete_command(&sync::secret_name(name)),
+                    ]
+                    .into()
+                })
+            })
+            .await
+    }
+
+    /// Requests a run that starts after now, and returns its number.
+    pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
+        let name = Name::account(name)?;
+        loop {
+            let stored = self
+                .admin
+                .read(principal, |view| {
+                    Ok(resource::get::<Progress>(view, name.as_str())?)
+                })
+                .await?;
+            let mut stored =
+                stored.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+            stored.body.requested += 1;
+            let run = stored.body.requested;
+            let put = resource::put::<Progress>(name.as_str(), stored.body, Some(stored.revision))?;
+            match self.admin.propose(put, principal.name()).await {
+                // The worker saved its progress meanwhile.
+                Err(AdminError::Conflict) => {}
+                outcome => return outcome.map(|_| run),
+            }
+        }
+    }
+
+    /// Every sync rule with its progress.
+    pub async fn syncs(&self, principal: &Principal) -> Result<Vec<SyncStatus>> {
+        self.admin
+            .read(principal, |view| {
+                let rules = resource::list::<Rules>(view, "", None, usize::MAX)?.into_iter();
+                rules
+                    .map(|rule| {
+                        let progress =
+                            resource::get::<Progress>(view, &rule.name)?.map(|stored| stored.body);
+                        Ok(SyncStatus {
+                            name: rule.name,
+                            rule: Some(rule.body),
+                            progress,
+                        })
+                    })
+                    .collect()
+            })
+            .await
+    }
+}

@@ -1,0 +1,103 @@
+//! The bucket as the holder that replication reads from and writes to.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::{TryStreamExt as _, future};
+use metadata::ids::{NodeId, TicketId};
+use metadata::query;
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetRange, ObjectStoreExt as _};
+use oci::Digest;
+use replication::error::PeerError;
+use replication::objects::ObjectHolder;
+use replication::peers::Fetched;
+use storage::blob::BlobReader;
+
+use crate::{Bucket, BucketError};
+
+const URL_LIFETIME: Duration = Duration::from_secs(20 * 60);
+
+fn unreachable(error: impl Into<BucketError>) -> PeerError {
+    PeerError::Unreachable {
+        node: NodeId::BUCKET,
+        reason: error.into().to_string(),
+    }
+}
+
+impl Bucket {
+    fn locate(&self, digest: &Digest) -> crate::Result<Option<(Path, u64)>> {
+        let found = self
+            .look(|view| Ok(query::object_ticket(view, digest)?.zip(query::blob(view, digest)?)))?;
+        Ok(found.map(|(ticket, blob)| (self.key(digest, ticket), blob.size_bytes)))
+    }
+}
+
+#[async_trait]
+impl ObjectHolder for Bucket {
+    fn is_in_use(&self) -> bool {
+        Bucket::is_in_use(self)
+    }
+
+    fn is_verified(&self) -> bool {
+        self.verified().is_some()
+    }
+
+    async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError> {
+        self.upload(blob, ticket).await.map_err(unreachable)
+    }
+
+    async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError> {
+        let absent = || PeerError::Absent {
+            node: NodeId::BUCKET,
+            digest: *digest,
+        };
+        let failed = |error| match error {
+            Error::NotFound { .. } => absent(),
+            error => unreachable(error),
+        };
+        let (key, size_bytes) = self
+            .locate(digest)
+            .map_err(unreachable)?
+            .ok_or_else(absent)?;
+        if offset_bytes >= size_bytes {
+            let stored = self.store.objects.head(&key).await.map_err(failed)?.size;
+            return Some(Fetched {
+                size_bytes,
+                bytes: Box::pin(futures::stream::empty()),
+            })
+            .filter(|_| stored == size_bytes)
+            .ok_or_else(absent);
+        }
+        let options = GetOptions {
+            range: (offset_bytes > 0).then_some(GetRange::Offset(offset_bytes)),
+            ..GetOptions::default()
+        };
+        let object = self
+            .store
+            .objects
+            .get_opts(&key, options)
+            .await
+            .map_err(failed)?;
+        Ok(Fetched {
+            size_bytes: object.meta.size,
+            bytes: Box::pin(
+                object
+                    .into_stream()
+                    .try_filter(|bytes| future::ready(!bytes.is_empty()))
+                    .map_err(unreachable),
+            ),
+        })
+    }
+
+    async fn url(&self, digest: &Digest) -> Option<String> {
+        let (signer, (key, _)) = (self.store.signer.as_ref()?, self.locate(digest).ok()??);
+        let signed = signer
+            .signed_url(http::Method::GET, &key, URL_LIFETIME)
+            .await;
+        signed
+            .inspect_err(|error| tracing::warn!(%error, "failed to presign a URL"))
+            .ok()
+            .map(String::from)
+    }
+}

@@ -1,0 +1,133 @@
+//! Each node uploads its share of the blobs that are only on disks. Their disk copies are surplus then.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use metadata::command::{
+    AddPlacements, CloseTickets, Command, DropPlacement, OpenTickets, Placement, TicketKind,
+};
+use metadata::ids::{NodeId, TicketId};
+use metadata::placement::Topology;
+use metadata::query::{self, BlobGroup};
+use metadata::response::Response;
+use oci::Digest;
+use runtime::Backoff;
+
+use crate::{Bucket, BucketError, Result};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_LONGEST: Duration = Duration::from_secs(60);
+const BATCH: usize = 256;
+const AT_ONCE: usize = 4;
+/// For the largest blob on a slow link. After a crash it only delays a delete.
+const TICKET_TTL_MS: u64 = 24 * 3_600_000;
+
+impl Bucket {
+    pub(crate) async fn migrate(self: Arc<Self>) {
+        let (mut after, mut backoff) = (None, Backoff::new(INTERVAL, RETRY_LONGEST));
+        loop {
+            let is_due = self.is_in_use() && self.log.has_quorum();
+            match if is_due {
+                self.round(&mut after).await
+            } else {
+                Ok(())
+            } {
+                Err(error) => {
+                    tracing::warn!(%error, "failed to move blobs to the bucket");
+                    tokio::time::sleep(backoff.next_delay()).await;
+                }
+                Ok(()) if is_due && after.is_some() => backoff.reset(),
+                Ok(()) => tokio::time::sleep(INTERVAL).await,
+            }
+        }
+    }
+
+    /// Advances `after` also on a failure, so that one bad blob holds up no other.
+    async fn round(&self, after: &mut Option<Digest>) -> Result<()> {
+        let (me, is_leader) = (self.log.node_id(), self.log.is_leader());
+        let is_mine = |topology: &Topology, group: &BlobGroup| {
+            let is_allowed = topology.may_store(&group.rules, NodeId::BUCKET);
+            if group.holders.contains(&NodeId::BUCKET) {
+                // A rule with regions has taken the blob back.
+                is_leader && !is_allowed && topology.is_settled(&group.rules, &group.holders)
+            } else {
+                is_allowed
+                    && group
+                        .holders
+                        .iter()
+                        .find(|node| topology.live_copies(&[**node]) > 0)
+                        == Some(&me)
+            }
+        };
+        let digests =
+            self.look(|view| query::blobs_of_groups_after(view, after.as_ref(), BATCH, is_mine))?;
+        *after = digests.last().copied();
+        if after.is_some() {
+            // An outage must not cost two log entries a blob.
+            self.claim().await?;
+        }
+        // Each runs to its end, where it closes its ticket.
+        let moves = stream::iter(digests)
+            .map(|digest| self.move_blob(digest))
+            .buffer_unordered(AT_ONCE);
+        moves.collect::<Vec<_>>().await.into_iter().collect()
+    }
+
+    async fn move_blob(&self, digest: Digest) -> Result<()> {
+        if self
+            .look(|view| query::object_ticket(view, &digest))?
+            .is_some()
+        {
+            // The log refuses this unless the disks have enough copies.
+            self.propose(Command::DropPlacement(DropPlacement {
+                node: NodeId::BUCKET,
+                digest,
+            }))
+            .await?;
+            return self.sweep_prefix(self.directory(&digest)).await;
+        }
+        let opened = self
+            .blobs
+            .open(&digest)
+            .await
+            .map_err(|error| BucketError::Source(error.to_string()))?;
+        let blob = opened.ok_or_else(|| BucketError::Source(format!("{digest} is missing")))?;
+        let open = OpenTickets {
+            kind: TicketKind::Repair,
+            node: self.log.node_id(),
+            count: 1,
+            ttl_ms: TICKET_TTL_MS,
+        };
+        let Response::TicketsOpened { first: ticket, .. } =
+            self.propose(Command::OpenTickets(open)).await?
+        else {
+            return Ok(());
+        };
+        let outcome = async {
+            self.upload(&blob, ticket).await?;
+            let placements = vec![Placement {
+                ticket,
+                node: NodeId::BUCKET,
+                digest,
+            }];
+            self.propose(Command::AddPlacements(AddPlacements { placements }))
+                .await
+        };
+        let outcome = outcome.await.map(drop);
+        self.close(ticket).await.and(outcome)
+    }
+
+    async fn close(&self, ticket: TicketId) -> Result<()> {
+        if self
+            .look(|view| query::open_ticket(view, ticket))?
+            .is_some()
+        {
+            self.propose(Command::CloseTickets(CloseTickets {
+                tickets: vec![ticket],
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! From settings to a client for S3, Google Cloud Storage or Azure.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::resource::Invalid;
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::signer::Signer;
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+
+use crate::Result;
+
+/// Few and quick: a client that gets 503 retries by itself.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(100),
+        max_backoff: Duration::from_secs(1),
+        base: 2.0,
+    },
+    max_retries: 3,
+    retry_timeout: Duration::from_secs(20),
+};
+/// Also bounds sending one part.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Where the bucket is. What is empty comes from the provider's usual variables and identities.
+#[derive(Clone, Default)]
+pub struct BucketOptions {
+    /// `s3://`, `gs://` or `az://`, the bucket, and perhaps a prefix.
+    pub url: String,
+    /// Settings by the names that `object_store` gives them.
+    pub settings: Vec<(String, String)>,
+    /// CAs besides the public ones.
+    pub ca_file: Option<PathBuf>,
+    /// Send clients to presigned URLs.
+    pub redirects: bool,
+}
+
+/// A client for a prefix of a bucket.
+#[derive(Clone)]
+pub struct Store {
+    pub(crate) objects: Arc<dyn ObjectStore>,
+    pub(crate) multipart: Arc<dyn MultipartStore>,
+    pub(crate) signer: Option<Arc<dyn Signer>>,
+    pub(crate) url: String,
+    prefix: String,
+}
+
+/// The three builders have the same methods and no common trait.
+macro_rules! build {
+    ($builder:ty, $bucket:expr, $options:expr, $client:expr) => {{
+        let mut builder = <$builder>::from_env()
+            .with_url($bucket)
+            .with_client_options($client)
+            .with_retry(RETRY);
+        for (key, value) in &$options.settings {
+            builder = builder.with_config(key.parse()?, value);
+        }
+        Store::of(builder.build()?, $options)
+    }};
+}
+
+impl Store {
+    /// Checks the settings. Sends nothing.
+    pub fn open(options: &BucketOptions) -> Result<Store> {
+        let (scheme, path) = options.url.split_once("://").unwrap_or_default();
+        let (bucket, client) = (
+            format!("{scheme}://{}", path.split('/').next().unwrap_or_default()),
+            client(options)?,
+        );
+        Ok(match scheme {
+            "s3" => build!(AmazonS3Builder, bucket, options, client),
+            "gs" => build!(GoogleCloudStorageBuilder, bucket, options, client),
+            "az" => build!(MicrosoftAzureBuilder, bucket, options, client),
+            _ => {
+                return Err(Invalid(
+                    "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+                        .to_owned(),
+                )
+                .into());
+            }
+        })
+    }
+
+    fn of(store: impl ObjectStore + MultipartStore + Signer, options: &BucketOptions) -> Store {
+        let store = Arc::new(store);
+        Store {
+            objects: store.clone(),
+            multipart: store.clone(),
+            signer: options.redirects.then_some(store),
+            url: options.url.trim_end_matches('/').to_owned(),
+            prefix: options
+                .url
+                .splitn(4, '/')
+                .nth(3)
+                .unwrap_or_default()
+                .to_owned(),
+        }
+    }
+
+    pub(crate) fn path(&self, below_prefix: &str) -> Path {
+        Path::from(format!("{}/{below_prefix}", self.prefix))
+    }
+
+    /// Everything under the prefix, for what another program left there.
+    pub fn contents(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(PrefixStore::new(self.objects.clone(), self.path("")))
+    }
+}
+
+fn client(options: &BucketOptions) -> Result<ClientOptions> {
+    let own = options.ca_file.as_ref().map(|path| {
+        let pem = std::fs::read(path).map_err(|error| error.to_string());
+        let parsed =
+            pem.and_then(|pem| trust::pem::certificates(&pem).map_err(|error| error.to_string()));
+        parsed.map_err(|error| Invalid(format!("{}: {error}", path.display())))
+    });
+    // Whoever writes http:// as the endpoint means it.
+    let client = ClientOptions::new()
+        .with_allow_http(true)
+        .with_timeout_disabled()
+        .with_read_timeout(READ_TIMEOUT);
+    let own = own.transpose()?.unwrap_or_default();
+    let roots = trust::web::roots()
+        .iter()
+        .chain(&own)
+        .flat_map(|der| Certificate::from_der(der));
+    Ok(roots.fold(
+        client.with_no_system_certificates(true),
+        ClientOptions::with_root_certificate,
+    ))
+}

@@ -1,0 +1,125 @@
+//! A download that many clients read while it arrives, each at its own pace.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use oci::{Digest, Hasher};
+use tokio::sync::watch;
+
+use crate::store::ByteStream;
+use crate::{MirrorError, Result};
+
+/// Kept from readers until the digest is verified, so that none of them completes a wrong blob.
+const HELD_BYTES: u64 = 64 << 10;
+/// What a reader has in memory.
+const READ_BYTES: u64 = 128 << 10;
+/// Chunks that are ready are written together.
+const CHUNKS_AT_ONCE: usize = 16;
+
+#[derive(Default)]
+struct Progress {
+    readable_bytes: u64,
+    outcome: Option<Result<()>>,
+}
+
+/// Clones share the file, which has no name and goes with the last of them.
+#[derive(Clone)]
+pub(super) struct Spool {
+    file: Arc<File>,
+    progress: watch::Receiver<Progress>,
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work)
+        .await
+        .map_err(MirrorError::unavailable)?;
+    done.map_err(|error| {
+        MirrorError::Unavailable(format!("failed to buffer a download on disk: {error}"))
+    })
+}
+
+impl Spool {
+    /// The spool, and the future that fills it. Dropping that fails the readers.
+    pub(super) async fn new(
+        directory: PathBuf,
+        digest: Digest,
+        bytes: ByteStream,
+    ) -> Result<(Spool, impl Future<Output = Result<()>> + Send)> {
+        let file = Arc::new(blocking(move || tempfile::tempfile_in(directory)).await?);
+        let (sender, progress) = watch::channel(Progress::default());
+        let spool = Spool {
+            file: file.clone(),
+            progress,
+        };
+        Ok((spool, async move {
+            let outcome = fill(file, digest, bytes, &sender).await;
+            sender.send_modify(|progress| {
+                progress.readable_bytes = *outcome.as_ref().unwrap_or(&0);
+                progress.outcome = Some(outcome.clone().map(drop));
+            });
+            outcome.map(drop)
+        }))
+    }
+
+    pub(super) fn read(self) -> ByteStream {
+        futures::stream::try_unfold((self, 0), |(mut spool, offset)| async move {
+            let left = {
+                let ready = spool.progress.wait_for(|progress| {
+                    progress.readable_bytes > offset || progress.outcome.is_some()
+                });
+                let progress = ready
+                    .await
+                    .map_err(|_| MirrorError::unavailable("the download was cancelled"))?;
+                progress.outcome.clone().transpose()?;
+                progress.readable_bytes - offset
+            };
+            let (file, length) = (spool.file.clone(), left.min(READ_BYTES));
+            if length == 0 {
+                return Ok(None);
+            }
+            let read = blocking(move || {
+                let mut buffer = vec![0; usize::try_from(length).unwrap_or_default()];
+                file.read_exact_at(&mut buffer, offset)
+                    .map(|()| Bytes::from(buffer))
+            });
+            Ok(Some((read.await?, (spool, offset + length))))
+        })
+        .boxed()
+    }
+}
+
+async fn fill(
+    file: Arc<File>,
+    digest: Digest,
+    bytes: ByteStream,
+    progress: &watch::Sender<Progress>,
+) -> Result<u64> {
+    let (mut hasher, mut written) = (Hasher::new(digest.algorithm()), 0);
+    let mut batches = bytes.try_ready_chunks(CHUNKS_AT_ONCE);
+    while let Some(batch) = batches.try_next().await.map_err(|error| error.1)? {
+        let file = file.clone();
+        (hasher, written) = blocking(move || {
+            for chunk in batch {
+                hasher.update(&chunk);
+                file.write_all_at(&chunk, written)?;
+                written += chunk.len() as u64;
+            }
+            Ok((hasher, written))
+        })
+        .await?;
+        progress
+            .send_modify(|progress| progress.readable_bytes = written.saturating_sub(HELD_BYTES));
+    }
+    if hasher.finish() != digest {
+        return Err(MirrorError::Invalid(format!(
+            "the upstream's blob {digest} does not match its digest"
+        )));
+    }
+    Ok(written)
+}

@@ -1,0 +1,311 @@
+//! Which upstream, if any, serves a repository name.
+
+use std::sync::{Arc, OnceLock, PoisonError};
+
+use metadata::ids::LogIndex;
+use metadata::query::{self, browse};
+use metadata::resource::{self, Invalid, Kind};
+use metadata::view::{MetadataView, ViewError};
+use oci::RepositoryName;
+use proto::resource::{CachedManifest, Upstream};
+use registry::{Caller, Freshness};
+
+use super::Cache;
+use crate::remote::Remote;
+use crate::{MirrorError, Result};
+
+/// Upstreams, by the prefix of their repositories.
+pub struct Upstreams;
+/// What was cached, and when it was last pulled.
+pub(super) struct Cached;
+
+impl Kind for Upstreams {
+    type Body = Upstream;
+    const NAME: &'static str = "upstream";
+
+    fn validate(name: &str, _: &Upstream) -> std::result::Result<(), Invalid> {
+        if RepositoryName::parse(name).is_err() || name.contains('/') || name.len() > 64 {
+            return Err(Invalid(format!(
+                "invalid upstream name {name:?}: use lower-case letters and digits, as in a repository name, without /"
+            )));
+        }
+        Ok(())
+    }
+
+    fn redact(body: Upstream) -> Upstream {
+        body
+    }
+
+    fn summary(body: &Upstream) -> String {
+        body.endpoint.clone().unwrap_or_default().url
+    }
+}
+
+impl Kind for Cached {
+    type Body = CachedManifest;
+    const NAME: &'static str = "cached-manifest";
+    const IS_BOOKKEEPING: bool = true;
+
+    fn redact(body: CachedManifest) -> CachedManifest {
+        body
+    }
+}
+
+/// The name of an upstream's secret in the vault.
+pub fn secret_name(name: &str) -> String {
+    format!("upstream/{name}")
+}
+
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) settings: Upstream,
+    /// `None` for the one from the node's configuration.
+    pub(super) revision: Option<LogIndex>,
+    remote: OnceLock<Arc<Remote>>,
+}
+
+impl Entry {
+    pub(super) fn new(name: String, settings: Upstream, revision: Option<LogIndex>) -> Arc<Entry> {
+        Arc::new(Entry {
+            name,
+            settings,
+            revision,
+            remote: OnceLock::new(),
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    revision: Option<LogIndex>,
+    pub(super) entries: Vec<Arc<Entry>>,
+}
+
+/// A repository of an upstream.
+#[derive(Clone)]
+pub struct Target {
+    /// Where it is cached.
+    pub local: RepositoryName,
+    /// The request named neither the upstream nor its namespace.
+    pub is_default: bool,
+    pub(super) remote: RepositoryName,
+    pub(super) upstream: Arc<Entry>,
+}
+
+impl Target {
+    fn new(upstream: &Arc<Entry>, name: &str, is_default: bool) -> Option<Target> {
+        let is_official = upstream.settings.namespace == "docker.io" && !name.contains('/');
+        let remote = format!("{}{name}", if is_official { "library/" } else { "" });
+        Some(Target {
+            local: RepositoryName::parse(&format!("{}/{remote}", upstream.name)).ok()?,
+            remote: RepositoryName::parse(&remote).ok()?,
+            is_default,
+            upstream: upstream.clone(),
+        })
+    }
+
+    /// Whether the upstream is from the node's configuration, where the node stands in for that registry.
+    pub fn is_configured(&self) -> bool {
+        self.upstream.revision.is_none()
+    }
+}
+
+/// Whether somebody pushed to the repository: it has manifests, and the cache did not put them there.
+fn is_pushed(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> std::result::Result<bool, ViewError> {
+    Ok(
+        resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty()
+            && !browse::manifests(view, name, None, 1)?.is_empty(),
+    )
+}
+
+impl Table {
+    fn by_prefix(&self, name: &RepositoryName) -> Option<Target> {
+        let (prefix, rest) = name.as_str().split_once('/')?;
+        Target::new(
+            self.entries.iter().find(|entry| entry.name == prefix)?,
+            rest,
+            false,
+        )
+    }
+
+    fn by_default(&self, name: &RepositoryName) -> Option<Target> {
+        Target::new(
+            self.entries
+                .iter()
+                .find(|entry| entry.settings.is_default)?,
+            name.as_str(),
+            true,
+        )
+    }
+
+    fn choose(&self, name: &RepositoryName, namespace: Option<&str>) -> Option<Target> {
+        let prefixed = self.by_prefix(name);
+        let Some(namespace) = namespace else {
+            return prefixed.or_else(|| self.by_default(name));
+        };
+        let serves = |entry: &Arc<Entry>| entry.settings.namespace.eq_ignore_ascii_case(namespace);
+        let stands_in = self
+            .entries
+            .first()
+            .is_some_and(|entry| entry.revision.is_none());
+        match self
+            .entries
+            .iter()
+            .find(|entry| entry.revision.is_some() && serves(entry))
+        {
+            // As Docker's registry does in that role, whatever the namespace.
+            None if stands_in => prefixed.or_else(|| self.by_default(name)),
+            Some(entry)
+                if !prefixed
+                    .as_ref()
+                    .is_some_and(|target| serves(&target.upstream)) =>
+            {
+                Target::new(entry, name.as_str(), false)
+            }
+            // containerd also sends the cluster's own name, which is no upstream.
+            _ => prefixed,
+        }
+    }
+}
+
+impl Cache {
+    pub(super) fn table(&self) -> Result<Arc<Table>> {
+        self.local.look(|view| {
+            let revision = Some(resource::revision(view)?);
+            let known = self
+                .table
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            if known.revision == revision {
+                return Ok(known);
+            }
+            let mut entries: Vec<_> = self.configured.iter().cloned().collect();
+            for stored in resource::list::<Upstreams>(view, "", None, usize::MAX)? {
+                // An unchanged one keeps its connections and tokens.
+                let same = known.entries.iter().find(|entry| {
+                    entry.revision == Some(stored.revision) && entry.name == stored.name
+                });
+                entries.push(same.cloned().unwrap_or_else(|| {
+                    Entry::new(stored.name, stored.body, Some(stored.revision))
+                }));
+            }
+            let table = Arc::new(Table { revision, entries });
+            *self.table.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
+            Ok(table)
+        })
+    }
+
+    /// The upstream that serves a pull of `name`, with containerd's `ns`. `None`: the repository is local.
+    pub async fn resolve(
+        &self,
+        caller: &Caller,
+        freshness: Freshness,
+        name: &RepositoryName,
+        namespace: Option<&str>,
+    ) -> Result<Option<Target>> {
+        let Some(target) = self.table()?.choose(name, namespace) else {
+            return Ok(None);
+        };
+        if target.is_default {
+            // A repository that was just pushed through another node must not be fetched from outside.
+            self.local.registry.refresh(caller, freshness).await?;
+        }
+        let is_local = self.local.look(|view| {
+            Ok((target.is_default && query::repository_exists(view, name)?)
+                || is_pushed(view, &target.local)?)
+        })?;
+        Ok(Some(target).filter(|_| !is_local))
+    }
+
+    /// The other name under which a pull of `name` may be served, for a token's scopes.
+    pub fn default_alias(&self, name: &RepositoryName) -> Result<Option<RepositoryName>> {
+        Ok(self
+            .table()?
+            .choose(name, None)
+            .map(|target| target.local)
+            .filter(|alias| alias != name))
+    }
+
+    /// Refuses a write to a repository that belongs to an upstream.
+    pub fn require_pushable(&self, name: &RepositoryName) -> Result<()> {
+        match self.table()?.by_prefix(name) {
+            Some(target) if !self.local.look(|view| is_pushed(view, name))? => {
+                Err(MirrorError::Denied(format!(
+                    "{name} is a cache of the upstream {}, and takes no pushes",
+                    target.upstream.name
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// For a request that another node forwarded.
+    pub(super) fn target(&self, local: &str) -> Result<Option<Target>> {
+        Ok(self.table()?.by_prefix(&RepositoryName::parse(local)?))
+    }
+
+    pub(super) fn remote(&self, entry: &Entry) -> Result<Arc<Remote>> {
+        if let Some(remote) = entry.remote.get() {
+            return Ok(remote.clone());
+        }
+        let endpoint = entry.settings.endpoint.clone().unwrap_or_default();
+        let remote = match entry.revision {
+            Some(_) => self
+                .connector
+                .connect_stored(&endpoint, &secret_name(&entry.name))?,
+            None => self.connector.connect(&endpoint, &self.configured_secret)?,
+        };
+        Ok(entry.remote.get_or_init(|| Arc::new(remote)).clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_namespace_and_default_choose_the_upstream() {
+        let entry = |name: &str, namespace: &str, is_default| {
+            Entry::new(
+                name.to_owned(),
+                Upstream {
+                    namespace: namespace.to_owned(),
+                    is_default,
+                    ..Upstream::default()
+                },
+                Some(LogIndex(1)),
+            )
+        };
+        let table = Table {
+            revision: None,
+            entries: vec![
+                entry("hub", "docker.io", true),
+                entry("gh", "ghcr.io", false),
+            ],
+        };
+        for (name, namespace, local) in [
+            ("nginx", None, Some("hub/library/nginx")),
+            ("hub/nginx", None, Some("hub/library/nginx")),
+            (
+                "hub/library/nginx",
+                Some("docker.io"),
+                Some("hub/library/nginx"),
+            ),
+            ("gh/tool", None, Some("gh/tool")),
+            ("hub/tool", Some("GHCR.io"), Some("gh/hub/tool")),
+            ("gh/tool", Some("registry.example"), Some("gh/tool")),
+            ("team/app", Some("registry.example"), None),
+        ] {
+            let chosen = table.choose(&RepositoryName::parse(name).unwrap(), namespace);
+            assert_eq!(
+                chosen.as_ref().map(|target| target.local.as_str()),
+                local,
+                "{name} {namespace:?}"
+            );
+        }
+    }
+}

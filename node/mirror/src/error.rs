@@ -1,0 +1,150 @@
+//! Why content could not be fetched or stored.
+
+use std::time::Duration;
+
+use metadata::log::LogError;
+use metadata::resource::Invalid;
+use metadata::view::ViewError;
+use oci::ParseError;
+use proto::mirror::Failure;
+use proto::mirror::failure::Kind;
+use registry::RegistryError;
+
+/// Why content could not be fetched or stored. The texts contain no secret and no URL query.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MirrorError {
+    /// The source does not have it.
+    #[error("{0} does not exist")]
+    NotFound(String),
+    /// A login or a policy refuses it.
+    #[error("{0}")]
+    Denied(String),
+    /// The other registry responded with 429, and perhaps with a time to wait.
+    #[error("the remote registry's rate limit is reached")]
+    RateLimited(Option<Duration>),
+    /// Wrong or unacceptable content.
+    #[error("{0}")]
+    Invalid(String),
+    /// It may work later.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl MirrorError {
+    /// Whether the same request may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            MirrorError::RateLimited(_) | MirrorError::Unavailable(_)
+        )
+    }
+
+    pub(crate) fn unavailable(error: impl ToString) -> MirrorError {
+        MirrorError::Unavailable(error.to_string())
+    }
+}
+
+/// Turns "does not exist" into `None`.
+pub(crate) fn optional<T>(outcome: crate::Result<T>) -> crate::Result<Option<T>> {
+    match outcome {
+        Err(MirrorError::NotFound(_)) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+impl From<reqwest::Error> for MirrorError {
+    fn from(error: reqwest::Error) -> MirrorError {
+        // A redirect's URL may be signed.
+        let host = error
+            .url()
+            .and_then(|url| url.host_str())
+            .unwrap_or("the remote registry")
+            .to_owned();
+        MirrorError::Unavailable(format!(
+            "{host}: {}",
+            trust::web::describe(&error.without_url())
+        ))
+    }
+}
+
+impl From<RegistryError> for MirrorError {
+    fn from(error: RegistryError) -> MirrorError {
+        use RegistryError as E;
+        match error {
+            E::RepositoryUnknown => MirrorError::NotFound("the repository".to_owned()),
+            E::ManifestUnknown { reference } => {
+                MirrorError::NotFound(format!("the manifest {reference}"))
+            }
+            E::BlobUnknown(digest) | E::BlobLost(digest) => {
+                MirrorError::NotFound(format!("the blob {digest}"))
+            }
+            E::DigestInvalid
+            | E::SizeInvalid { .. }
+            | E::BlobTooLarge { .. }
+            | E::ManifestInvalid(_)
+            | E::ManifestTooLarge { .. }
+            | E::ReferencesUnknown(_)
+            | E::ReferenceSizeInvalid { .. } => MirrorError::Invalid(error.to_string()),
+            E::Internal(reason) => {
+                tracing::error!(reason, "failed to use the registry");
+                MirrorError::unavailable("internal error")
+            }
+            error => MirrorError::unavailable(error),
+        }
+    }
+}
+
+impl From<LogError> for MirrorError {
+    fn from(error: LogError) -> MirrorError {
+        RegistryError::Unavailable(error).into()
+    }
+}
+
+impl From<ViewError> for MirrorError {
+    fn from(error: ViewError) -> MirrorError {
+        RegistryError::Internal(error.to_string()).into()
+    }
+}
+
+impl From<ParseError> for MirrorError {
+    fn from(error: ParseError) -> MirrorError {
+        MirrorError::Invalid(error.to_string())
+    }
+}
+
+impl From<Invalid> for MirrorError {
+    fn from(error: Invalid) -> MirrorError {
+        MirrorError::Invalid(error.0)
+    }
+}
+
+impl From<MirrorError> for Failure {
+    fn from(error: MirrorError) -> Failure {
+        let (kind, message, wait) = match error {
+            MirrorError::NotFound(what) => (Kind::NotFound, what, None),
+            MirrorError::Denied(message) => (Kind::Denied, message, None),
+            MirrorError::RateLimited(wait) => (Kind::RateLimited, String::new(), wait),
+            MirrorError::Invalid(message) => (Kind::Invalid, message, None),
+            MirrorError::Unavailable(message) => (Kind::Unavailable, message, None),
+        };
+        Failure {
+            kind: kind.into(),
+            message,
+            retry_after_seconds: wait.unwrap_or_default().as_secs(),
+        }
+    }
+}
+
+impl From<Failure> for MirrorError {
+    fn from(failure: Failure) -> MirrorError {
+        let wait =
+            Some(Duration::from_secs(failure.retry_after_seconds)).filter(|wait| !wait.is_zero());
+        match failure.kind() {
+            Kind::NotFound => MirrorError::NotFound(failure.message),
+            Kind::Denied => MirrorError::Denied(failure.message),
+            Kind::RateLimited => MirrorError::RateLimited(wait),
+            Kind::Invalid => MirrorError::Invalid(failure.message),
+            Kind::Unavailable => MirrorError::Unavailable(failure.message),
+        }
+    }
+}

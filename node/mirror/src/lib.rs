@@ -1,0 +1,23 @@
+//! Content of other registries: the pull-through cache, sync rules, and the import of Docker's registry's storage.
+//!
+//! What comes from outside is checked against its digest and then stored like a push, so it is replicated, repaired and
+//! collected like one.
+//!
+//! This crate must not know HTTP servers, gRPC or Raft.
+
+pub mod cache;
+mod copy;
+mod distribution;
+mod error;
+pub mod import;
+mod local;
+mod remote;
+mod store;
+pub mod sync;
+
+pub use error::MirrorError;
+pub use remote::{Connector, normalize_endpoint};
+pub use store::{ByteStream, Document};
+
+/// The outcome of an operation.
+pub type Result<T> = std::result::Result<T, MirrorError>;

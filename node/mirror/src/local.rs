@@ -1,0 +1,263 @@
+//! This cluster as the source or destination of a copy.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use futures::{StreamExt as _, TryStreamExt as _};
+use metadata::command::{Command, ManifestReference, MountBlob};
+use metadata::ids::LogIndex;
+use metadata::log::{self, MetadataLog};
+use metadata::query;
+use metadata::response::{Rejection, Response};
+use metadata::view::{MetadataView, ViewError};
+use oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use registry::{Caller, Chunk, Registry};
+
+use crate::error::optional;
+use crate::store::{ByteStream, Destination, Document, Source};
+use crate::{MirrorError, Result};
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Clone)]
+pub(crate) struct Local {
+    pub(crate) log: Arc<dyn MetadataLog>,
+    pub(crate) registry: Arc<Registry>,
+    /// Who writes, for the audit log.
+    pub(crate) subject: String,
+}
+
+impl Local {
+    pub(crate) fn acting_as(&self, subject: String) -> Local {
+        Local {
+            subject,
+            ..self.clone()
+        }
+    }
+
+    fn caller(&self) -> Caller {
+        Caller {
+            subject: self.subject.clone(),
+            ..Caller::until(Instant::now() + TIMEOUT)
+        }
+    }
+
+    pub(crate) fn look<T>(
+        &self,
+        query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
+    ) -> Result<T> {
+        Ok(log::read(&*self.log, query)?)
+    }
+
+    /// For reads that grow with the state.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError> + Send + 'static,
+    ) -> Result<T> {
+        let local = self.clone();
+        tokio::task::spawn_blocking(move || local.look(query))
+            .await
+            .map_err(MirrorError::unavailable)?
+    }
+
+    pub(crate) async fn barrier(&self) -> Result<LogIndex> {
+        Ok(self.log.barrier(Instant::now() + TIMEOUT).await?)
+    }
+
+    /// The inner result is the state machine's decision.
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+    ) -> Result<std::result::Result<LogIndex, Rejection>> {
+        let outcome = self
+            .log
+            .propose(command, &self.subject, Instant::now() + TIMEOUT)
+            .await?;
+        Ok(match outcome.response {
+            Response::Rejected(rejection) => Err(rejection),
+            _ => Ok(outcome.index),
+        })
+    }
+
+    /// The log index from which the repository has the blob, if it does.
+    pub(crate) async fn has_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<LogIndex>> {
+        let found = self
+            .registry
+            .blob_info(&self.caller(), repository, digest)
+            .await;
+        Ok(optional(found.map_err(MirrorError::from))?.map(|seen| seen.revision))
+    }
+
+    /// `None` unless the blob is readable afterwards.
+    pub(crate) async fn mount(
+        &self,
+        from: Option<&RepositoryName>,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<LogIndex>> {
+        let mount = MountBlob {
+            from: from.cloned(),
+            repository: repository.clone(),
+            digest: *digest,
+        };
+        if !self.registry.is_mountable(&self.caller(), &mount).await? {
+            return Ok(None);
+        }
+        Ok(self.propose(Command::MountBlob(mount)).await?.ok())
+    }
+
+    pub(crate) async fn store_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        length_bytes: Option<u64>,
+        bytes: ByteStream,
+    ) -> Result<LogIndex> {
+        let chunk = Chunk {
+            range: None,
+            length_bytes,
+            body: Box::pin(bytes.err_into()),
+        };
+        Ok(self
+            .registry
+            .fill_blob(&self.caller(), repository, digest, chunk)
+            .await?
+            .revision)
+    }
+}
+
+#[async_trait]
+impl Source for Local {
+    async fn repositories(&self) -> Result<Vec<RepositoryName>> {
+        self.barrier().await?;
+        self.scan(|view| query::repositories(view, None, usize::MAX))
+            .await
+    }
+
+    async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>> {
+        let name = repository.clone();
+        let tags = self
+            .scan(move |view| query::tags(view, &name, None, usize::MAX))
+            .await?;
+        tags.ok_or_else(|| MirrorError::NotFound(format!("the repository {repository}")))
+    }
+
+    async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
+        Ok(self
+            .registry
+            .manifest_info(&self.caller(), repository, reference)
+            .await?
+            .value
+            .digest)
+    }
+
+    async fn manifest(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Document> {
+        let (info, body) = self
+            .registry
+            .manifest(&self.caller(), repository, reference)
+            .await?
+            .value;
+        Ok(Document {
+            digest: info.digest,
+            media_type: info.media_type,
+            body,
+        })
+    }
+
+    async fn referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Digest>> {
+        let mut found = Vec::new();
+        loop {
+            let page = self
+                .registry
+                .referrers(&self.caller(), repository, subject, None, found.last())
+                .await?
+                .value;
+            found.extend(page.items.iter().map(|referrer| referrer.digest));
+            if !page.more {
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream> {
+        let blob = self
+            .registry
+            .open_blob(&self.caller(), repository, digest)
+            .await?
+            .value;
+        Ok(blob.stream(0, u64::MAX).err_into().boxed())
+    }
+}
+
+#[async_trait]
+impl Destination for Local {
+    async fn claim_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        sibling: Option<&RepositoryName>,
+    ) -> Result<bool> {
+        // Never from any other repository: a remote manifest could name the digest of a private blob.
+        Ok(self.has_blob(repository, digest).await?.is_some()
+            || (sibling.is_some() && self.mount(sibling, repository, digest).await?.is_some()))
+    }
+
+    async fn put_blob(
+        &self,
+        repository: &RepositoryName,
+        blob: &Descriptor,
+        bytes: ByteStream,
+    ) -> Result<()> {
+        self.store_blob(repository, &blob.digest, Some(blob.size_bytes), bytes)
+            .await
+            .map(drop)
+    }
+
+    async fn put_manifest(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: Option<&Tag>,
+    ) -> Result<()> {
+        let mut prepared = self.registry.prepare_manifest(
+            repository,
+            document.digest,
+            &document.media_type,
+            document.body.clone(),
+        )?;
+        for digest in prepared.foreign {
+            let linked = self.look(|view| query::linked_blob(view, repository, &digest))?;
+            prepared
+                .put
+                .facts
+                .blobs
+                .extend(linked.map(|blob| ManifestReference {
+                    digest,
+                    size_bytes: blob.size_bytes,
+                }));
+        }
+        prepared.put.tags = tag.into_iter().cloned().collect();
+        // A cache holds only the platforms that were pulled, and so may any source.
+        prepared.put.allows_missing_manifests = prepared.put.facts.is_index;
+        match self.propose(Command::PutManifest(prepared.put)).await? {
+            Ok(_) => Ok(()),
+            Err(rejection @ (Rejection::TooFewCopies { .. } | Rejection::RequestTooOld)) => {
+                Err(MirrorError::unavailable(rejection))
+            }
+            Err(rejection) => Err(MirrorError::Invalid(rejection.to_string())),
+        }
+    }
+}

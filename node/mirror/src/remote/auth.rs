@@ -1,0 +1,210 @@
+//! Answers Basic and Bearer challenges.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quick_cache::sync::Cache;
+use reqwest::header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use reqwest::{Client, Response, Url};
+use serde::Deserialize;
+
+use super::helper::{self, Credentials};
+use super::http;
+use crate::{MirrorError, Result};
+
+const TOKENS_MAX: usize = 256;
+const TOKEN_MAX_BYTES: usize = 64 << 10;
+/// What the token specification assumes, and how long a helper's password is used.
+const DEFAULT_LIFETIME_SECONDS: u64 = 60;
+/// The username by which a helper marks its secret as an OAuth 2 refresh token.
+const IDENTITY_TOKEN: &str = "<token>";
+
+pub(super) enum Login {
+    Anonymous,
+    Password(Credentials),
+    Helper(PathBuf),
+}
+
+#[derive(Clone)]
+enum Challenge {
+    Basic,
+    Bearer { realm: Url, service: String },
+}
+
+#[derive(Deserialize)]
+struct Issued {
+    token: Option<String>,
+    access_token: Option<String>,
+    expires_in: Option<u64>,
+}
+
+pub(super) struct Authenticator {
+    login: Login,
+    base: Url,
+    /// The last one, so that later requests need no 401 first.
+    challenge: Mutex<Option<Challenge>>,
+    /// `Authorization` by scopes, and until when it is used.
+    tokens: Cache<String, Arc<(HeaderValue, Instant)>>,
+}
+
+impl Authenticator {
+    pub(super) fn new(login: Login, base: Url) -> Authenticator {
+        Authenticator {
+            login,
+            base,
+            challenge: Mutex::default(),
+            tokens: Cache::new(TOKENS_MAX),
+        }
+    }
+
+    /// Learns from a 401. False if it names nothing that another attempt could offer.
+    pub(super) fn challenged(&self, response: &Response, scopes: &str) -> Result<bool> {
+        let values = response.headers().get_all(WWW_AUTHENTICATE).iter();
+        let offered =
+            values.filter_map(|value| http_auth::parse_challenges(value.to_str().ok()?).ok());
+        let mut chosen = None;
+        for offer in offered.flatten() {
+            let parameter = |name: &str| {
+                let found = offer
+                    .params
+                    .iter()
+                    .find(|(key, _)| key.eq_ignore_ascii_case(name));
+                found
+                    .map(|(_, value)| value.to_unescaped())
+                    .unwrap_or_default()
+            };
+            if offer.scheme.eq_ignore_ascii_case("bearer") {
+                let realm = http::follow(&self.base, &parameter("realm"))?;
+                chosen = Some(Challenge::Bearer {
+                    realm,
+                    service: parameter("service"),
+                });
+            } else if offer.scheme.eq_ignore_ascii_case("basic")
+                && !matches!(self.login, Login::Anonymous)
+            {
+                chosen.get_or_insert(Challenge::Basic);
+            }
+        }
+        self.tokens.remove(scopes);
+        self.challenge
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&chosen);
+        Ok(chosen.is_some())
+    }
+
+    /// `None` until the registry has challenged a request. `scopes` are separated by spaces.
+    pub(super) async fn authorization(
+        &self,
+        client: &Client,
+        scopes: &str,
+    ) -> Result<Option<HeaderValue>> {
+        let Some(challenge) = self
+            .challenge
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+        else {
+            return Ok(None);
+        };
+        self.tokens
+            .remove_if(scopes, |token| token.1 < Instant::now());
+        let issue = async {
+            let (text, seconds) = self.issue(client, &challenge, scopes).await?;
+            let mut value = HeaderValue::from_str(&text)
+                .map_err(|_| MirrorError::Invalid("the token is malformed".to_owned()))?;
+            value.set_sensitive(true);
+            Ok::<_, MirrorError>(Arc::new((
+                value,
+                Instant::now() + Duration::from_secs(seconds.min(3600)) * 3 / 4,
+            )))
+        };
+        Ok(Some(
+            self.tokens
+                .get_or_insert_async(scopes, issue)
+                .await?
+                .0
+                .clone(),
+        ))
+    }
+
+    async fn credentials(&self) -> Result<Option<Credentials>> {
+        Ok(match &self.login {
+            Login::Anonymous => None,
+            Login::Password(credentials) => Some(credentials.clone()),
+            Login::Helper(program) => Some(helper::get(program, self.base.authority()).await?),
+        })
+    }
+
+    async fn issue(
+        &self,
+        client: &Client,
+        challenge: &Challenge,
+        scopes: &str,
+    ) -> Result<(String, u64)> {
+        let credentials = self.credentials().await?;
+        let Challenge::Bearer { realm, service } = challenge else {
+            let pair = credentials.map(|login| format!("{}:{}", login.username, login.secret));
+            return Ok((
+                format!("Basic {}", STANDARD.encode(pair.unwrap_or_default())),
+                DEFAULT_LIFETIME_SECONDS,
+            ));
+        };
+        let mut url = realm.clone();
+        url.query_pairs_mut()
+            .append_pair("service", service)
+            .extend_pairs(scopes.split(' ').map(|scope| ("scope", scope)));
+        let request = match credentials {
+            None => client.get(url),
+            Some(login) if login.username == IDENTITY_TOKEN => {
+                let fields = [
+                    ("grant_type", "refresh_token"),
+                    ("client_id", "argosy"),
+                    ("refresh_token", &login.secret),
+                    ("service", service),
+                    ("scope", scopes),
+                ];
+                let form = form_urlencoded::Serializer::new(String::new())
+                    .extend_pairs(fields)
+                    .finish();
+                client
+                    .post(realm.clone())
+                    .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                    .body(form)
+            }
+            Some(login) => client
+                .get(url)
+                .basic_auth(login.username, Some(login.secret)),
+        };
+        let response =
+            http::execute(client, request.timeout(super::SMALL_TIMEOUT).build()?).await?;
+        let response = http::success(response, "a token")
+            .await
+            .map_err(|error| match error {
+                // It must not be taken for a missing image.
+                MirrorError::NotFound(_) => MirrorError::unavailable(error),
+                error => error,
+            })?;
+        let issued =
+            serde_json::from_slice::<Issued>(&http::read(response, TOKEN_MAX_BYTES).await?).ok();
+        let token = issued.and_then(|issued| {
+            Some((
+                issued
+                    .token
+                    .filter(|token| !token.is_empty())
+                    .or(issued.access_token)?,
+                issued.expires_in,
+            ))
+        });
+        let (token, seconds) = token.ok_or_else(|| {
+            MirrorError::Unavailable(format!("{} sent no token", realm.authority()))
+        })?;
+        Ok((
+            format!("Bearer {token}"),
+            seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS),
+        ))
+    }
+}

@@ -1,0 +1,186 @@
+//! From a stored endpoint to a client.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use access::vault::Vault;
+use metadata::resource::Invalid;
+use prost::Message as _;
+use proto::resource::{RemoteEndpoint, RemoteSecret};
+use reqwest::{Proxy, Url};
+use trust::web::CertificateDer;
+
+use super::Remote;
+use super::auth::Login;
+use super::helper::Credentials;
+use crate::{MirrorError, Result};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const HUB_URL: &str = "https://registry-1.docker.io";
+const HUB_HOSTS: [&str; 4] = [
+    "docker.io",
+    "index.docker.io",
+    "registry.hub.docker.com",
+    "hub.docker.com",
+];
+
+/// What a node needs to reach other registries.
+#[derive(Clone)]
+pub struct Connector {
+    /// Holds passwords and proxies.
+    pub vault: Vault,
+    /// The only programs that may run, by name.
+    pub credential_helpers: BTreeMap<String, PathBuf>,
+    /// Larger manifests are not read.
+    pub manifest_max_bytes: usize,
+}
+
+impl Connector {
+    /// Checks that this node could make a client. Sends nothing.
+    pub fn check(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
+        self.connect(endpoint, secret).map(drop)
+    }
+
+    pub(crate) fn connect_stored(
+        &self,
+        endpoint: &RemoteEndpoint,
+        secret_name: &str,
+    ) -> Result<Remote> {
+        // Without a login or proxy there is no secret, and perhaps no key to read one.
+        let value = self.vault.get(secret_name).ok().and_then(|slot| slot.value);
+        let secret = value.and_then(|value| RemoteSecret::decode(value.as_slice()).ok());
+        match secret.filter(|secret| secret.url == endpoint.url) {
+            Some(secret) => self.connect(endpoint, &secret),
+            None if endpoint.username.is_empty() => {
+                self.connect(endpoint, &RemoteSecret::default())
+            }
+            None => Err(MirrorError::Unavailable(format!(
+                "the password of {secret_name} cannot be read; add it again with --replace"
+            ))),
+        }
+    }
+
+    pub(crate) fn connect(
+        &self,
+        endpoint: &RemoteEndpoint,
+        secret: &RemoteSecret,
+    ) -> Result<Remote> {
+        let login = match (
+            endpoint.credential_helper.as_str(),
+            endpoint.username.clone(),
+        ) {
+            ("", username) if username.is_empty() => Login::Anonymous,
+            ("", username) => Login::Password(Credentials {
+                username,
+                secret: secret.password.clone(),
+            }),
+            (name, _) => {
+                Login::Helper(self.credential_helpers.get(name).cloned().ok_or_else(|| {
+                    MirrorError::Invalid(format!(
+                        "mirror.credential_helpers of this node has no helper {name:?}"
+                    ))
+                })?)
+            }
+        };
+        let mut client =
+            trust::web::client(&authorities(endpoint)?).connect_timeout(CONNECT_TIMEOUT);
+        if !secret.proxy.is_empty() {
+            let proxy = Url::parse(&secret.proxy)
+                .ok()
+                .filter(|url| matches!(url.scheme(), "http" | "https"));
+            client = client.proxy(Proxy::all(proxy.ok_or_else(|| {
+                Invalid("the proxy must be an http or https URL".to_owned())
+            })?)?);
+        }
+        Ok(Remote::new(
+            client.build()?,
+            parse_url(&endpoint.url)?,
+            login,
+            self.manifest_max_bytes,
+        ))
+    }
+}
+
+/// Checks an endpoint and reduces its URL to an origin. Returns the name by which clients know that registry.
+pub fn normalize_endpoint(endpoint: &mut RemoteEndpoint) -> std::result::Result<String, Invalid> {
+    authorities(endpoint)?;
+    if !endpoint.username.is_empty() && !endpoint.credential_helper.is_empty() {
+        return Err(Invalid(
+            "use either a username or a credential helper".to_owned(),
+        ));
+    }
+    let url = parse_url(&endpoint.url)?;
+    endpoint.url = url.origin().ascii_serialization();
+    if endpoint.url == HUB_URL || HUB_HOSTS.contains(&url.authority()) {
+        HUB_URL.clone_into(&mut endpoint.url);
+        return Ok(HUB_HOSTS[0].to_owned());
+    }
+    Ok(url.authority().to_owned())
+}
+
+// The errors do not quote the URL: it may contain a password.
+fn parse_url(text: &str) -> std::result::Result<Url, Invalid> {
+    let text = text.trim();
+    let url = if text.contains("://") {
+        Url::parse(text)
+    } else {
+        Url::parse(&format!("https://{text}"))
+    };
+    let url = url
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https") && url.query().is_none());
+    match url.filter(|url| matches!(url.path().trim_end_matches('/'), "" | "/v2")) {
+        Some(url) if url.username().is_empty() && url.password().is_none() => Ok(url),
+        Some(_) => Err(Invalid("the registry's URL must not contain a login; give the username and password separately".to_owned())),
+        None => Err(Invalid("expected a registry's URL without a path, such as https://ghcr.io".to_owned())),
+    }
+}
+
+fn authorities(
+    endpoint: &RemoteEndpoint,
+) -> std::result::Result<Vec<CertificateDer<'static>>, Invalid> {
+    if endpoint.ca_pem.is_empty() {
+        return Ok(Vec::new());
+    }
+    trust::pem::certificates(endpoint.ca_pem.as_bytes())
+        .map_err(|error| Invalid(format!("invalid CA: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalized(url: &str) -> Option<(String, String)> {
+        let mut endpoint = RemoteEndpoint {
+            url: url.to_owned(),
+            ..RemoteEndpoint::default()
+        };
+        let namespace = normalize_endpoint(&mut endpoint).ok()?;
+        Some((endpoint.url, namespace))
+    }
+
+    #[test]
+    fn urls_are_taken_as_people_write_them() {
+        for (given, url, namespace) in [
+            ("docker.io", HUB_URL, "docker.io"),
+            ("https://registry-1.docker.io/v2/", HUB_URL, "docker.io"),
+            (" HTTPS://GHCR.io:443/ ", "https://ghcr.io", "ghcr.io"),
+            ("http://old:5000", "http://old:5000", "old:5000"),
+        ] {
+            assert_eq!(
+                normalized(given),
+                Some((url.to_owned(), namespace.to_owned()))
+            );
+        }
+        for given in [
+            "",
+            "ftp://a",
+            "https://a/team",
+            "https://u:p@a",
+            "https://a?x=1",
+        ] {
+            assert_eq!(normalized(given), None, "{given}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! HTTP towards servers that are not trusted: redirects, limits and error statuses.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use reqwest::header::{AUTHORIZATION, AsHeaderName, LINK, LOCATION, RETRY_AFTER};
+use reqwest::{Client, Method, Request, Response, StatusCode, Url};
+
+use crate::{MirrorError, Result};
+
+const REDIRECTS_MAX: usize = 5;
+const ERROR_MAX_BYTES: usize = 16 << 10;
+
+/// Sends a request and follows the redirects of a GET or HEAD. Credentials stay with their origin.
+pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Response> {
+    for _ in 0..=REDIRECTS_MAX {
+        let again = request
+            .try_clone()
+            .filter(|again| matches!(*again.method(), Method::GET | Method::HEAD));
+        let response = client.execute(request).await?;
+        let location = header(&response, LOCATION).filter(|_| response.status().is_redirection());
+        let (Some(again), Some(location)) = (again, location) else {
+            return Ok(response);
+        };
+        let target = follow(response.url(), location)?;
+        request = again;
+        if target.origin() != response.url().origin() {
+            request.headers_mut().remove(AUTHORIZATION);
+        }
+        *request.url_mut() = target;
+    }
+    Err(MirrorError::Invalid(format!(
+        "more than {REDIRECTS_MAX} redirects"
+    )))
+}
+
+/// Where a server may send us: not from HTTPS to HTTP, and not to the link-local addresses of cloud metadata.
+pub(super) fn follow(from: &Url, location: &str) -> Result<Url> {
+    let refused =
+        |why: &str| MirrorError::Invalid(format!("{} named a URL that {why}", from.authority()));
+    let url = from.join(location).map_err(|_| refused("is malformed"))?;
+    let address = url
+        .host_str()
+        .and_then(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+    let is_link_local = address.is_some_and(|address| match address.to_canonical() {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    });
+    if url.scheme() != "https" && url.scheme() != from.scheme() {
+        Err(refused("is not HTTPS"))
+    } else if is_link_local && url.host() != from.host() {
+        Err(refused("is link-local"))
+    } else {
+        Ok(url)
+    }
+}
+
+pub(super) fn header(response: &Response, name: impl AsHeaderName) -> Option<&str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+pub(super) fn next_page(response: &Response) -> Result<Option<Url>> {
+    let next = header(response, LINK).and_then(next_link);
+    next.map(|link| follow(response.url(), link)).transpose()
+}
+
+fn next_link(links: &str) -> Option<&str> {
+    let mut links = links.split('<').filter_map(|link| link.split_once('>'));
+    links
+        .find(|(_, parameters)| parameters.contains("next"))
+        .map(|(target, _)| target)
+}
+
+/// The whole body, which need not announce its length.
+pub(super) async fn read(mut response: Response, limit_bytes: usize) -> Result<Bytes> {
+    let mut body = BytesMut::new();
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > limit_bytes {
+            let host = response.url().authority();
+            return Err(MirrorError::Invalid(format!(
+                "a response of {host} is larger than {limit_bytes} bytes"
+            )));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body.freeze())
+}
+
+/// `what` names the object of the request.
+pub(super) async fn success(response: Response, what: &str) -> Result<Response> {
+    let (status, host) = (response.status(), response.url().authority().to_owned());
+    if status.is_success() {
+        return Ok(response);
+    }
+    let wait = header(&response, RETRY_AFTER).and_then(|seconds| seconds.parse().ok());
+    let body = read(response, ERROR_MAX_BYTES).await.unwrap_or_default();
+    let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let reason = body["errors"][0]["message"]
+        .as_str()
+        .map(|reason| format!(": {:.200}", reason.replace(char::is_control, " ")));
+    let message = format!(
+        "{host} responded with {status} for {what}{}",
+        reason.unwrap_or_default()
+    );
+    Err(match status {
+        StatusCode::NOT_FOUND => MirrorError::NotFound(format!("{what} at {host}")),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => MirrorError::Denied(message),
+        StatusCode::TOO_MANY_REQUESTS => MirrorError::RateLimited(wait.map(Duration::from_secs)),
+        status if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
+            MirrorError::Unavailable(message)
+        }
+        _ => MirrorError::Invalid(message),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn a_server_cannot_downgrade_or_point_at_link_local_addresses() {
+        let from = Url::parse("https://registry.example/v2/a/blobs/x").unwrap();
+        for location in [
+            "http://cdn.example/x",
+            "file:///etc/hosts",
+            "https://169.254.1.1/",
+            "https://[fe80::1]/",
+            "https://[::ffff:169.254.1.1]/",
+        ] {
+            assert!(follow(&from, location).is_err(), "{location}");
+        }
+        let signed = "https://cdn.example/x?sig=a%2Fb&e=1";
+        assert_eq!(follow(&from, signed).unwrap().as_str(), signed);
+        assert_eq!(
+            follow(&from, "/v2/b").unwrap().as_str(),
+            "https://registry.example/v2/b"
+        );
+    }
+
+    proptest::proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(21), ..Config::default() })]
+
+        #[test]
+        fn the_next_link_is_found_among_others(target in "[^<>]*") {
+            let links = format!("</first>; rel=\"prev\", <{target}>; rel=\"next\"");
+            assert_eq!(next_link(&links), Some(target.as_str()));
+        }
+    }
+}

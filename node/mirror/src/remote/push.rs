@@ -1,0 +1,207 @@
+//! Pushing to another registry.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use reqwest::{Body, Method, Response, StatusCode, Url};
+use serde_json::json;
+
+use super::{IDLE_TIMEOUT, Remote, http, pull_scope};
+use crate::error::optional;
+use crate::store::{ByteStream, Destination, Document, Source as _, fallback_tag};
+use crate::{MirrorError, Result};
+
+/// An upload that averages less has stalled.
+const SLOWEST_BYTES_PER_SECOND: u64 = 32 << 10;
+
+fn push_scope(repository: &RepositoryName) -> String {
+    format!("repository:{repository}:pull,push")
+}
+
+fn location(response: &Response) -> Result<Url> {
+    let location = http::header(response, LOCATION);
+    http::follow(
+        response.url(),
+        location.ok_or_else(|| MirrorError::Invalid("the upload has no location".to_owned()))?,
+    )
+}
+
+impl Remote {
+    async fn start_upload(
+        &self,
+        repository: &RepositoryName,
+        query: &[(&str, &str)],
+        scopes: &str,
+    ) -> Result<Response> {
+        let mut url = self.url(&format!("{repository}/blobs/uploads/"));
+        for (name, value) in query {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        let response = self
+            .send(
+                self.small(Method::POST, url).header(CONTENT_LENGTH, 0),
+                scopes,
+            )
+            .await?;
+        http::success(response, &format!("an upload to {repository}")).await
+    }
+
+    async fn put(
+        &self,
+        repository: &RepositoryName,
+        reference: &str,
+        document: &Document,
+    ) -> Result<Response> {
+        let request = self.small(
+            Method::PUT,
+            self.url(&format!("{repository}/manifests/{reference}")),
+        );
+        let request = request
+            .header(CONTENT_TYPE, document.media_type.as_str())
+            .body(document.body.clone());
+        http::success(
+            self.send(request, &push_scope(repository)).await?,
+            &format!("a push of {repository}:{reference}"),
+        )
+        .await
+    }
+
+    /// What the specification asks of a client whose registry has no referrers API.
+    async fn add_to_fallback_tag(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+        document: &Document,
+        manifest: &Manifest,
+    ) -> Result<()> {
+        let tag = fallback_tag(subject);
+        let index = optional(self.manifest(repository, &Reference::parse(&tag)?).await)?;
+        let index = index.map(|index| index.parse()).transpose()?;
+        let mut listed: Vec<Descriptor> = index
+            .iter()
+            .flat_map(Manifest::manifests)
+            .cloned()
+            .collect();
+        if listed
+            .iter()
+            .any(|referrer| referrer.digest == document.digest)
+        {
+            return Ok(());
+        }
+        listed.push(Descriptor {
+            artifact_type: manifest
+                .artifact_type()
+                .or(manifest.config().map(|config| &config.media_type))
+                .cloned(),
+            annotations: manifest.annotations().clone(),
+            ..Descriptor::new(
+                document.media_type.clone(),
+                document.digest,
+                document.body.len() as u64,
+            )
+        });
+        let body =
+            json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": listed });
+        let index = Document::check(None, Some(&MediaType::oci_index()), body.to_string().into())?;
+        self.put(repository, &tag, &index).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Destination for Remote {
+    fn is_metered(&self) -> bool {
+        true
+    }
+
+    async fn current(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<Digest>> {
+        match self.resolve(repository, reference).await {
+            // Some registries refuse to read a repository that does not exist yet. The push will tell.
+            Err(MirrorError::Denied(_)) => Ok(None),
+            outcome => optional(outcome),
+        }
+    }
+
+    async fn claim_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        sibling: Option<&RepositoryName>,
+    ) -> Result<bool> {
+        let scope = push_scope(repository);
+        if optional(
+            self.blob_response(Method::HEAD, repository, digest, &scope)
+                .await,
+        )?
+        .is_some()
+        {
+            return Ok(true);
+        }
+        let Some(sibling) = sibling else {
+            return Ok(false);
+        };
+        let (digest, scopes) = (
+            digest.to_string(),
+            format!("{scope} {}", pull_scope(sibling)),
+        );
+        let mount = self
+            .start_upload(
+                repository,
+                &[("mount", &digest), ("from", sibling.as_str())],
+                &scopes,
+            )
+            .await;
+        // A mount is only a shortcut, and an upload that it opens instead expires.
+        Ok(mount.is_ok_and(|response| response.status() == StatusCode::CREATED))
+    }
+
+    async fn put_blob(
+        &self,
+        repository: &RepositoryName,
+        blob: &Descriptor,
+        bytes: ByteStream,
+    ) -> Result<()> {
+        let scope = push_scope(repository);
+        let mut url = location(&self.start_upload(repository, &[], &scope).await?)?;
+        url.query_pairs_mut()
+            .append_pair("digest", &blob.digest.to_string());
+        let request = self
+            .client
+            .put(url)
+            .timeout(IDLE_TIMEOUT + Duration::from_secs(blob.size_bytes / SLOWEST_BYTES_PER_SECOND))
+            .header(CONTENT_TYPE, media_type::OCTET_STREAM)
+            .header(CONTENT_LENGTH, blob.size_bytes)
+            .body(Body::wrap_stream(bytes));
+        let response = self.send(request, &scope).await?;
+        http::success(response, &format!("a push of the blob {}", blob.digest))
+            .await
+            .map(drop)
+    }
+
+    async fn put_manifest(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: Option<&Tag>,
+    ) -> Result<()> {
+        let reference = tag.map_or_else(|| document.digest.to_string(), Tag::to_string);
+        let has_referrers_api = self
+            .put(repository, &reference, document)
+            .await?
+            .headers()
+            .contains_key("oci-subject");
+        let manifest = document.parse()?;
+        match manifest.subject().filter(|_| !has_referrers_api) {
+            Some(subject) => {
+                self.add_to_fallback_tag(repository, &subject.digest, document, &manifest)
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Sync rules: the leader copies tags from or to another registry. Progress is replicated, so the next leader resumes.
+
+mod events;
+mod run;
+mod worker;
+
+use std::sync::Arc;
+
+use access::Name;
+use metadata::log::MetadataLog;
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Invalid, Kind};
+use oci::{RepositoryName, Tag};
+use proto::resource::{SyncProgress, SyncRule};
+use registry::Registry;
+use runtime::Shutdown;
+
+use crate::cache::Cache;
+use crate::local::Local;
+
+const PATTERNS_MAX: usize = 1000;
+
+/// Sync rules, by name.
+pub struct Rules;
+/// Their progress, by the same name.
+pub struct Progress;
+
+impl Kind for Rules {
+    type Body = SyncRule;
+    const NAME: &'static str = "sync";
+
+    fn validate(name: &str, rule: &SyncRule) -> Result<(), Invalid> {
+        Name::account(name)?;
+        let is_prefix = |text: &&String| text.is_empty() || RepositoryName::parse(text).is_ok();
+        let problem = if rule.repositories.is_empty()
+            || rule.repositories.len().max(rule.tags.len()) > PATTERNS_MAX
+        {
+            format!(
+                "a rule needs 1 to {PATTERNS_MAX} repository patterns, and has at most as many tag patterns"
+            )
+        } else if let Some(text) = rule
+            .repositories
+            .iter()
+            .find(|text| RepositoryPattern::parse(text).is_none())
+        {
+            format!(
+                "invalid repository pattern {text:?}: use a lower-case name, with * for any characters"
+            )
+        } else if let Some(text) = rule
+            .tags
+            .iter()
+            .find(|text| Tag::parse(&text.replace('*', "x")).is_err())
+        {
+            format!("invalid tag pattern {text:?}: use a tag, with * for any characters")
+        } else if let Some(text) = [&rule.strip_prefix, &rule.add_prefix]
+            .into_iter()
+            .find(|text| !is_prefix(text))
+        {
+            format!("invalid prefix {text:?}: use the first parts of a repository name")
+        } else if rule.on_events && !rule.is_push {
+            "only a rule that pushes can follow events".to_owned()
+        } else if (1..1000).contains(&rule.interval_ms) {
+            "the interval must be at least 1s".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Invalid(problem))
+    }
+
+    fn redact(body: SyncRule) -> SyncRule {
+        body
+    }
+
+    fn summary(rule: &SyncRule) -> String {
+        let direction = if rule.is_push { "to" } else { "from" };
+        format!(
+            "{:.200} {direction} {}",
+            rule.repositories.join(","),
+            rule.endpoint.clone().unwrap_or_default().url
+        )
+    }
+}
+
+impl Kind for Progress {
+    type Body = SyncProgress;
+    const NAME: &'static str = "sync-progress";
+    const IS_BOOKKEEPING: bool = true;
+
+    fn redact(body: SyncProgress) -> SyncProgress {
+        body
+    }
+}
+
+/// The name of a rule's secret in the vault.
+pub fn secret_name(name: &str) -> String {
+    format!("sync/{name}")
+}
+
+/// Runs one task for each rule while this node leads, until `work` closes.
+pub fn start(
+    log: Arc<dyn MetadataLog>,
+    registry: Arc<Registry>,
+    cache: Arc<Cache>,
+    work: &Shutdown,
+) {
+    let local = Local {
+        log: log.clone(),
+        registry,
+        subject: String::new(),
+    };
+    let run = move |rule: resource::Stored<SyncRule>| {
+        worker::Worker {
+            local: local.acting_as(format!("sync:{}", rule.name)),
+            cache: cache.clone(),
+            name: rule.name,
+            rule: rule.body,
+        }
+        .work()
+    };
+    let wanted = move || {
+        let rules = resource::while_leading::<Rules>(&*log);
+        rules
+            .inspect_err(|error| tracing::error!(%error, "failed to list sync rules"))
+            .unwrap_or_default()
+    };
+    runtime::supervise(work, "sync with another registry", wanted, run);
+}

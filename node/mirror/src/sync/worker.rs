@@ -1,0 +1,190 @@
+//! The task of one rule: when it runs, and what it records.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::resource::{self, Stored};
+use oci::{Reference, RepositoryName, Tag, glob_matches};
+use proto::resource::{SyncProgress, SyncRule};
+use runtime::{Backoff, Clock};
+
+use super::{Progress, secret_name};
+use crate::cache::Cache;
+use crate::copy::{Copier, Pair};
+use crate::local::Local;
+use crate::remote::Remote;
+use crate::{MirrorError, Result};
+
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+const RETRY_LONGEST: Duration = Duration::from_secs(60);
+const RATE_LIMIT_LONGEST: Duration = Duration::from_secs(3600);
+/// For one tag while both registries respond.
+const ATTEMPTS: u32 = 3;
+
+pub(super) struct Worker {
+    pub(super) local: Local,
+    pub(super) cache: Arc<Cache>,
+    pub(super) name: String,
+    pub(super) rule: SyncRule,
+}
+
+impl Worker {
+    pub(super) async fn work(self) {
+        let (mut backoff, mut remote) = (Backoff::new(RETRY_FIRST, RETRY_LONGEST), None);
+        loop {
+            let pause = match self.step(&mut remote).await {
+                Ok(()) => {
+                    backoff.reset();
+                    IDLE_INTERVAL
+                }
+                Err(error) => {
+                    tracing::warn!(rule = self.name, %error, "failed to sync; retrying");
+                    drop(
+                        self.update(|progress| progress.error = error.to_string())
+                            .await,
+                    );
+                    match error {
+                        MirrorError::RateLimited(Some(wait)) => {
+                            wait.clamp(RETRY_FIRST, RATE_LIMIT_LONGEST)
+                        }
+                        _ => backoff.next_delay(),
+                    }
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn step(&self, remote: &mut Option<Remote>) -> Result<()> {
+        let Some(Stored { body: progress, .. }) = self.progress()? else {
+            return Ok(());
+        };
+        let remote = match remote {
+            Some(remote) => &*remote,
+            none => none.insert(self.cache.connector().connect_stored(
+                &self.rule.endpoint.clone().unwrap_or_default(),
+                &secret_name(&self.name),
+            )?),
+        };
+        let copier = || {
+            if self.rule.is_push {
+                Copier::new(&self.local, remote)
+            } else {
+                Copier::new(remote, &self.local)
+            }
+        };
+        let last_ms = progress
+            .last
+            .as_ref()
+            .map_or(0, |last| last.finished_unix_ms);
+        if progress.requested > progress.finished {
+            self.run(&copier(), progress).await
+        } else if self.rule.interval_ms > 0
+            && Clock::system().unix_ms() >= last_ms.saturating_add(self.rule.interval_ms)
+        {
+            self.update(|progress| progress.requested += 1).await
+        } else if self.rule.on_events {
+            self.follow(copier, progress.event_cursor).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// `None` while the rule is being removed.
+    fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
+        self.local
+            .look(|view| resource::get::<Progress>(view, &self.name))
+    }
+
+    /// `sync run` writes the same resource.
+    pub(super) async fn update(&self, change: impl Fn(&mut SyncProgress)) -> Result<()> {
+        while let Some(Stored {
+            mut body, revision, ..
+        }) = self.progress()?
+        {
+            change(&mut body);
+            if self
+                .local
+                .propose(resource::put::<Progress>(&self.name, body, Some(revision))?)
+                .await?
+                .is_ok()
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn wants(&self, repository: &RepositoryName) -> bool {
+        self.rule
+            .repositories
+            .iter()
+            .any(|pattern| glob_matches(pattern, repository.as_str()))
+    }
+
+    pub(super) fn wants_tag(&self, tag: &Tag) -> bool {
+        self.rule.tags.is_empty()
+            || self
+                .rule
+                .tags
+                .iter()
+                .any(|pattern| glob_matches(pattern, tag.as_str()))
+    }
+
+    pub(super) fn pair(&self, from: &RepositoryName, tags: Option<Vec<Tag>>) -> Result<Pair> {
+        let stripped = from
+            .as_str()
+            .strip_prefix(&format!("{}/", self.rule.strip_prefix))
+            .unwrap_or(from.as_str());
+        let to = RepositoryName::parse(
+            format!("{}/{stripped}", self.rule.add_prefix).trim_start_matches('/'),
+        )?;
+        if !self.rule.is_push {
+            self.cache.require_pushable(&to)?;
+        }
+        Ok(Pair {
+            from: from.clone(),
+            to,
+            tags,
+            overwrites: !self.rule.no_overwrite,
+        })
+    }
+
+    /// The outer error is an outage, which pauses the rule. The inner one concerns this reference, and must not hold up
+    /// the others.
+    pub(super) async fn copy(
+        &self,
+        copier: &Copier<'_>,
+        pair: &Pair,
+        reference: &Reference,
+    ) -> Result<Result<bool>> {
+        let mut attempt = 1;
+        loop {
+            let outcome = match reference {
+                Reference::Tag(tag) => copier.tag(pair, tag).await,
+                Reference::Digest(digest) => copier.untagged(pair, *digest).await.map(|()| true),
+            };
+            match outcome {
+                Err(error @ MirrorError::RateLimited(_)) => return Err(error),
+                Err(error) if error.is_retryable() => {
+                    let probes = [
+                        copier.source.resolve(&pair.from, reference).await,
+                        copier.destination.resolve(&pair.to, reference).await,
+                    ];
+                    if probes
+                        .iter()
+                        .any(|probe| probe.as_ref().is_err_and(MirrorError::is_retryable))
+                    {
+                        return Err(error);
+                    } else if attempt == ATTEMPTS {
+                        return Ok(Err(error));
+                    }
+                }
+                outcome => return Ok(outcome),
+            }
+            tokio::time::sleep(RETRY_FIRST * attempt).await;
+            attempt += 1;
+        }
+    }
+}

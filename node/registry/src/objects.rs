@@ -1,0 +1,110 @@
+//! Pushes to object storage, and redirects to it.
+
+use metadata::ids::NodeId;
+use oci::{Digest, RepositoryName};
+use replication::Copies;
+use storage::error::BlobError;
+
+use crate::append::keep;
+use crate::error::{RegistryError, not_copied, not_stored};
+use crate::sessions::{Receiving, Session, Stored, Writer};
+use crate::{Caller, Registry, Result};
+
+impl Registry {
+    pub(crate) fn goes_to_bucket(&self, repository: &RepositoryName) -> Result<bool> {
+        Ok(self
+            .replication
+            .objects_for(repository)
+            .map_err(not_copied)?
+            .is_some())
+    }
+
+    /// Commits the received bytes on this node, from where they are uploaded and where they stay cached.
+    pub(crate) async fn store_for_bucket(
+        &self,
+        session: &Session,
+        writer: &mut Writer,
+        digest: &Digest,
+    ) -> Result<()> {
+        let Writer::Receiving(Receiving {
+            staged, algorithm, ..
+        }) = std::mem::replace(writer, Writer::Idle)
+        else {
+            return Err(RegistryError::UploadUnknown);
+        };
+        match self.blobs.commit(staged, digest, session.ticket()).await {
+            Ok(stat) => {
+                self.list_damaged(digest, false).await;
+                *writer = Writer::Stored(Stored {
+                    digest: *digest,
+                    size_bytes: stat.size_bytes,
+                    spread: None,
+                });
+                Ok(())
+            }
+            Err((error, staged)) => {
+                if let Some(staged) = staged {
+                    *writer = Writer::Receiving(Receiving {
+                        staged,
+                        algorithm,
+                        spread: None,
+                    });
+                }
+                Err(keep(session, writer, error))
+            }
+        }
+    }
+
+    pub(crate) async fn copy_to_bucket(
+        &self,
+        session: &Session,
+        digest: &Digest,
+    ) -> Result<Copies> {
+        let blob = self
+            .blobs
+            .open(digest)
+            .await
+            .and_then(|blob| blob.ok_or(BlobError::Gone))
+            .map_err(not_stored)?;
+        let objects = self
+            .replication
+            .objects()
+            .ok_or(RegistryError::BucketUnavailable)?;
+        objects
+            .put(&blob, session.ticket())
+            .await
+            .map_err(|error| {
+                tracing::warn!(%digest, %error, "failed to write to the bucket");
+                RegistryError::BucketUnavailable
+            })?;
+        self.replication.clear_suspicion(NodeId::BUCKET, digest);
+        Ok(Copies {
+            holders: vec![NodeId::BUCKET],
+            ..Copies::default()
+        })
+    }
+
+    /// Where the client should fetch a blob instead. What is cached here is served from here, also while the bucket is down.
+    ///
+    /// # Errors
+    /// Those of [`Registry::open_blob`].
+    pub async fn blob_redirect(
+        &self,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<String>> {
+        let Some(objects) = self.replication.objects() else {
+            return Ok(None);
+        };
+        let Some(url) = objects.url(digest).await else {
+            return Ok(None);
+        };
+        if matches!(self.blobs.stat(digest).await, Ok(Some(_))) {
+            return Ok(None);
+        }
+        self.read_blob(caller, |view| self.linked(view, repository, digest))
+            .await?;
+        Ok(Some(url))
+    }
+}

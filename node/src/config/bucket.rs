@@ -1,0 +1,109 @@
+//! `[bucket]`
+
+use std::path::PathBuf;
+
+use bucket::BucketOptions;
+use serde::{Deserialize, Serialize};
+
+use super::check::{ConfigError, invalid};
+use super::values::{self, Secret};
+
+/// `[bucket]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BucketSection {
+    /// `s3://`, `gs://` or `az://` with the bucket and a prefix; empty: blobs stay on the nodes.
+    pub url: String,
+    /// The server, if it is not the provider's own.
+    pub endpoint: String,
+    /// S3 only.
+    pub region: String,
+    /// For Azure, the storage account.
+    pub access_key_id: String,
+    /// For Azure, the account key.
+    pub secret_access_key: Secret,
+    /// CAs besides the public ones.
+    pub ca_file: PathBuf,
+    /// Further settings, as `KEY=VALUE`.
+    #[serde(deserialize_with = "values::list")]
+    pub options: Vec<Secret>,
+    /// Send clients to presigned URLs for blobs that are not cached.
+    #[serde(deserialize_with = "values::flag")]
+    pub redirect: bool,
+}
+
+impl BucketSection {
+    pub(crate) fn options(&self) -> Result<Option<BucketOptions>, ConfigError> {
+        if *self == BucketSection::default() {
+            return Ok(None);
+        }
+        let names = match self.url.split_once("://") {
+            Some(("s3", _)) => ["endpoint", "region", "access_key_id", "secret_access_key"],
+            Some(("gs", _)) => ["base_url", "", "", ""],
+            Some(("az", _)) => ["endpoint", "", "account_name", "access_key"],
+            _ => {
+                return invalid(
+                    "bucket",
+                    "url",
+                    "must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+                );
+            }
+        };
+        if !self.endpoint.is_empty() && !values::is_url(&self.endpoint, &["http", "https"]) {
+            return invalid(
+                "bucket",
+                "endpoint",
+                "must be a URL such as http://minio:9000",
+            );
+        } else if self.url.starts_with("s3")
+            && self.access_key_id.is_empty() != self.secret_access_key.0.is_empty()
+        {
+            return invalid(
+                "bucket",
+                "secret_access_key",
+                "must be set together with bucket.access_key_id",
+            );
+        }
+        let given = [
+            ("endpoint", &self.endpoint),
+            ("region", &self.region),
+            ("access_key_id", &self.access_key_id),
+            ("secret_access_key", &self.secret_access_key.0),
+        ];
+        // Objects are deleted one by one anyway, and not every S3 server has the bulk call.
+        let mut settings = Vec::from_iter(
+            self.url
+                .starts_with("s3")
+                .then(|| ("disable_bulk_delete".to_owned(), "true".to_owned())),
+        );
+        for (name, (key, value)) in names
+            .into_iter()
+            .zip(given)
+            .filter(|(_, (_, value))| !value.is_empty())
+        {
+            if name.is_empty() {
+                return invalid("bucket", key, "does not apply to this kind of bucket");
+            }
+            settings.push((name.to_owned(), value.clone()));
+        }
+        for option in &self.options {
+            let Some((key, value)) = option.0.split_once('=') else {
+                return invalid("bucket", "options", "each must be KEY=VALUE");
+            };
+            settings.push((key.trim().to_lowercase(), value.trim().to_owned()));
+        }
+        Ok(Some(BucketOptions {
+            url: self.url.clone(),
+            settings,
+            ca_file: values::file(&self.ca_file),
+            redirects: self.redirect,
+        }))
+    }
+}
+
+pub(super) fn check(raw: &super::RawConfig) -> Result<(), ConfigError> {
+    if raw.bucket.options()?.is_none() && raw.storage.import_from == "bucket" {
+        return invalid("storage", "import_from", "needs bucket.url");
+    }
+    Ok(())
+}

@@ -1,0 +1,382 @@
+//! The translation, section by section. Whatever a method does not take is reported afterwards.
+
+use toml::{Table, Value};
+
+use super::{Setting, Translator, refuse};
+use crate::config::{ConfigError, Source};
+
+type Outcome = Result<(), ConfigError>;
+
+/// They tune that registry's own S3 client.
+const S3_TUNING: [&str; 6] = [
+    "chunksize",
+    "multipartcopychunksize",
+    "multipartcopymaxconcurrency",
+    "multipartcopythresholdsize",
+    "useragent",
+    "loglevel",
+];
+
+fn texts(settings: &[Setting]) -> Vec<String> {
+    settings
+        .iter()
+        .map(|setting| setting.text.clone())
+        .collect()
+}
+
+impl Translator {
+    pub(super) fn log(&mut self) {
+        for setting in [self.take("loglevel"), self.take("log.level")]
+            .into_iter()
+            .flatten()
+        {
+            let level = setting
+                .text
+                .trim()
+                .to_lowercase()
+                .replace("warning", "warn");
+            self.set(
+                "telemetry.level",
+                if matches!(level.as_str(), "fatal" | "panic") {
+                    "error"
+                } else {
+                    &level
+                },
+                &setting,
+            );
+        }
+        if let Some(setting) = self.take("log.formatter") {
+            self.set(
+                "telemetry.format",
+                if setting.text.eq_ignore_ascii_case("text") {
+                    "human"
+                } else {
+                    "json"
+                },
+                &setting,
+            );
+        }
+    }
+
+    pub(super) fn http(&mut self) -> Outcome {
+        self.copy(&[
+            ("http.addr", "http.listen"),
+            ("http.prefix", "http.prefix"),
+            ("http.draintimeout", "limits.drain_ms"),
+        ]);
+        self.accept("http.net", &["tcp"]);
+        if let Some(setting) = self.take("http.host") {
+            // Its path, if any, is the prefix.
+            self.set(
+                "http.external_url",
+                setting
+                    .text
+                    .splitn(4, '/')
+                    .take(3)
+                    .collect::<Vec<_>>()
+                    .join("/"),
+                &setting,
+            );
+        }
+        if let Some((is_relative, setting)) = self.flag("http.relativeurls")? {
+            self.set("http.absolute_urls", !is_relative, &setting);
+        }
+        if let Some((true, setting)) = self.flag("log.accesslog.disabled")? {
+            self.set("telemetry.access_log", "off", &setting);
+        }
+        let origins = self.list("http.headers.access-control-allow-origin");
+        if let Some(first) = origins.first() {
+            self.set("http.cors_origins", texts(&origins), first);
+        }
+        if let Some((true, _)) = self.flag("http.debug.prometheus.enabled")? {
+            self.copy(&[("http.debug.addr", "telemetry.metrics_listen")]);
+            self.accept("http.debug.prometheus.path", &["/metrics"]);
+        }
+        Ok(())
+    }
+
+    pub(super) fn tls(&mut self) -> Outcome {
+        self.copy(&[
+            ("http.tls.certificate", "tls.certificate_file"),
+            ("http.tls.key", "tls.key_file"),
+        ]);
+        self.accept("http.tls.minimumtls", &["tls1.0", "tls1.1", "tls1.2"]);
+        match &self.list("http.tls.clientcas")[..] {
+            [] => {}
+            [file] => {
+                self.set("tls.client_ca_file", file.text.clone(), file);
+                let is_optional = self
+                    .settings
+                    .0
+                    .get("http.tls.clientauth")
+                    .is_some_and(|mode| mode.text == "verify-client-cert-if-given");
+                self.set("tls.client_certificate_required", !is_optional, file);
+                self.accept(
+                    "http.tls.clientauth",
+                    &[
+                        "verify-client-cert-if-given",
+                        "require-and-verify-client-cert",
+                    ],
+                );
+            }
+            [_, second, ..] => {
+                return Err(refuse(
+                    "http.tls.clientcas",
+                    second,
+                    "may name one file; concatenate the certificates",
+                ));
+            }
+        }
+        if self.copy(&[
+            ("http.tls.letsencrypt.email", "acme.email"),
+            ("http.tls.letsencrypt.directoryurl", "acme.directory_url"),
+        ]) {
+            let hosts = self.list("http.tls.letsencrypt.hosts");
+            self.imply("acme.domains", texts(&hosts));
+            // That registry accepts them unasked.
+            self.imply("acme.accept_terms", true);
+        }
+        Ok(())
+    }
+
+    pub(super) fn auth(&mut self) -> Outcome {
+        let (htpasswd, token) = (
+            self.settings.chooses("auth", "htpasswd"),
+            self.settings.chooses("auth", "token"),
+        );
+        self.accept("auth", &["htpasswd", "token", "none"]);
+        self.accept("auth.none", &[""]);
+        if htpasswd {
+            self.require("auth.htpasswd.path")?;
+            self.copy(&[("auth.htpasswd.path", "auth.htpasswd_file")]);
+            self.imply("auth.htpasswd_role", "maintain");
+        }
+        if token {
+            self.require("auth.token.realm")?;
+            self.accept("auth.token.autoredirect", &["false"]);
+            self.copy(&[
+                ("auth.token.realm", "token_server.realm"),
+                ("auth.token.service", "token_server.service"),
+                ("auth.token.issuer", "token_server.issuer"),
+                (
+                    "auth.token.rootcertbundle",
+                    "token_server.certificates_file",
+                ),
+                ("auth.token.jwks", "token_server.jwks_file"),
+            ]);
+        } else if htpasswd {
+            self.imply("auth.challenge", "basic");
+        }
+        Ok(())
+    }
+
+    pub(super) fn storage(&mut self) -> Outcome {
+        let (s3, gcs) = (
+            self.settings.chooses("storage", "s3"),
+            self.settings.chooses("storage", "gcs"),
+        );
+        if let Some(root) = self.take("storage.filesystem.rootdirectory") {
+            self.out.root = Some((root.text.into(), root.source));
+        } else if self.settings.chooses("storage", "filesystem") {
+            self.out.root = Some((super::IMAGE_ROOT.into(), Source::Distribution));
+        }
+        self.accept("storage", &["filesystem", "s3", "gcs"]);
+        for section in [
+            "storage.filesystem",
+            "storage.delete",
+            "storage.maintenance",
+        ] {
+            self.accept(section, &[""]);
+        }
+        for (theirs, ours) in [
+            ("storage.delete.enabled", "registry.deletes_enabled"),
+            ("storage.maintenance.readonly.enabled", "registry.read_only"),
+        ] {
+            if let Some((flag, setting)) = self.flag(theirs)? {
+                self.set(ours, flag, &setting);
+            }
+        }
+        if s3 {
+            self.bucket("s3", "s3")?;
+            self.s3()?;
+        } else if gcs {
+            self.bucket("gcs", "gs")?;
+            self.take("storage.gcs.chunksize");
+            if let Some(file) = self.take("storage.gcs.keyfile") {
+                self.set(
+                    "bucket.options",
+                    vec![format!("service_account_path={}", file.text)],
+                    &file,
+                );
+            }
+        } else if let Some((root, _)) = &self.out.root {
+            self.imply("storage.import_from", root.to_string_lossy().into_owned());
+        }
+        Ok(())
+    }
+
+    fn bucket(&mut self, driver: &str, scheme: &str) -> Outcome {
+        self.require(&format!("storage.{driver}.bucket"))?;
+        let prefix = self
+            .take(&format!("storage.{driver}.rootdirectory"))
+            .map(|prefix| prefix.text)
+            .unwrap_or_default();
+        if let Some(bucket) = self.take(&format!("storage.{driver}.bucket")) {
+            self.set(
+                "bucket.url",
+                format!("{scheme}://{}/{}", bucket.text, prefix.trim_matches('/'))
+                    .trim_end_matches('/'),
+                &bucket,
+            );
+        }
+        // Off unless asked for: clients often cannot reach the bucket under the name that the registry uses.
+        if let Some((is_disabled, setting)) = self.flag("storage.redirect.disable")? {
+            self.set("bucket.redirect", !is_disabled, &setting);
+        }
+        self.imply("storage.import_from", "bucket");
+        let warning = "the bucket holds only blobs; tags and manifests are in node.data_dir, which must be on a volume that lasts";
+        self.out.warnings.push(warning.to_owned());
+        Ok(())
+    }
+
+    fn s3(&mut self) -> Outcome {
+        self.copy(&[
+            ("storage.s3.accesskey", "bucket.access_key_id"),
+            ("storage.s3.secretkey", "bucket.secret_access_key"),
+            ("storage.s3.region", "bucket.region"),
+        ]);
+        let is_secure = self.flag("storage.s3.secure")?.is_none_or(|(flag, _)| flag);
+        if let Some(endpoint) = self.take("storage.s3.regionendpoint") {
+            let scheme = if endpoint.text.contains("://") {
+                ""
+            } else if is_secure {
+                "https://"
+            } else {
+                "http://"
+            };
+            self.set(
+                "bucket.endpoint",
+                format!("{scheme}{}", endpoint.text),
+                &endpoint,
+            );
+        }
+        // Paths work wherever virtual hosts do.
+        self.flag("storage.s3.forcepathstyle")?;
+        let key = self.take("storage.s3.keyid");
+        if let Some((true, setting)) = self.flag("storage.s3.encrypt")? {
+            let options = match key {
+                Some(key) => vec![
+                    "aws_server_side_encryption=aws:kms".to_owned(),
+                    format!("aws_sse_kms_key_id={}", key.text),
+                ],
+                None => vec!["aws_server_side_encryption=AES256".to_owned()],
+            };
+            self.set("bucket.options", options, &setting);
+        }
+        for (key, same) in [
+            ("v4auth", "true"),
+            ("skipverify", "false"),
+            ("accelerate", "false"),
+            ("usedualstack", "false"),
+            ("storageclass", "standard"),
+            ("objectacl", "private"),
+        ] {
+            self.accept(&format!("storage.s3.{key}"), &[same]);
+        }
+        S3_TUNING
+            .iter()
+            .for_each(|key| drop(self.take(&format!("storage.s3.{key}"))));
+        Ok(())
+    }
+
+    pub(super) fn proxy(&mut self) -> Outcome {
+        let Some(url) = self.take("proxy.remoteurl") else {
+            return Ok(());
+        };
+        self.set("mirror.url", url.text.clone(), &url);
+        self.copy(&[
+            ("proxy.username", "mirror.username"),
+            ("proxy.password", "mirror.password"),
+            ("proxy.ttl", "mirror.max_idle_ms"),
+        ]);
+        if let Some(command) = self.take("proxy.exec.command") {
+            self.set(
+                "mirror.credential_helpers",
+                vec![format!("exec={}", command.text)],
+                &command,
+            );
+            self.imply("mirror.credential_helper", "exec");
+        }
+        // As there: no pushes, and every pull of a tag is checked.
+        self.set("registry.read_only", true, &url);
+        self.imply("mirror.ttl_ms", 0);
+        // Its old cache would become pushed repositories, which are never refreshed.
+        self.out
+            .values
+            .retain(|(key, ..)| *key != "storage.import_from");
+        Ok(())
+    }
+
+    pub(super) fn notifications(&mut self) -> Outcome {
+        let (mut endpoints, mut origin) = (Vec::new(), None);
+        for index in 0.. {
+            let key = |rest: &str| format!("notifications.endpoints.{index}.{rest}");
+            let Some(url) = self.take(&key("url")) else {
+                break;
+            };
+            let name = self.take(&key("name")).map_or_else(
+                || index.to_string(),
+                |name| name.text.replace(|c: char| !c.is_ascii_alphanumeric(), "-"),
+            );
+            let headers =
+                self.settings
+                    .take_all(&key("headers."))
+                    .into_iter()
+                    .map(|(header, value)| {
+                        format!(
+                            "{}: {}",
+                            header.split('.').nth(4).unwrap_or_default(),
+                            value.text
+                        )
+                    });
+            let headers: Vec<String> = headers.collect();
+            // Delivery is retried until it succeeds.
+            ["timeout", "threshold", "backoff"]
+                .iter()
+                .for_each(|tuning| drop(self.take(&key(tuning))));
+            // The usual way to ask for manifests alone.
+            let types = [
+                self.list(&key("ignoredmediatypes")),
+                self.list(&key("ignore.mediatypes")),
+            ]
+            .concat();
+            let actions = if types.is_empty() {
+                vec!["manifest.*", "tag.*", "blob.*"]
+            } else {
+                Vec::new()
+            };
+            if self
+                .flag(&key("disabled"))?
+                .is_none_or(|(is_disabled, _)| !is_disabled)
+            {
+                let fields = [
+                    ("name", name.into()),
+                    ("url", url.text.clone().into()),
+                    ("headers", headers.into()),
+                    ("actions", actions.into()),
+                ];
+                endpoints.push(Value::Table(
+                    fields
+                        .into_iter()
+                        .map(|(key, value): (&str, Value)| (key.to_owned(), value))
+                        .collect::<Table>(),
+                ));
+                origin = Some(url);
+            }
+        }
+        origin
+            .iter()
+            .for_each(|origin| self.set("notifications.endpoints", endpoints.clone(), origin));
+        Ok(())
+    }
+}

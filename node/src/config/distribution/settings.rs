@@ -1,0 +1,185 @@
+//! The YAML file and the `REGISTRY_*` variables, as one flat map with dotted keys.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::Path;
+
+use yaml_serde::Value;
+
+use crate::config::{ConfigError, Source};
+
+const FILE_MAX_BYTES: u64 = 1 << 20;
+/// Variables outside these are somebody else's, such as `REGISTRY_USER`.
+const SECTIONS: [&str; 15] = [
+    "log",
+    "loglevel",
+    "storage",
+    "auth",
+    "middleware",
+    "reporting",
+    "http",
+    "notifications",
+    "redis",
+    "health",
+    "proxy",
+    "compatibility",
+    "validation",
+    "policy",
+    "catalog",
+];
+
+#[derive(Clone)]
+pub(super) struct Setting {
+    pub(super) text: String,
+    pub(super) source: Source,
+}
+
+impl Setting {
+    /// As the operator wrote it.
+    pub(super) fn name(&self, key: &str) -> String {
+        match &self.source {
+            Source::File(path) => format!("{key} in {}", path.display()),
+            source => source.to_string(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Settings(pub(super) BTreeMap<String, Setting>);
+
+impl Settings {
+    pub(super) fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+        let mut text = String::new();
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_string(&mut text));
+        read.map_err(|source| ConfigError::Unreadable {
+            path: path.to_owned(),
+            source,
+        })?;
+        self.parse(&text, &Source::File(path.to_owned()))
+            .map_err(|message| ConfigError::Syntax {
+                path: path.to_owned(),
+                message,
+            })
+    }
+
+    pub(super) fn parse(&mut self, text: &str, source: &Source) -> Result<(), String> {
+        if text.len() as u64 > FILE_MAX_BYTES {
+            return Err(format!("larger than {FILE_MAX_BYTES} bytes"));
+        }
+        let mut document: Value = yaml_serde::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| error.to_string())?;
+        document.apply_merge().map_err(|error| error.to_string())?;
+        if !document.is_mapping() {
+            return Err(
+                "expected the YAML of Docker's registry; pass a TOML file with --config".to_owned(),
+            );
+        }
+        self.flatten(String::new(), &document, source);
+        Ok(())
+    }
+
+    fn flatten(&mut self, key: String, value: &Value, source: &Source) {
+        let below = |part: &str| {
+            format!("{key}.{}", part.to_lowercase())
+                .trim_start_matches('.')
+                .to_owned()
+        };
+        match value {
+            Value::Mapping(entries) if !entries.is_empty() => entries
+                .iter()
+                .for_each(|(name, value)| self.flatten(below(&scalar(name)), value, source)),
+            Value::Sequence(items) => items
+                .iter()
+                .enumerate()
+                .for_each(|(index, item)| self.flatten(below(&index.to_string()), item, source)),
+            Value::Tagged(tagged) => self.flatten(key, &tagged.value, source),
+            value => drop(self.0.insert(
+                key,
+                Setting {
+                    text: scalar(value),
+                    source: source.clone(),
+                },
+            )),
+        }
+    }
+
+    /// In order of their names, so that `REGISTRY_STORAGE` comes before its parameters.
+    pub(super) fn read_variable(&mut self, name: &str, text: &str) {
+        let Some(key) = name
+            .strip_prefix("REGISTRY_")
+            .map(|rest| rest.to_lowercase().replace('_', "."))
+        else {
+            return;
+        };
+        // Kubernetes sets these for every service whose name starts with "registry-".
+        let is_foreign = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"]
+            .iter()
+            .any(|part| name.contains(part))
+            || text.starts_with("tcp://")
+            || text.starts_with("udp://")
+            || is_login(&key, text);
+        if is_foreign || !SECTIONS.contains(&key.split('.').next().unwrap_or_default()) {
+            return;
+        }
+        let source = Source::Environment(name.to_owned());
+        self.take_all(&format!("{key}."));
+        // A password may look like YAML.
+        let is_secret = ["password", "key", "secret"]
+            .iter()
+            .any(|end| key.ends_with(end));
+        match yaml_serde::from_str(text) {
+            Ok(value @ (Value::Mapping(_) | Value::Sequence(_)))
+                if !is_secret && !text.ends_with(':') =>
+            {
+                self.flatten(key, &value, &source)
+            }
+            _ => drop(self.0.insert(
+                key,
+                Setting {
+                    text: text.to_owned(),
+                    source,
+                },
+            )),
+        }
+    }
+
+    pub(super) fn take_all(&mut self, prefix: &str) -> Vec<(String, Setting)> {
+        self.0
+            .extract_if(.., |key, _| key.starts_with(prefix))
+            .collect()
+    }
+
+    /// Whether a driver or scheme is named, by itself or by its parameters.
+    pub(super) fn chooses(&self, section: &str, name: &str) -> bool {
+        let (key, prefix) = (format!("{section}.{name}"), format!("{section}.{name}."));
+        self.0
+            .get(section)
+            .is_some_and(|chosen| chosen.text.trim().eq_ignore_ascii_case(name))
+            || self
+                .0
+                .keys()
+                .any(|other| *other == key || other.starts_with(&prefix))
+    }
+}
+
+/// What Podman and CI jobs keep under these names. A misspelt scheme is shorter than their secrets.
+fn is_login(key: &str, text: &str) -> bool {
+    match key {
+        "auth" => text.len() > 16 && !text.contains("htpasswd") && !text.contains("token"),
+        "auth.token" => !text.contains("realm"),
+        key => matches!(
+            key,
+            "auth.file" | "auth.user" | "auth.username" | "auth.password"
+        ),
+    }
+}
+
+fn scalar(value: &Value) -> String {
+    match value {
+        Value::Bool(flag) => flag.to_string(),
+        Value::Number(number) => number.to_string(),
+        Value::String(text) => text.clone(),
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,149 @@
+use proptest::test_runner::{Config, RngSeed};
+
+use super::*;
+use crate::config::{Loaded, load_with_distribution};
+
+fn load(yaml: Option<&str>, variables: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, yaml.unwrap_or_default()).unwrap();
+    let variables = variables
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    load_with_distribution(None, yaml.map(|_| file.path()), variables, &[])
+}
+
+#[test]
+fn variables_override_the_file_and_argosys_own_settings_override_both() {
+    let yaml = "\u{feff}version: 0.1\r\nhttp:\r\n  Addr: :443\r\n  host: https://r.example/p/\r\nlog:\r\n  level: debug\r\nstorage:\r\n  filesystem:\r\n    rootdirectory: /srv/r\r\n";
+    let variables = [
+        ("REGISTRY_HTTP_ADDR", "127.0.0.1:5001"),
+        ("REGISTRY_LOG_LEVEL", "warning"),
+        ("ARGOSY__TELEMETRY__LEVEL", "error"),
+    ];
+    let raw = load(Some(yaml), &variables).unwrap().config.raw;
+    assert_eq!(
+        (raw.http.listen.as_str(), raw.http.external_url.as_str()),
+        ("127.0.0.1:5001", "https://r.example")
+    );
+    assert_eq!(
+        (raw.telemetry.level.as_str(), raw.node.data_dir.to_str()),
+        ("error", Some("/srv/r/argosy"))
+    );
+    assert!(raw.http.absolute_urls && !raw.registry.deletes_enabled);
+}
+
+#[test]
+fn unrelated_variables_change_nothing() {
+    let loaded = load(
+        None,
+        &[
+            ("REGISTRY_USER", "ci"),
+            ("REGISTRY_AUTH_TOKEN", "abc"),
+            ("REGISTRY_AUTH", "Y2k6YS1sb25nLXBhc3N3b3Jk"),
+            ("REGISTRY_PORT", "tcp://10.0.0.1:5000"),
+            ("REGISTRY_AUTH_FILE", "/run/auth.json"),
+            ("REGISTRY_AUTH_SERVICE_HOST", "10.0.0.2"),
+            ("REGISTRY_AUTH_PORT", "tcp://10.0.0.2:5001"),
+            ("REGISTRY_STORAGE_PORT_9000_TCP_ADDR", "10.0.0.3"),
+        ],
+    )
+    .unwrap();
+    assert!(loaded.sources.is_empty() && loaded.warnings.is_empty());
+}
+
+#[test]
+fn what_could_expose_or_hide_data_stops_the_start_by_name() {
+    for (yaml, variables, named) in [
+        (
+            None,
+            &[("REGISTRY_AUTH", "htpasswd")][..],
+            "REGISTRY_AUTH_HTPASSWD_PATH",
+        ),
+        (None, &[("REGISTRY_AUTH", "silly")], "REGISTRY_AUTH"),
+        (
+            None,
+            &[("REGISTRY_STORAGE", "inmemory")],
+            "REGISTRY_STORAGE",
+        ),
+        (
+            None,
+            &[("REGISTRY_STORAGE_DELETE_ENABLED", "maybe")],
+            "REGISTRY_STORAGE_DELETE_ENABLED",
+        ),
+        (Some("auth:\n  htpasswd:\n"), &[], "auth.htpasswd.path"),
+        (
+            Some("auth:\n  htpassword:\n    path: /a\n"),
+            &[],
+            "auth.htpassword.path",
+        ),
+        (Some("storage:\n  inmemory:\n"), &[], "storage.inmemory"),
+        (
+            Some("storage:\n  azure:\n    container: c\n"),
+            &[],
+            "storage.azure.container",
+        ),
+        (
+            Some("http:\n  tls:\n    minimumtls: tls1.3\n"),
+            &[],
+            "http.tls.minimumtls",
+        ),
+        (
+            Some("middleware:\n  storage:\n    - name: cloudfront\n"),
+            &[],
+            "middleware.storage.0.name",
+        ),
+        // Indentation lost in a copy: the keys of `auth` land at the top.
+        (
+            Some("version: 0.1\nauth:\nhtpasswd:\npath: /a\n"),
+            &[],
+            "htpasswd",
+        ),
+        (Some("[http]\nlisten = \":1\"\n"), &[], ""),
+    ] {
+        let error = load(yaml, variables).unwrap_err().to_string();
+        assert!(error.contains(named), "{error}");
+    }
+    let loaded = load(Some("redis:\n  addr: r:6379\n"), &[]).unwrap();
+    assert!(loaded.warnings[0].starts_with("redis.addr in "));
+}
+
+#[test]
+fn secrets_are_converted_but_never_shown() {
+    let variables = [
+        ("REGISTRY_PROXY_REMOTEURL", "https://registry-1.docker.io"),
+        ("REGISTRY_PROXY_USERNAME", "me"),
+        ("REGISTRY_PROXY_PASSWORD", "[hunter2]"),
+        (
+            "REGISTRY_NOTIFICATIONS_ENDPOINTS",
+            "- {name: My Hook, url: 'http://h/hunter2', headers: {Authorization: [Bearer hunter2]}}",
+        ),
+    ];
+    let loaded = load(None, &variables).unwrap();
+    assert!(!format!("{}{loaded:?}", loaded.describe()).contains("hunter2"));
+    let converted: crate::config::RawConfig = toml::from_str(&loaded.converted()).unwrap();
+    assert_eq!(converted, loaded.config.raw);
+    assert_eq!(converted.mirror.password.0, "[hunter2]");
+    assert_eq!(
+        converted.notifications.endpoints[0].headers[0].0,
+        "authorization: Bearer hunter2"
+    );
+}
+
+proptest::proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(21), ..Config::default() })]
+
+    #[test]
+    fn no_auth_setting_is_ever_dropped(key in "[a-z]{1,8}(\\.[a-z]{1,8})?", value in "\\PC{1,20}") {
+        let name = format!("REGISTRY_AUTH_{}", key.to_uppercase().replace('.', "_"));
+        proptest::prop_assume!(!["file", "token", "user", "username", "password"].contains(&key.as_str()) && !value.contains(['[', '{', '-', ':', '?']));
+        assert!(load(None, &[(&name, &value)]).is_err());
+    }
+
+    #[test]
+    fn any_text_is_parsed_or_refused(text in "[a-z:&*!<\\-\\[\\]{}, \n]{0,80}") {
+        let mut settings = Settings::default();
+        if settings.parse(&text, &Source::Distribution).is_err() {
+            assert!(settings.0.is_empty());
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The commands of Docker's registry and its image: `garbage-collect` and `htpasswd`.
+
+use std::ffi::OsString;
+use std::io::BufRead as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use clap::Args;
+use node::config::Config;
+
+/// What `garbage-collect` takes besides the configuration.
+#[derive(Debug, Args)]
+pub(crate) struct GcFlags {
+    /// Show what would be collected, and change nothing.
+    #[arg(short, long)]
+    dry_run: bool,
+    /// Accepted with a warning: gc.untagged decides that.
+    #[arg(short = 'm', long)]
+    delete_untagged: bool,
+    /// Print only errors.
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+/// The flags of Apache's `htpasswd` that print a bcrypt entry.
+#[derive(Debug, Args)]
+pub(crate) struct Htpasswd {
+    /// Use bcrypt, which is also the default.
+    #[arg(short = 'B')]
+    bcrypt: bool,
+    /// Take the password from the command line.
+    #[arg(short = 'b', requires = "password")]
+    batch: bool,
+    /// Read the password from standard input, which is also the default.
+    #[arg(short = 'i', conflicts_with = "password")]
+    input: bool,
+    /// Print the entry. Files are not edited.
+    #[arg(short = 'n', required = true)]
+    print: bool,
+    /// The bcrypt cost.
+    #[arg(short = 'C', default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=14))]
+    cost: u32,
+    /// User name.
+    user: String,
+    /// Password, with -b.
+    password: Option<String>,
+}
+
+/// The arguments, as if the program had been called by its own name.
+pub(crate) fn arguments() -> Vec<OsString> {
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    let is_yaml = |word: &OsString| {
+        Path::new(word)
+            .extension()
+            .is_some_and(|extension| extension == "yml" || extension == "yaml")
+    };
+    if words
+        .first()
+        .is_some_and(|program| Path::new(program).ends_with("htpasswd"))
+    {
+        words.splice(..1, ["argosy".into(), "htpasswd".into()]);
+    } else if words.get(1).is_some_and(is_yaml) {
+        words.insert(1, "serve".into());
+    }
+    words
+}
+
+/// Collection is online, so this asks the running node for a round.
+pub(crate) fn garbage_collect(config: &Config, flags: &GcFlags) -> ExitCode {
+    if flags.delete_untagged {
+        eprintln!(
+            "argosy: warning: --delete-untagged is ignored; set gc.untagged to collect untagged manifests"
+        );
+    }
+    let beside = std::env::current_exe().map(|program| program.with_file_name("clusterctl"));
+    let mut command = Command::new(
+        beside
+            .ok()
+            .filter(|program| program.exists())
+            .unwrap_or_else(|| "clusterctl".into()),
+    );
+    if config.raw.grpc.socket_file.as_os_str().is_empty() {
+        command
+            .arg("--secret-file")
+            .arg(node::credentials::secret_file(
+                config,
+                &config.raw.node.data_dir,
+            ));
+        command.args(["--endpoints", &config.grpc_advertise]);
+    } else {
+        command.arg("--socket").arg(&config.raw.grpc.socket_file);
+    }
+    if flags.quiet {
+        command.stdout(std::process::Stdio::null());
+    }
+    let error = command
+        .args(["gc", if flags.dry_run { "dry-run" } else { "run" }])
+        .exec();
+    eprintln!("argosy: failed to run clusterctl: {error}");
+    ExitCode::FAILURE
+}
+
+pub(crate) fn htpasswd(flags: Htpasswd) -> ExitCode {
+    let password = flags
+        .password
+        .or_else(|| std::io::stdin().lock().lines().next()?.ok())
+        .unwrap_or_default();
+    let is_name =
+        !flags.user.is_empty() && !flags.user.contains(|c: char| c == ':' || c.is_control());
+    match bcrypt::non_truncating_hash_with_result(&password, flags.cost) {
+        Ok(hash) if is_name && !password.is_empty() => {
+            println!(
+                "{}:{}\n",
+                flags.user,
+                hash.format_for_version(bcrypt::Version::TwoY)
+            );
+            ExitCode::SUCCESS
+        }
+        _ => {
+            eprintln!(
+                "argosy: expected a user name without a colon, and a password of 1 to 71 bytes"
+            );
+            ExitCode::from(2)
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Both ends of a cache miss that is forwarded to its owner.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use metadata::ids::NodeId;
+use mirror::MirrorError;
+use mirror::cache::{Cache, Peers};
+use proto::mirror::blob_frame::Frame;
+use proto::mirror::mirror_client::MirrorClient;
+use proto::mirror::mirror_server::{Mirror, MirrorServer};
+use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
+use replication::client::Directory;
+use replication::peers::{BlobPeers, Flow};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+use trust::Dialer;
+
+use super::access::Reply;
+
+pub(super) struct MirrorService(Arc<Cache>);
+
+pub(super) fn service(cache: Arc<Cache>) -> MirrorServer<MirrorService> {
+    MirrorServer::new(MirrorService(cache))
+}
+
+fn unknown() -> Status {
+    Status::failed_precondition("this node does not have that upstream")
+}
+
+#[tonic::async_trait]
+impl Mirror for MirrorService {
+    type FetchBlobStream = BoxStream<'static, Result<BlobFrame, Status>>;
+
+    async fn fetch_manifest(&self, request: Request<FetchRequest>) -> Reply<FetchedManifest> {
+        self.0
+            .serve_manifest(request.get_ref())
+            .await
+            .map(Response::new)
+            .ok_or_else(unknown)
+    }
+
+    async fn fetch_blob(&self, request: Request<FetchRequest>) -> Reply<Self::FetchBlobStream> {
+        let frames = self
+            .0
+            .serve_blob(request.get_ref())
+            .await
+            .ok_or_else(unknown)?;
+        Ok(Response::new(frames.map(Ok).boxed()))
+    }
+}
+
+/// The address and credentials that a channel was made for.
+type Made = (String, u64);
+
+pub(crate) struct MirrorPeers {
+    health: Arc<dyn BlobPeers>,
+    directory: Directory,
+    dialer: Dialer,
+    channels: Mutex<HashMap<NodeId, (Made, Channel)>>,
+}
+
+impl MirrorPeers {
+    pub(crate) fn new(
+        health: Arc<dyn BlobPeers>,
+        directory: Directory,
+        dialer: Dialer,
+    ) -> MirrorPeers {
+        MirrorPeers {
+            health,
+            directory,
+            dialer,
+            channels: Mutex::default(),
+        }
+    }
+
+    fn client(&self, node: NodeId) -> Option<MirrorClient<Channel>> {
+        let made = ((self.directory.address)(node)?, self.dialer.edition());
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if channels.get(&node).is_none_or(|(known, _)| *known != made) {
+            let channel = replication::channel(&self.dialer, node, &made.0, Flow::Paced).ok()?;
+            channels.insert(node, (made, channel));
+        }
+        // The owner has applied limits.manifest_max_bytes.
+        Some(
+            MirrorClient::new(channels.get(&node)?.1.clone()).max_decoding_message_size(usize::MAX),
+        )
+    }
+}
+
+#[async_trait::async_trait]
+impl Peers for MirrorPeers {
+    fn reachable(&self) -> Vec<NodeId> {
+        self.health.reachable()
+    }
+
+    async fn manifest(&self, node: NodeId, request: FetchRequest) -> Option<FetchedManifest> {
+        Some(
+            self.client(node)?
+                .fetch_manifest(request)
+                .await
+                .ok()?
+                .into_inner(),
+        )
+    }
+
+    async fn blob(
+        &self,
+        node: NodeId,
+        request: FetchRequest,
+    ) -> Option<BoxStream<'static, BlobFrame>> {
+        let frames = self
+            .client(node)?
+            .fetch_blob(request)
+            .await
+            .ok()?
+            .into_inner();
+        let broken = move |_| BlobFrame {
+            frame: Some(Frame::Failure(
+                MirrorError::Unavailable(format!("lost the connection to node {node}")).into(),
+            )),
+        };
+        Some(
+            frames
+                .map(move |frame| frame.unwrap_or_else(broken))
+                .boxed(),
+        )
+    }
+}

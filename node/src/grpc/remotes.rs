@@ -1,0 +1,76 @@
+//! The gRPC adapter for upstreams and sync rules.
+
+use admin::Remotes;
+use proto::admin as wire;
+use proto::admin::remotes_server::{self, RemotesServer};
+use tonic::Request;
+
+use super::access::{OPERATOR, Reply, changed, reply};
+
+pub(super) struct RemotesService(Remotes);
+
+pub(super) fn service(remotes: Remotes) -> RemotesServer<RemotesService> {
+    RemotesServer::new(RemotesService(remotes))
+}
+
+#[tonic::async_trait]
+impl remotes_server::Remotes for RemotesService {
+    async fn add_upstream(
+        &self,
+        request: Request<wire::AddUpstreamRequest>,
+    ) -> Reply<wire::AccessChange> {
+        changed(self.0.add_upstream(OPERATOR, request.into_inner()).await)
+    }
+
+    async fn remove_upstream(
+        &self,
+        request: Request<wire::RemoteName>,
+    ) -> Reply<wire::AccessChange> {
+        changed(
+            self.0
+                .remove_upstream(OPERATOR, &request.get_ref().name)
+                .await,
+        )
+    }
+
+    async fn list_upstreams(
+        &self,
+        _: Request<wire::ListRemotesRequest>,
+    ) -> Reply<wire::ListUpstreamsReply> {
+        reply(
+            self.0
+                .upstreams(OPERATOR)
+                .await
+                .map(|upstreams| wire::ListUpstreamsReply { upstreams }),
+        )
+    }
+
+    async fn add_sync(&self, request: Request<wire::AddSyncRequest>) -> Reply<wire::AccessChange> {
+        changed(self.0.add_sync(OPERATOR, request.into_inner()).await)
+    }
+
+    async fn remove_sync(&self, request: Request<wire::RemoteName>) -> Reply<wire::AccessChange> {
+        changed(self.0.remove_sync(OPERATOR, &request.get_ref().name).await)
+    }
+
+    async fn run_sync(&self, request: Request<wire::RemoteName>) -> Reply<wire::RunSyncReply> {
+        reply(
+            self.0
+                .run_sync(OPERATOR, &request.get_ref().name)
+                .await
+                .map(|run| wire::RunSyncReply { run }),
+        )
+    }
+
+    async fn list_syncs(
+        &self,
+        _: Request<wire::ListRemotesRequest>,
+    ) -> Reply<wire::ListSyncsReply> {
+        reply(
+            self.0
+                .syncs(OPERATOR)
+                .await
+                .map(|rules| wire::ListSyncsReply { rules }),
+        )
+    }
+}

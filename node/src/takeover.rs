@@ -1,0 +1,151 @@
+//! What must be done before a node serves in place of another registry: the import of its storage, and its webhooks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::{Admin, AdminError, Principal};
+use bucket::{Bucket, BucketError, Store};
+use consensus::RaftNode;
+use metadata::{log, query, resource};
+use mirror::import::Import;
+use proto::admin::AddWebhookRequest;
+use registry::Registry;
+use runtime::Shutdown;
+use tokio::sync::watch;
+
+use crate::assemble::StartupError;
+use crate::config::{Config, WEBHOOK_PREFIX};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const BUCKET_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why the node serves no images yet; `None` once it does.
+pub(crate) type Pending = watch::Receiver<Option<String>>;
+
+pub(crate) struct Takeover<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) raft: &'a Arc<RaftNode>,
+    pub(crate) registry: &'a Arc<Registry>,
+    pub(crate) admin: &'a Admin,
+    pub(crate) bucket: Option<&'a (Store, Arc<Bucket>)>,
+}
+
+impl Takeover<'_> {
+    pub(crate) fn start(self, work: &Shutdown) -> Result<Pending, StartupError> {
+        let (import, webhooks) = (self.import()?, self.config.raw.notifications.webhooks()?);
+        let (raft, admin, bucket) = (
+            self.raft.clone(),
+            self.admin.clone(),
+            self.bucket.map(|(_, bucket)| bucket.clone()),
+        );
+        let is_empty = log::read(&*raft, query::stats).is_ok_and(|stats| stats.repositories == 0);
+        // An empty registry in front of a full bucket would look like lost data, and an import must not fill the disk.
+        let bucket = bucket.filter(|bucket| !bucket.is_in_use() && (is_empty || import.is_some()));
+        let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
+        let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
+        let lacks_bucket = self.bucket.is_none();
+        let prepare = async move {
+            if let Some(bucket) = bucket {
+                await_bucket(&bucket, import.is_some(), &pending).await;
+            }
+            if let Some(import) = import {
+                import.run(&pending).await;
+            }
+            loop {
+                match set_webhooks(&raft, &admin, &webhooks).await {
+                    Err(AdminError::Unavailable(_) | AdminError::Conflict) => {
+                        tokio::time::sleep(RETRY_INTERVAL).await
+                    }
+                    Err(error) => {
+                        break tracing::error!(%error, "failed to set up notifications.endpoints");
+                    }
+                    Ok(()) => break,
+                }
+            }
+            pending.send_replace(None);
+            if lacks_bucket {
+                await_misconfiguration(&raft, &pending).await;
+            }
+        };
+        drop(work.spawn(
+            "take over",
+            work.token().run_until_cancelled_owned(Box::pin(prepare)),
+        ));
+        Ok(receiver)
+    }
+
+    fn import(&self) -> Result<Option<Import>, StartupError> {
+        let (from, log, registry) = (
+            &self.config.raw.storage.import_from,
+            self.raft.clone(),
+            self.registry.clone(),
+        );
+        let import = match self.bucket {
+            _ if from.is_empty() => None,
+            Some((store, _)) if from == "bucket" => Some(Import::new(
+                log,
+                registry,
+                store.contents(),
+                self.config.raw.bucket.url.clone(),
+            )),
+            _ => Import::of_directory(log, registry, from)?,
+        };
+        Ok(import.filter(|import| !import.is_done().unwrap_or(false)))
+    }
+}
+
+/// A node without `[bucket]` would promise blobs that it cannot read.
+async fn await_misconfiguration(raft: &RaftNode, pending: &watch::Sender<Option<String>>) {
+    while !matches!(log::read(raft, bucket::in_use), Ok(Some(_))) {
+        tokio::time::sleep(4 * BUCKET_INTERVAL).await;
+    }
+    let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
+    tracing::error!("{reason}");
+    pending.send_replace(Some(reason.to_owned()));
+}
+
+async fn await_bucket(
+    bucket: &Bucket,
+    until_in_use: bool,
+    pending: &watch::Sender<Option<String>>,
+) {
+    while !bucket.is_in_use() {
+        // The store's own errors may name hosts and keys, and the log has them.
+        let reason = match bucket.verify().await {
+            Ok(()) if !until_in_use => return,
+            Ok(()) | Err(BucketError::Log(_)) => {
+                "waiting for every node to reach the bucket".to_owned()
+            }
+            Err(error @ BucketError::Foreign(_)) => error.to_string(),
+            Err(_) => "the bucket cannot be reached; see the node's log".to_owned(),
+        };
+        pending.send_replace(Some(reason));
+        tokio::time::sleep(BUCKET_INTERVAL).await;
+    }
+}
+
+async fn set_webhooks(
+    raft: &RaftNode,
+    admin: &Admin,
+    wanted: &[AddWebhookRequest],
+) -> admin::Result<()> {
+    for request in wanted {
+        admin.add_webhook(&Principal::Operator, request).await?;
+    }
+    let (existing, nodes) = log::read(raft, |view| {
+        Ok((
+            resource::list::<webhook::Webhooks>(view, WEBHOOK_PREFIX, None, usize::MAX)?,
+            query::nodes(view)?,
+        ))
+    })?;
+    // In a cluster, a node without any says nothing about the others'.
+    for stale in existing.iter().filter(|one| {
+        (nodes.len() == 1 || !wanted.is_empty())
+            && wanted.iter().all(|request| request.name != one.name)
+    }) {
+        admin
+            .remove_webhook(&Principal::Operator, &stale.name)
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! The import table: which package may depend on what.
+
+/// What one package may import.
+pub(crate) struct Room {
+    pub(crate) package: &'static str,
+    /// Packages of the workspace.
+    pub(crate) floors_below: &'static [&'static str],
+    /// Libraries, where the whole list is fixed. Elsewhere [`HOMES`] says what is forbidden.
+    pub(crate) libraries: Option<&'static [&'static str]>,
+    /// May use the generated gRPC code of `proto`, and with it the network.
+    pub(crate) grpc: bool,
+}
+
+const fn room(package: &'static str, floors_below: &'static [&'static str]) -> Room {
+    Room {
+        package,
+        floors_below,
+        libraries: None,
+        grpc: false,
+    }
+}
+
+/// Lowest floor first. A package that is not here does not pass: a new one needs a decision.
+pub(crate) const ROOMS: &[Room] = &[
+    Room {
+        libraries: Some(&[
+            "bytes",
+            "prost",
+            "serde",
+            "utoipa",
+            "tonic",
+            "tonic-prost",
+            "protox",
+            "tonic-prost-build",
+        ]),
+        ..room("proto", &[])
+    },
+    Room {
+        libraries: Some(&["base64", "hmac", "serde", "serde_json", "sha2", "thiserror"]),
+        ..room("oci", &[])
+    },
+    Room {
+        libraries: Some(&[
+            "opentelemetry",
+            "opentelemetry_sdk",
+            "prometheus",
+            "rand",
+            "tokio",
+            "tokio-util",
+            "tracing",
+        ]),
+        ..room("runtime", &[])
+    },
+    Room {
+        libraries: Some(&["async-trait", "bytes", "prost", "sha2", "thiserror"]),
+        ..room("metadata", &["oci", "proto"])
+    },
+    Room {
+        libraries: Some(&[
+            "aws-lc-rs",
+            "base64",
+            "hmac",
+            "hyper-util",
+            "rand",
+            "rcgen",
+            "reqwest",
+            "rustls-native-certs",
+            "rustls-pki-types",
+            "rustls-webpki",
+            "sha2",
+            "tempfile",
+            "thiserror",
+            "tokio",
+            "tokio-rustls",
+            "tonic",
+            "webpki-root-certs",
+            "x509-parser",
+        ]),
+        ..room("trust", &[])
+    },
+    room("storage", &["oci", "metadata", "runtime"]),
+    Room {
+        grpc: true,
+        ..room(
+            "consensus",
+            &["oci", "metadata", "storage", "runtime", "trust", "proto"],
+        )
+    },
+    Room {
+        grpc: true,
+        ..room(
+            "replication",
+            &["oci", "metadata", "storage", "runtime", "trust", "proto"],
+        )
+    },
+    room(
+        "registry",
+        &["oci", "metadata", "storage", "replication", "runtime"],
+    ),
+    room("access", &["oci", "metadata", "runtime", "trust", "proto"]),
+    room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
+    room(
+        "webhook",
+        &["oci", "metadata", "runtime", "trust", "proto", "access"],
+    ),
+    room(
+        "mirror",
+        &[
+            "oci", "metadata", "runtime", "trust", "proto", "registry", "access",
+        ],
+    ),
+    room(
+        "bucket",
+        &[
+            "oci",
+            "metadata",
+            "runtime",
+            "trust",
+            "proto",
+            "storage",
+            "replication",
+        ],
+    ),
+    room("airgap", &["oci", "trust"]),
+    room(
+        "admin",
+        &[
+            "oci", "metadata", "runtime", "trust", "proto", "storage", "registry", "access",
+            "airgap", "webhook", "mirror",
+        ],
+    ),
+    room("archive", &["oci", "trust", "airgap"]),
+    Room {
+        grpc: true,
+        ..room("node", &ALL_OF_THE_NODE)
+    },
+    Room {
+        grpc: true,
+        ..room("cli", &["oci", "trust", "proto", "airgap", "archive"])
+    },
+    Room {
+        grpc: true,
+        ..room("tests", &ALL)
+    },
+    Room {
+        grpc: true,
+        ..room("container-tests", &ALL)
+    },
+    room("fuzz-tests", &ALL),
+    // An abstraction of the protocols: it shares no code with what it judges.
+    room("model-tests", &[]),
+];
+
+const ALL_OF_THE_NODE: [&str; 16] = [
+    "bucket",
+    "webhook",
+    "airgap",
+    "oci",
+    "runtime",
+    "trust",
+    "proto",
+    "metadata",
+    "storage",
+    "consensus",
+    "replication",
+    "registry",
+    "access",
+    "tls",
+    "admin",
+    "mirror",
+];
+const ALL: [&str; 17] = [
+    "airgap",
+    "archive",
+    "oci",
+    "runtime",
+    "trust",
+    "proto",
+    "metadata",
+    "storage",
+    "consensus",
+    "replication",
+    "registry",
+    "access",
+    "tls",
+    "admin",
+    "mirror",
+    "node",
+    "cli",
+];
+
+/// Packages that are nothing but tests: any library may be used there, and unfinished work is no product.
+pub(crate) const TEST_PACKAGES: [&str; 4] =
+    ["tests", "container-tests", "fuzz-tests", "model-tests"];
+
+/// Libraries that live in few rooms, so that replacing one changes few crates.
+pub(crate) const HOMES: &[(&str, &[&str])] = &[
+    ("openraft", &["consensus"]),
+    ("rocksdb", &["storage"]),
+    ("librocksdb-sys", &[]),
+    (
+        "tonic",
+        &["proto", "trust", "consensus", "replication", "node", "cli"],
+    ),
+    ("rcgen", &["trust", "tls"]),
+    ("rustls-webpki", &["trust"]),
+    ("tokio-rustls", &["trust", "tls"]),
+    ("tonic-prost", &["proto"]),
+    ("axum", &["node"]),
+    (
+        "hyper",
+        &["node", "consensus", "replication", "mirror", "cli"],
+    ),
+    (
+        "http",
+        &["node", "consensus", "replication", "bucket", "cli"],
+    ),
+    ("reqwest", &["mirror", "access", "trust", "webhook", "node"]),
+    ("object_store", &["cli", "bucket", "mirror"]),
+    ("clap", &["node", "cli"]),
+    ("toml", &["node", "cli"]),
+    ("anyhow", &["node", "cli"]),
+    ("tracing-subscriber", &["node"]),
+];
