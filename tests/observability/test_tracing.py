@@ -1,6 +1,7 @@
 """OTLP export into rotel, a real collector, which forwards to the test."""
 
 import contextlib
+import gzip
 import importlib.util
 import json
 import random
@@ -28,9 +29,7 @@ def collector(directory):
     with receiver() as sink:
         command = [ROTEL, "start", f"--otlp-grpc-endpoint=127.0.0.1:{grpc}", f"--otlp-http-endpoint=127.0.0.1:{http}"]
         command += [f"--otlp-exporter-endpoint={sink.url}", "--otlp-exporter-protocol=http"]
-        with daemon(
-            directory / "rotel.log", ("127.0.0.1", http), *command, "--otlp-exporter-compression=none"
-        ) as rotel:
+        with daemon(directory / "rotel.log", ("127.0.0.1", http), *command) as rotel:
             yield sink, f"http://127.0.0.1:{grpc}", f"http://127.0.0.1:{http}"
             rotel.kill()
 
@@ -45,7 +44,7 @@ def received(sink, signal):
         ({one.key: one.value.string_value for one in group.resource.attributes}, item)
         for post in sink.accepted()
         if post.path == f"/v1/{signal}"
-        for group in getattr(request.FromString(post.body), f"resource_{name}")
+        for group in getattr(request.FromString(gzip.decompress(post.body)), f"resource_{name}")
         for scope in getattr(group, f"scope_{name}")
         for item in getattr(scope, name)
     ]

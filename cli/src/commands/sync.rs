@@ -289,6 +289,9 @@ fn row(one: &SyncStatus) -> [String; 6] {
             .reduce(|all, one| format!("{all}, {one}"))
             .unwrap_or_else(|| "manual".to_owned()),
         match &progress.current {
+            _ if one.progress.is_none() => {
+                "paused since the restore; `sync run` resumes it".to_owned()
+            }
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),
             Some(run) => format!("at {}; {}", run.repository, counts(run)),
             None if progress.requested > progress.finished => "starting".to_owned(),

@@ -14,7 +14,7 @@ use mirror::sync::{self, Progress, Rules};
 use mirror::{MirrorError, normalize_endpoint};
 use prost::Message as _;
 use proto::admin::{AddSyncRequest, AddUpstreamRequest, SyncStatus, UpstreamStatus};
-use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress};
+use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule};
 
 use crate::change::Plan;
 use crate::{Admin, AdminError, Change, Principal, Result};
@@ -37,6 +37,24 @@ impl From<MirrorError> for AdminError {
             Invalid(error.to_string()).into()
         }
     }
+}
+
+/// The progress of a rule that is new or has changed.
+pub(crate) fn fresh_progress(
+    view: &dyn MetadataView,
+    name: &str,
+    rule: &SyncRule,
+) -> Result<SyncProgress> {
+    let before = resource::get::<Progress>(view, name)?
+        .map(|stored| stored.body)
+        .unwrap_or_default();
+    Ok(SyncProgress {
+        requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
+        event_cursor: event::chain(view)?.last,
+        current: None,
+        error: String::new(),
+        ..before
+    })
 }
 
 /// The command that adds or replaces a resource.
@@ -214,16 +232,7 @@ impl Remotes {
         }
         self.admin
             .change(principal, |view| {
-                let before = resource::get::<Progress>(view, name)?
-                    .map(|stored| stored.body)
-                    .unwrap_or_default();
-                let progress = SyncProgress {
-                    requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
-                    event_cursor: event::chain(view)?.last,
-                    current: None,
-                    error: String::new(),
-                    ..before
-                };
+                let progress = fresh_progress(view, name, &rule)?;
                 Ok(Plan {
                     last: Some(put::<Rules>(view, name, rule, request.replace)?),
                     ..vec![secret, resource::put::<Progress>(name, progress, None)?].into()
@@ -256,17 +265,24 @@ impl Remotes {
     pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
         let name = Name::account(name)?;
         loop {
-            let stored = self
-                .admin
-                .read(principal, |view| {
-                    Ok(resource::get::<Progress>(view, name.as_str())?)
+            let read = self.admin.read(principal, |view| {
+                let rule = resource::get::<Rules>(view, name.as_str())?
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                Ok(match resource::get::<Progress>(view, name.as_str())? {
+                    Some(stored) => (stored.body, stored.revision),
+                    None => (
+                        SyncProgress {
+                            requested: 0,
+                            ..fresh_progress(view, &rule.name, &rule.body)?
+                        },
+                        ABSENT,
+                    ),
                 })
-                .await?;
-            let mut stored =
-                stored.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
-            stored.body.requested += 1;
-            let run = stored.body.requested;
-            let put = resource::put::<Progress>(name.as_str(), stored.body, Some(stored.revision))?;
+            });
+            let (mut progress, revision) = read.await?;
+            progress.requested += 1;
+            let run = progress.requested;
+            let put = resource::put::<Progress>(name.as_str(), progress, Some(revision))?;
             match self.admin.propose(put, principal.name()).await {
                 // The worker saved its progress meanwhile.
                 Err(AdminError::Conflict) => {}

@@ -59,11 +59,12 @@ fn waiting(
     view: &dyn MetadataView,
     bucket: &BucketInUse,
 ) -> std::result::Result<Vec<u64>, ViewError> {
-    let mut waiting = Vec::new();
+    // Once it is in use, its address may change.
+    let (mut waiting, is_in_use) = (Vec::new(), in_use(view)?.is_some());
     for node in query::nodes(view)? {
-        if resource::get::<Reached>(view, &node.node.to_string())?
-            .is_none_or(|reached| reached.body != *bucket)
-        {
+        if resource::get::<Reached>(view, &node.node.to_string())?.is_none_or(|reached| {
+            reached.body.owner != bucket.owner || (!is_in_use && reached.body.url != bucket.url)
+        }) {
             waiting.push(node.node.0);
         }
     }

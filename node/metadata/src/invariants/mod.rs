@@ -25,8 +25,8 @@ use crate::record::{
     BlobGroupRecord, ClusterRecord, GcRecord, NodeRecord, RepositoryRecord, RepositoryStateRecord,
     RevisionRecord, TimeRecord, TotalsRecord,
 };
+use crate::scan;
 use crate::view::{MetadataView, ViewError};
-use crate::{resource, scan};
 
 /// A law that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -205,10 +205,11 @@ impl Checker<'_> {
     }
 
     fn resources_and_events(&mut self) -> Result<(), ViewError> {
-        let newest = resource::revision(self.view)?.0;
+        // Not the revision of all resources: bookkeeping leaves that as it is.
+        let newest = self.view.applied().0;
         self.each_record::<Resource>(Table::Resource, |checker, key, _, record| {
             let holds = record.created <= record.revision && record.revision <= newest;
-            checker.expect(holds, "no resource is newer than the last change", key);
+            checker.expect(holds, "no resource is newer than the state", key);
             Ok(())
         })?;
         if let Some(ChainFault::Missing(at) | ChainFault::Altered(at)) = event::verify(self.view)? {

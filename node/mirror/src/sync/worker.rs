@@ -91,7 +91,7 @@ impl Worker {
         }
     }
 
-    /// `None` while the rule is being removed.
+    /// `None` while the rule is paused or being removed.
     fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
         self.local
             .look(|view| resource::get::<Progress>(view, &self.name))
