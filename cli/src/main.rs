@@ -32,8 +32,8 @@ use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
     audit, backup, bucket, certs, check, events, gc, health, help, init, leader, manifest, member,
-    placement, rebalance, recover, repair, repo, scrub, snapshot, status, sync, tag, upstream,
-    webhook,
+    placement, policy, rebalance, recover, repair, repo, scrub, snapshot, status, sync, tag,
+    upstream, webhook,
 };
 use output::Format;
 
@@ -100,6 +100,8 @@ enum Command {
     /// Send events to HTTP endpoints.
     #[command(subcommand)]
     Webhook(webhook::Command),
+    #[command(flatten)]
+    Policy(policy::Command),
     /// Cache other registries, such as Docker Hub.
     #[command(subcommand)]
     Upstream(upstream::Command),
@@ -194,6 +196,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Gc(command) => gc::run(&nodes()?, output, command).await,
         Command::Events(events) => events::run(&nodes()?, output, events).await,
         Command::Webhook(command) => webhook::run(&nodes()?, output, command).await,
+        Command::Policy(command) => policy::run(&nodes()?, output, command).await,
         Command::Upstream(command) => upstream::run(&nodes()?, output, command).await,
         Command::Sync(command) => sync::run(&nodes()?, output, command).await,
         Command::Repo(command) => repo::run(&nodes()?, output, command).await,

@@ -91,10 +91,17 @@ pub(crate) fn services(
         cluster: Cluster::new(Arc::new(nodes.clone())),
         gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
         snapshots: Snapshots::new(admin.clone(), registry.clone()),
+        governance: admin::Governance::new(
+            admin.clone(),
+            registry.clone(),
+            parts.remotes.cache.clone(),
+            parts.remotes.policies.clone(),
+        ),
     };
     let services = Services {
         administration: admin.clone(),
         catalog: web.catalog.clone(),
+        governance: web.governance.clone(),
         snapshots: web.snapshots.clone(),
         remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
         cache: parts.remotes.cache.clone(),
@@ -127,7 +134,7 @@ pub(crate) fn serve_http(
         clients,
         gate,
     );
-    front.attach(parts.remotes.cache.clone(), parts.remotes.pending.clone());
+    front.attach(parts.remotes);
     let https = security.tls.clone().map(|tls| Https {
         plain: front.clone().plain_router(tls.clone()),
         tls,

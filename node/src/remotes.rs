@@ -1,10 +1,11 @@
-//! Assembles what deals with other registries: the pull-through cache, sync rules and the takeover.
+//! Assembles the services above the registry: the pull-through cache, sync rules, policies and the takeover.
 
 use std::sync::Arc;
 
 use consensus::RaftNode;
-use mirror::Connector;
 use mirror::cache::{Cache, Parts};
+use mirror::{Connector, Local};
+use policy::Policies;
 use runtime::Shutdown;
 use trust::Dialer;
 
@@ -17,6 +18,7 @@ use crate::takeover::{Pending, Takeover};
 
 pub(crate) struct Remotes {
     pub(crate) cache: Arc<Cache>,
+    pub(crate) policies: Arc<Policies>,
     pub(crate) pending: Pending,
 }
 
@@ -48,6 +50,17 @@ pub(crate) fn start(
     };
     let cache = Cache::start(parts, work);
     mirror::sync::start(raft.clone(), registry.clone(), cache.clone(), work);
+    let local = Local {
+        log: raft.clone(),
+        registry: registry.clone(),
+        subject: String::new(),
+    };
+    let policies = Policies::start(
+        local,
+        cache.clone(),
+        crate::config::policy::options(raw)?,
+        work,
+    );
     let takeover = Takeover {
         config,
         raft,
@@ -57,6 +70,7 @@ pub(crate) fn start(
     };
     Ok(Remotes {
         cache,
+        policies,
         pending: takeover.start(work)?,
     })
 }

@@ -121,12 +121,18 @@ pub(crate) const ROOMS: &[Room] = &[
             "replication",
         ],
     ),
+    room(
+        "policy",
+        &[
+            "oci", "metadata", "runtime", "trust", "proto", "registry", "mirror",
+        ],
+    ),
     room("airgap", &["oci", "trust"]),
     room(
         "admin",
         &[
             "oci", "metadata", "runtime", "trust", "proto", "storage", "registry", "access",
-            "airgap", "webhook", "mirror",
+            "airgap", "webhook", "mirror", "policy",
         ],
     ),
     room("archive", &["oci", "trust", "airgap"]),
@@ -151,7 +157,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 16] = [
+const ALL_OF_THE_NODE: [&str; 17] = [
+    "policy",
     "bucket",
     "webhook",
     "airgap",
@@ -218,7 +225,7 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ("reqwest", &["mirror", "access", "trust", "webhook", "node"]),
     ("object_store", &["cli", "bucket", "mirror"]),
     ("clap", &["node", "cli"]),
-    ("toml", &["node", "cli"]),
+    ("toml", &["node", "cli", "admin"]),
     ("anyhow", &["node", "cli"]),
     ("tracing-subscriber", &["node"]),
 ];

@@ -151,7 +151,36 @@ def test_an_administrator_runs_the_registry(page, secured):
     expect(page.locator("tbody tr")).to_have_text([re.compile(r"user:root\s+gc.run")])
 
 
+def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
+    node = secured.nodes[0]
+    root = caller(basic("root"), node)
+    old = artifacts.image(root, "ruled/app", "old")["digest"]
+    artifacts.image(root, "ruled/app", "live")
+    Api(node, basic("root")).call(
+        "POST", "releases", {"name": "r1", "tag": [{"source": "ruled/app:old", "target": "ruled/app:live"}]}
+    )
+    page.goto(f"{node.url}/ui/releases")
+    log_in(page, "root")
+    page.get_by_role("button", name="Roll back").click()
+    page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
+    expect(page.get_by_role("status")).to_contain_text("Rolled back r1")
+    assert root.manifest("ruled/app", "live").header("Docker-Content-Digest") != old
+
+    page.get_by_role("link", name="Policies").click()
+    page.get_by_role("link", name="Retention").click()
+    submit(page, "Save rule", Repositories="ruled/*", Pushed_within="soon")
+    expect(page.get_by_role("status")).to_contain_text("expected a duration")
+    submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="1")
+    page.get_by_role("link", name="Dry run").click()
+    expect(page.get_by_role("row", name="ruled/app:old")).to_contain_text("delete")
+    page.get_by_role("link", name="Scans").click()
+    submit(page, "Save rule", Repositories="ruled/*", Block_from="high")
+    page.goto(f"{node.url}/ui/repositories/ruled/app/-/images/live")
+    expect(page.get_by_text("Pulls are refused")).to_contain_text("has not been scanned")
+
+
 PAGES = ["", "cluster", "gc?dry_run=true", "audit", "webhooks", "snapshots", "account", "access/grants"]
+PAGES += ["releases", "vulnerabilities?q=CVE-1", "policies/retention?dry_run=true", "policies/signature"]
 PAGES += [f"repositories/team/app{tail}" for tail in ("", "/-/images/v1", "/-/tags/v1", "/-/deleted")]
 
 

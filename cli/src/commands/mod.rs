@@ -16,6 +16,7 @@ pub(crate) mod leader;
 pub(crate) mod manifest;
 pub(crate) mod member;
 pub(crate) mod placement;
+pub(crate) mod policy;
 pub(crate) mod rebalance;
 pub(crate) mod recover;
 mod remote;

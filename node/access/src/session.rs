@@ -106,6 +106,14 @@ impl Session {
         self.require_scope(|scope| scope.covers(repository, role))
     }
 
+    /// Whether the caller has `role` on `repository`, whatever their token covers. Of a token server's caller only the token is known.
+    pub fn is_granted(&self, repository: &RepositoryName, role: Role) -> bool {
+        match &self.permissions {
+            Some(held) => held.role(repository) >= Some(role),
+            None => self.require(repository, role).is_ok(),
+        }
+    }
+
     /// Whether the caller has `role` on every repository. No bearer token does.
     pub fn has_global(&self, role: Role) -> bool {
         let held = self

@@ -118,7 +118,7 @@ impl Admin {
                 current: resource::ABSENT,
             }) if is_delete => Ok(outcome.index),
             Response::Rejected(Rejection::StaleResource { .. }) => Err(AdminError::Conflict),
-            Response::Rejected(rejection) => Err(AdminError::Precondition(rejection.to_string())),
+            Response::Rejected(rejection) => Err(rejection.into()),
             _ => Ok(outcome.index),
         }
     }

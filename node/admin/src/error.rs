@@ -91,6 +91,7 @@ impl From<RegistryError> for AdminError {
         let message = error.to_string();
         match error {
             RegistryError::DigestInvalid => AdminError::Corrupt(message),
+            RegistryError::Denied(_) => AdminError::Forbidden(message),
             RegistryError::NoSpace => {
                 AdminError::NoSpace("the cluster's disks are full".to_owned())
             }
@@ -104,6 +105,19 @@ impl From<RegistryError> for AdminError {
             | RegistryError::UploadUnknown
             | RegistryError::BodyInterrupted => AdminError::Unavailable(message),
             RegistryError::Internal(_) => AdminError::Internal(message),
+            _ => AdminError::Precondition(message),
+        }
+    }
+}
+
+impl From<Rejection> for AdminError {
+    fn from(rejection: Rejection) -> AdminError {
+        let message = registry::error::describe(&rejection);
+        match rejection {
+            Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => {
+                AdminError::Forbidden(message)
+            }
+            Rejection::LoginRequired => AdminError::LoginRequired,
             _ => AdminError::Precondition(message),
         }
     }

@@ -1,10 +1,11 @@
 //! Upstreams of the pull-through cache, and sync rules.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use access::Name;
 use access::vault::Vault;
-use metadata::command::Command;
+use metadata::command::{Command, PutResource};
 use metadata::event;
 use metadata::query::browse;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
@@ -31,20 +32,16 @@ pub struct Remotes {
 
 impl From<MirrorError> for AdminError {
     fn from(error: MirrorError) -> AdminError {
-        if error.is_retryable() {
-            AdminError::Unavailable(error.to_string())
-        } else {
-            Invalid(error.to_string()).into()
+        match error {
+            MirrorError::NotFound(what) => AdminError::NotFound(what),
+            error if error.is_retryable() => AdminError::Unavailable(error.to_string()),
+            error => Invalid(error.to_string()).into(),
         }
     }
 }
 
 /// The progress of a rule that is new or has changed.
-pub(crate) fn fresh_progress(
-    view: &dyn MetadataView,
-    name: &str,
-    rule: &SyncRule,
-) -> Result<SyncProgress> {
+fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Result<SyncProgress> {
     let before = resource::get::<Progress>(view, name)?
         .map(|stored| stored.body)
         .unwrap_or_default();
@@ -55,6 +52,76 @@ pub(crate) fn fresh_progress(
         error: String::new(),
         ..before
     })
+}
+
+/// Holds the upstreams and sync rules of a document to the checks of their own commands, and adds the rules' progress.
+pub(crate) fn complete(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    puts: &mut Vec<PutResource>,
+) -> Result<()> {
+    let (upstreams, rules) = (after::<Upstreams>(view, puts)?, after::<Rules>(view, puts)?);
+    let configured = cache.configured();
+    let all = upstreams
+        .values()
+        .chain(configured.map(|(_, upstream)| upstream));
+    let has_two_defaults = all.filter(|upstream| upstream.is_default).count() > 1;
+    for PutResource { kind, name, .. } in puts.clone() {
+        let (endpoint, secret) = if let Some(rule) =
+            rules.get(&name).filter(|_| kind == Rules::NAME)
+        {
+            puts.push(resource::put_command::<Progress>(
+                &name,
+                fresh_progress(view, &name, rule)?,
+                None,
+            )?);
+            (&rule.endpoint, sync::secret_name(&name))
+        } else if let Some(upstream) = upstreams.get(&name).filter(|_| kind == Upstreams::NAME) {
+            if configured.is_some_and(|(taken, _)| taken == name) {
+                return Err(Invalid(format!(
+                    "the upstream {name} is set in the node's configuration"
+                ))
+                .into());
+            } else if upstream.is_default && has_two_defaults {
+                return Err(
+                    Invalid(format!("the upstream {name} would be a second default")).into(),
+                );
+            }
+            (&upstream.endpoint, cache::secret_name(&name))
+        } else {
+            continue;
+        };
+        let checked = cache
+            .connector()
+            .check_stored(&endpoint.clone().unwrap_or_default(), &secret);
+        checked.map_err(|error| Invalid(format!("the {kind} {name}: {error}")))?;
+    }
+    Ok(())
+}
+
+/// All resources of a kind once `puts` are applied.
+fn after<K: Kind>(
+    view: &dyn MetadataView,
+    puts: &[PutResource],
+) -> Result<BTreeMap<String, K::Body>> {
+    let stored = resource::list::<K>(view, "", None, usize::MAX)?
+        .into_iter()
+        .map(|one| (one.name, one.body));
+    let new = puts.iter().filter(|put| put.kind == K::NAME).map(|put| {
+        (
+            put.name.clone(),
+            K::Body::decode(put.body.clone()).unwrap_or_default(),
+        )
+    });
+    Some(BTreeMap::from_iter(stored.chain(new)))
+        .filter(|all| all.len() <= REMOTES_MAX)
+        .ok_or_else(|| too_many(K::NAME))
+}
+
+fn too_many(kind: &str) -> AdminError {
+    AdminError::Precondition(format!(
+        "a cluster has at most {REMOTES_MAX} of the kind {kind}"
+    ))
 }
 
 /// The command that adds or replaces a resource.
@@ -70,10 +137,7 @@ fn put<K: Kind>(
     } else if existing.is_none()
         && resource::list::<K>(view, "", None, REMOTES_MAX)?.len() == REMOTES_MAX
     {
-        return Err(AdminError::Precondition(format!(
-            "a cluster has at most {REMOTES_MAX} of the kind {}",
-            K::NAME
-        )));
+        return Err(too_many(K::NAME));
     }
     Ok(resource::put::<K>(
         name,

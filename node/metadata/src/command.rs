@@ -13,6 +13,7 @@ use crate::profile::NodeProfile;
 mod gc;
 mod join;
 mod placement;
+mod policy;
 mod publish;
 mod resource;
 
@@ -24,6 +25,7 @@ pub use join::RedeemToken;
 pub use placement::{
     AddPlacements, DropPlacement, Placement, RecountLinks, ReportLost, SetPlacementRules,
 };
+pub use policy::{ChangeResources, ExpireTags};
 pub use publish::{Publish, TagUpdate, TagUpdates};
 pub use resource::{DeleteResource, PutResource, RecordEvent};
 
@@ -104,6 +106,12 @@ pub enum Command {
     StageBlob(CommitBlob),
     /// Makes many manifests and tags visible at once.
     Publish(Publish),
+    /// Writes and deletes many resources at once.
+    ChangeResources(ChangeResources),
+    /// One bounded step of counting for the quota with this ID, or of forgetting it.
+    CountQuota(String),
+    /// Deletes tags that retention does not keep.
+    ExpireTags(ExpireTags),
 }
 
 /// Fixes what is true for the life of a cluster. Accepted once.

@@ -43,6 +43,9 @@ impl Command {
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::DeleteResource(_)
             | Command::RecordEvent(_)
+            | Command::ChangeResources(_)
+            | Command::CountQuota(_)
+            | Command::ExpireTags(_)
             | Command::StageBlob(_)
             | Command::Publish(_) => RESOURCES_LEVEL,
             Command::InitializeCluster(_)

@@ -12,6 +12,7 @@
 //! | where copies belong | [`placement`], [`pattern`] |
 //! | what members of several versions may use | [`feature_level`] |
 //! | users, grants and other settings; the audit log | [`resource`], [`event`] |
+//! | immutable tags, quotas and other rules by repository | [`policy`] |
 //! | commands at work | [`apply`] |
 //! | questions services ask | [`query`] |
 //! | bytes on disk and on the wire | [`codec`] |
@@ -43,6 +44,7 @@ pub mod log;
 pub mod memory;
 pub mod pattern;
 pub mod placement;
+pub mod policy;
 pub mod profile;
 pub mod query;
 pub mod record;

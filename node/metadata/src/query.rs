@@ -26,7 +26,10 @@ mod lists;
 mod loss;
 mod placement;
 
-pub use content::{is_linked_by, manifest_digests, references, tags_with_prefix};
+pub use content::{
+    deleted_children, is_linked_by, manifest_digests, references, referencing, tags_with_prefix,
+    was_purged,
+};
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,
     blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on,

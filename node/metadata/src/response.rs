@@ -218,6 +218,28 @@ pub enum Rejection {
     /// The push would move a tag, and the pusher may only create tags.
     #[error("tag {0} exists and may not be overwritten")]
     OverwriteDenied(Tag),
+    /// It would move or delete an immutable tag, or what such a tag needs.
+    #[error("the tag {tag} is immutable by the rule '{rule}'")]
+    Immutable {
+        /// The tag.
+        tag: Tag,
+        /// Its repository pattern and tag pattern.
+        rule: String,
+    },
+    /// It would take a repository over a quota.
+    #[error(
+        "the quota of {rule} is exceeded: {used_bytes} of {limit_bytes} bytes are used, and this needs {needed_bytes} more"
+    )]
+    QuotaExceeded {
+        /// Its repository pattern.
+        rule: String,
+        /// Before the command.
+        used_bytes: u64,
+        /// The quota.
+        limit_bytes: u64,
+        /// Of the blobs that the quota has not counted.
+        needed_bytes: u64,
+    },
 }
 
 /// A response and the log index that decided it: the revision clients see.

@@ -45,7 +45,7 @@ impl MirrorError {
 }
 
 /// Turns "does not exist" into `None`.
-pub(crate) fn optional<T>(outcome: crate::Result<T>) -> crate::Result<Option<T>> {
+pub fn optional<T>(outcome: crate::Result<T>) -> crate::Result<Option<T>> {
     match outcome {
         Err(MirrorError::NotFound(_)) => Ok(None),
         outcome => outcome.map(Some),
@@ -85,6 +85,7 @@ impl From<RegistryError> for MirrorError {
             | E::ManifestTooLarge { .. }
             | E::ReferencesUnknown(_)
             | E::ReferenceSizeInvalid { .. } => MirrorError::Invalid(error.to_string()),
+            E::Denied(reason) => MirrorError::Denied(reason),
             E::Internal(reason) => {
                 tracing::error!(reason, "failed to use the registry");
                 MirrorError::unavailable("internal error")

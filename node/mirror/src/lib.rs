@@ -15,9 +15,10 @@ mod remote;
 mod store;
 pub mod sync;
 
-pub use error::MirrorError;
+pub use error::{MirrorError, optional};
+pub use local::Local;
 pub use remote::{Connector, normalize_endpoint};
-pub use store::{ByteStream, Document};
+pub use store::{ByteStream, Destination, Document, Source};
 
 /// The outcome of an operation.
 pub type Result<T> = std::result::Result<T, MirrorError>;

@@ -20,16 +20,20 @@ use crate::{MirrorError, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// This cluster, as its own background tasks use it.
 #[derive(Clone)]
-pub(crate) struct Local {
-    pub(crate) log: Arc<dyn MetadataLog>,
-    pub(crate) registry: Arc<Registry>,
+pub struct Local {
+    /// The state.
+    pub log: Arc<dyn MetadataLog>,
+    /// The content.
+    pub registry: Arc<Registry>,
     /// Who writes, for the audit log.
-    pub(crate) subject: String,
+    pub subject: String,
 }
 
 impl Local {
-    pub(crate) fn acting_as(&self, subject: String) -> Local {
+    /// The same, writing under another name.
+    pub fn acting_as(&self, subject: String) -> Local {
         Local {
             subject,
             ..self.clone()
@@ -43,7 +47,8 @@ impl Local {
         }
     }
 
-    pub(crate) fn look<T>(
+    /// Reads what this node has applied.
+    pub fn look<T>(
         &self,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
     ) -> Result<T> {
@@ -51,7 +56,7 @@ impl Local {
     }
 
     /// For reads that grow with the state.
-    pub(crate) async fn scan<T: Send + 'static>(
+    pub async fn scan<T: Send + 'static>(
         &self,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError> + Send + 'static,
     ) -> Result<T> {
@@ -61,12 +66,13 @@ impl Local {
             .map_err(MirrorError::unavailable)?
     }
 
-    pub(crate) async fn barrier(&self) -> Result<LogIndex> {
+    /// Makes the reads after it linearizable.
+    pub async fn barrier(&self) -> Result<LogIndex> {
         Ok(self.log.barrier(Instant::now() + TIMEOUT).await?)
     }
 
     /// The inner result is the state machine's decision.
-    pub(crate) async fn propose(
+    pub async fn propose(
         &self,
         command: Command,
     ) -> Result<std::result::Result<LogIndex, Rejection>> {
@@ -256,6 +262,9 @@ impl Destination for Local {
             Ok(_) => Ok(()),
             Err(rejection @ (Rejection::TooFewCopies { .. } | Rejection::RequestTooOld)) => {
                 Err(MirrorError::unavailable(rejection))
+            }
+            Err(rejection @ (Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. })) => {
+                Err(MirrorError::Denied(registry::error::describe(&rejection)))
             }
             Err(rejection) => Err(MirrorError::Invalid(rejection.to_string())),
         }

@@ -23,7 +23,8 @@ pub struct Document {
 }
 
 impl Document {
-    pub(crate) fn check(
+    /// Without `expected`, the digest is its SHA-256.
+    pub fn check(
         expected: Option<&Digest>,
         content_type: Option<&MediaType>,
         body: Bytes,
@@ -42,33 +43,37 @@ impl Document {
         })
     }
 
-    pub(crate) fn parse(&self) -> Result<Manifest> {
+    /// Its content.
+    pub fn parse(&self) -> Result<Manifest> {
         Ok(Manifest::parse(Some(&self.media_type), &self.body)?)
     }
 }
 
 /// Every lookup fails with [`MirrorError::NotFound`] for what is not there.
 #[async_trait]
-pub(crate) trait Source: Send + Sync {
+pub trait Source: Send + Sync {
     /// All names, in any order.
     async fn repositories(&self) -> Result<Vec<RepositoryName>>;
     /// All tags, in any order.
     async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>>;
     /// Looks a manifest up without downloading it, which rate limits would count.
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest>;
+    /// Checked against its digest.
     async fn manifest(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Document>;
+    /// The manifests whose subject it is.
     async fn referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<Vec<Digest>>;
     /// Unverified: the destination checks it.
     async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream>;
 }
 
+/// A source that can also be written.
 #[async_trait]
-pub(crate) trait Destination: Source {
+pub trait Destination: Source {
     /// Whether reading a manifest here may count against a rate limit.
     fn is_metered(&self) -> bool {
         false
@@ -88,12 +93,14 @@ pub(crate) trait Destination: Source {
         digest: &Digest,
         sibling: Option<&RepositoryName>,
     ) -> Result<bool>;
+    /// Stores a blob if it matches its descriptor.
     async fn put_blob(
         &self,
         repository: &RepositoryName,
         blob: &Descriptor,
         bytes: ByteStream,
     ) -> Result<()>;
+    /// Stores a manifest whose blobs are there.
     async fn put_manifest(
         &self,
         repository: &RepositoryName,
@@ -105,10 +112,4 @@ pub(crate) trait Destination: Source {
 /// The tag under which clients list referrers where a registry has no API for them. Cosign's tags start with it.
 pub(crate) fn fallback_tag(subject: &Digest) -> String {
     format!("{}-{:.64}", subject.algorithm(), subject.hex())
-}
-
-/// The subject of a fallback or cosign tag, and what follows it.
-pub(crate) fn attachment(tag: &Tag) -> Option<(Digest, &str)> {
-    let (subject, suffix) = tag.as_str().split_once('.').unwrap_or((tag.as_str(), ""));
-    Some((Digest::parse(&subject.replacen('-', ":", 1)).ok()?, suffix))
 }

@@ -90,6 +90,9 @@ pub enum RegistryError {
     /// The push would move a tag, and the caller may only create tags.
     #[error("tag {0} exists, and overwriting it needs the role push")]
     OverwriteDenied(Tag),
+    /// An immutable tag or a quota refuses it.
+    #[error("{0}")]
+    Denied(String),
     /// Authentication was turned on while an anonymous write was under way.
     #[error("authentication required")]
     LoginRequired,
@@ -177,6 +180,7 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         Rejection::BlobReferenced { manifest } => RegistryError::BlobReferenced { manifest },
         Rejection::PreconditionFailed { current } => RegistryError::PreconditionFailed { current },
         Rejection::OverwriteDenied(tag) => RegistryError::OverwriteDenied(tag),
+        Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => RegistryError::Denied(describe(&rejection)),
         Rejection::LoginRequired => RegistryError::LoginRequired,
         Rejection::TicketClosed(_) => RegistryError::UploadUnknown,
         Rejection::TooFewCopies { reached, wanted } => {
@@ -207,6 +211,24 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         | Rejection::TokenExpired
         | Rejection::TokenUsed { .. } => unexpected(&rejection),
     }
+}
+
+/// The rejection's own text, with sizes as people read them.
+pub fn describe(rejection: &Rejection) -> String {
+    let Rejection::QuotaExceeded {
+        rule,
+        used_bytes,
+        limit_bytes,
+        needed_bytes,
+    } = rejection
+    else {
+        return rejection.to_string();
+    };
+    let [used, limit, needed] = [used_bytes, limit_bytes, needed_bytes]
+        .map(|bytes| bytesize::ByteSize(*bytes).display().iec());
+    format!(
+        "the quota of {rule} is exceeded: {used} of {limit} are used, and this needs {needed} more"
+    )
 }
 
 fn listed(nodes: &[NodeId]) -> String {

@@ -60,7 +60,11 @@ impl Registry {
         match &outcome {
             // The commit closed the ticket, or somebody else did.
             Ok(_) | Err(RegistryError::UploadUnknown) => self.forget(session, &mut writer).await,
-            Err(RegistryError::DigestInvalid | RegistryError::BlobTooLarge { .. }) => {
+            Err(
+                RegistryError::DigestInvalid
+                | RegistryError::BlobTooLarge { .. }
+                | RegistryError::Denied(_),
+            ) => {
                 self.give_up(session, &mut writer).await;
             }
             Err(_) => {}

@@ -223,6 +223,7 @@ fn understood(owner: NodeId, answer: UploadAnswer) -> RegistryError {
         UploadAnswer::Overloaded => RegistryError::Overloaded,
         UploadAnswer::ReadOnly => RegistryError::ReadOnly,
         UploadAnswer::TooLarge { limit_bytes } => RegistryError::BlobTooLarge { limit_bytes },
+        UploadAnswer::Denied(reason) => RegistryError::Denied(reason),
         UploadAnswer::NodesDown(nodes) => RegistryError::NodesDown(nodes),
         UploadAnswer::Unavailable { reason } => {
             tracing::warn!(peer = %owner, %reason, "upload owner is unavailable");
@@ -248,6 +249,7 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         RegistryError::Overloaded => UploadAnswer::Overloaded,
         RegistryError::ReadOnly => UploadAnswer::ReadOnly,
         RegistryError::BlobTooLarge { limit_bytes } => UploadAnswer::TooLarge { limit_bytes },
+        RegistryError::Denied(reason) => UploadAnswer::Denied(reason),
         RegistryError::NodesDown(nodes) => UploadAnswer::NodesDown(nodes),
         error @ (RegistryError::RepositoryUnknown
         | RegistryError::BlobUnknown(_)

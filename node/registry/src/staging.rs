@@ -66,6 +66,17 @@ impl Registry {
         share.saturating_sub(usage.free_bytes.saturating_sub(usage.min_free_bytes))
     }
 
+    /// Whether this node's disk can take a temporary file of this size.
+    pub async fn has_room_for(&self, bytes: u64) -> bool {
+        let usage = self
+            .blobs
+            .usage()
+            .await
+            .ok()
+            .filter(|usage| usage.total_bytes > 0);
+        usage.is_none_or(|usage| bytes <= usage.free_bytes.saturating_sub(usage.min_free_bytes))
+    }
+
     /// Stores a blob with the copies that a push into `repository` would make, but in no repository. Only a hold keeps
     /// it from being collected.
     ///

@@ -175,6 +175,7 @@ pub(crate) fn answer_to_wire(answer: UploadAnswer) -> wire::UploadReply {
         UploadAnswer::TooLarge { limit_bytes } => {
             Answer::TooLarge(wire::UploadTooLarge { limit_bytes })
         }
+        UploadAnswer::Denied(reason) => Answer::Denied(reason),
         UploadAnswer::NodesDown(nodes) => Answer::NodesDown(wire::UploadNodesDown {
             nodes: nodes.into_iter().map(|node| node.0).collect(),
         }),
@@ -216,6 +217,7 @@ pub(crate) fn answer(reply: wire::UploadReply) -> Option<UploadAnswer> {
         Answer::TooLarge(wire::UploadTooLarge { limit_bytes }) => {
             UploadAnswer::TooLarge { limit_bytes }
         }
+        Answer::Denied(reason) => UploadAnswer::Denied(reason),
         Answer::NodesDown(wire::UploadNodesDown { nodes }) => {
             UploadAnswer::NodesDown(nodes.into_iter().map(NodeId).collect())
         }

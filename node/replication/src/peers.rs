@@ -105,6 +105,8 @@ pub enum UploadAnswer {
     },
     /// Too few copies can be made while these nodes are down; the client may retry.
     NodesDown(Vec<NodeId>),
+    /// A policy refuses the blob, for this reason.
+    Denied(String),
     /// The session cannot go on now (no quorum, too few copies); the client may retry.
     Unavailable {
         /// For the log; clients see only the kind.

@@ -88,6 +88,7 @@ impl TryFrom<RawConfig> for Config {
         super::web::check(&raw)?;
         super::bucket::check(&raw)?;
         raw.mirror.upstream()?;
+        super::policy::options(&raw)?;
         raw.notifications.webhooks()?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;

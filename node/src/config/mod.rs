@@ -14,6 +14,7 @@ mod load;
 pub(crate) mod log_filter;
 mod mirror;
 mod notifications;
+pub(crate) mod policy;
 mod sections;
 mod telemetry;
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod web;
 
 pub use self::bucket::BucketSection;
 pub use self::mirror::MirrorSection;
+pub use self::policy::{RetentionSection, ScanSection};
 pub use self::tls::{AcmeChallenge, AcmeSection, TlsSection};
 pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
 pub use check::ConfigError;

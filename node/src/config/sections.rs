@@ -46,6 +46,10 @@ pub struct RawConfig {
     pub bucket: super::bucket::BucketSection,
     /// Other registries.
     pub mirror: super::mirror::MirrorSection,
+    /// When retention rules run.
+    pub retention: super::policy::RetentionSection,
+    /// The vulnerability scanner.
+    pub scan: super::policy::ScanSection,
     /// Webhooks.
     pub notifications: super::notifications::NotificationsSection,
     /// Copies of blobs.

@@ -21,6 +21,7 @@ mod nodes;
 mod overview;
 mod peers;
 mod placement;
+mod policies;
 mod remotes;
 mod snapshot;
 mod status;
@@ -67,6 +68,8 @@ pub struct Services {
     pub snapshots: ::admin::snapshot::Snapshots,
     /// Upstreams and sync rules.
     pub remotes: ::admin::Remotes,
+    /// Documents, policies and releases.
+    pub governance: ::admin::Governance,
     /// Cache misses of other nodes.
     pub cache: Arc<::mirror::cache::Cache>,
     /// Garbage collection.
@@ -125,6 +128,7 @@ pub fn serve(
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(audit::service(administration.clone()))
         .add_service(events::service(administration.clone()))
+        .add_service(policies::service(services.governance))
         .add_service(remotes::service(services.remotes))
         .add_service(mirror::service(services.cache))
         .add_service(content::service(services.catalog))

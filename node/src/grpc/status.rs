@@ -181,6 +181,9 @@ pub(super) fn of_rejection(rejection: &Rejection, message: String) -> Status {
         | Rejection::GcPaused
         | Rejection::BlobsHeld
         | Rejection::NodeOutsideRegions(_) => Status::failed_precondition(message),
+        Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => {
+            Status::failed_precondition(registry::error::describe(rejection))
+        }
         Rejection::NodeRemoved(_) => node_removed(message),
         Rejection::TokenExpired | Rejection::TokenUsed { .. } => Status::permission_denied(message),
         Rejection::StaleEpoch { .. }

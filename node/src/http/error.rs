@@ -227,7 +227,9 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         RegistryError::ReadOnly | RegistryError::DeletesDisabled => {
             (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported)
         }
-        RegistryError::OverwriteDenied(_) => (StatusCode::FORBIDDEN, ErrorCode::Denied),
+        RegistryError::OverwriteDenied(_) | RegistryError::Denied(_) => {
+            (StatusCode::FORBIDDEN, ErrorCode::Denied)
+        }
         RegistryError::LoginRequired => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
         RegistryError::Overloaded => (StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooManyRequests),
         RegistryError::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::Unavailable),

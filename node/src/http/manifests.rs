@@ -103,6 +103,7 @@ impl Front {
             .manifest(&head.caller, repository, reference)
             .await?;
         let (info, body) = found.value;
+        self.admit_pull(head, repository, info.digest, None).await?;
         let info = Seen {
             revision: found.revision,
             value: info,
@@ -119,6 +120,8 @@ impl Front {
         let found = self
             .registry
             .manifest_info(&head.caller, repository, reference)
+            .await?;
+        self.admit_pull(head, repository, found.value.digest, None)
             .await?;
         respond(head, &found, None)
     }

@@ -16,6 +16,7 @@ mod measure;
 mod peer;
 mod prefix;
 mod probes;
+mod pull_rules;
 mod ranges;
 mod read_buffer;
 mod read_level;
@@ -92,6 +93,7 @@ pub struct Front {
     gate: Option<Gate>,
     forms: Semaphore,
     mirror: OnceLock<Arc<mirror::cache::Cache>>,
+    policies: OnceLock<Arc<policy::Policies>>,
     pending: OnceLock<Pending>,
 }
 
@@ -150,14 +152,16 @@ impl Front {
             gate,
             forms: Semaphore::new(token::FORMS_BYTES),
             mirror: OnceLock::new(),
+            policies: OnceLock::new(),
             pending: OnceLock::new(),
         })
     }
 
-    /// Lets upstreams serve what is not here, and holds clients back while something is `pending`.
-    pub(crate) fn attach(&self, cache: Arc<mirror::cache::Cache>, pending: Pending) {
-        self.mirror.get_or_init(|| cache);
-        self.pending.get_or_init(|| pending);
+    /// Lets upstreams serve what is not here and policies refuse pulls, and holds clients back during a takeover.
+    pub(crate) fn attach(&self, remotes: &crate::remotes::Remotes) {
+        self.mirror.get_or_init(|| remotes.cache.clone());
+        self.policies.get_or_init(|| remotes.policies.clone());
+        self.pending.get_or_init(|| remotes.pending.clone());
     }
 
     fn pending_reason(&self) -> Option<String> {

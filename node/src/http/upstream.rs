@@ -111,7 +111,7 @@ impl Front {
         let cache = self.mirror.get().ok_or(oci::RouteError::NotFound)?;
         match route {
             Route::GetManifest { reference, .. } | Route::HeadManifest { reference, .. } => {
-                manifest_through(head, cache, target, &reference).await
+                manifest_through(self, head, cache, target, &reference).await
             }
             Route::GetBlob { digest, .. } => self.blob_through(head, cache, target, &digest).await,
             Route::HeadBlob { digest, .. } => {
@@ -245,6 +245,7 @@ impl Head {
 }
 
 async fn manifest_through(
+    front: &Front,
     head: &Head,
     cache: &std::sync::Arc<Cache>,
     target: &Target,
@@ -264,6 +265,9 @@ async fn manifest_through(
         revision,
         value: (info, body),
     } = found.map_err(|error| refusal(error, ErrorCode::ManifestUnknown))?;
+    front
+        .admit_pull(head, &target.local, info.digest, Some(target))
+        .await?;
     manifests::respond(
         head,
         &Seen {

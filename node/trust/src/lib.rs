@@ -19,6 +19,7 @@ mod seal;
 mod secret;
 pub mod signing;
 mod token;
+pub mod verify;
 pub mod web;
 pub mod x509;
 

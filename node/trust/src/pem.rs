@@ -95,6 +95,15 @@ pub(crate) fn block(pem: &[u8], label: &str) -> Result<Option<Vec<u8>>, PemError
         .transpose()
 }
 
+/// The contents of all blocks with this label.
+pub(crate) fn all(pem: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError> {
+    blocks(pem)?
+        .iter()
+        .filter(|block| block.label == label)
+        .map(Block::decode)
+        .collect()
+}
+
 struct Block {
     number: usize,
     label: String,

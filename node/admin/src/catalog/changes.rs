@@ -1,15 +1,15 @@
 //! Deleting, restoring and rolling back. `registry.read_only` and `registry.deletes_enabled` bind clients, not `clusterctl`.
 
-use std::collections::BTreeSet;
-
 use access::Role;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{
     Command, DeleteManifest, DeleteTag, Precondition, RestoreManifest, RestoreTag,
 };
 use metadata::ids::LogIndex;
+use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::response::{Rejection, Response};
+use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{DeletedManifest, RestoreTagReply};
 use serde::Serialize;
@@ -93,6 +93,7 @@ impl Catalog {
         }
         let (catalog, principal) = (self.clone(), principal.clone());
         let delete = async move {
+            catalog.require_mutable(&name).await?;
             let (mut deleted, mut after) = (0, None);
             loop {
                 let batch = catalog.admin.look(|view| {
@@ -122,6 +123,26 @@ impl Catalog {
             }
         };
         self.admin.tracked(delete).await
+    }
+
+    /// Apply would refuse too, but only after other images are gone.
+    async fn require_mutable(&self, name: &RepositoryName) -> Result<()> {
+        let (admin, name) = (self.admin.clone(), name.clone());
+        let check = move |view: &dyn MetadataView| {
+            let rules = policy::matching::<Immutables>(view, &name)?;
+            let limit = if rules.is_empty() { 0 } else { usize::MAX };
+            for tag in query::tags(view, &name, None, limit)?.unwrap_or_default() {
+                if let Some(rule) = policy::immutable_by(&rules, &tag) {
+                    return Err(Rejection::Immutable {
+                        rule: rule.to_owned(),
+                        tag,
+                    }
+                    .into());
+                }
+            }
+            Ok(())
+        };
+        crate::blocking(move || admin.look(check)).await
     }
 
     async fn delete_manifest(
@@ -234,32 +255,16 @@ impl Catalog {
         })
     }
 
-    /// Children before their indexes, as apply requires.
     async fn restore_children(
         &self,
         principal: &Principal,
         name: &RepositoryName,
         root: Digest,
     ) -> Result<()> {
-        let ordered = self.admin.read_unchecked(|view| {
-            let (mut ordered, mut seen, mut pending) =
-                (Vec::new(), BTreeSet::new(), vec![(root, false)]);
-            while let Some((digest, is_expanded)) = pending.pop() {
-                if is_expanded {
-                    ordered.push(digest);
-                } else if seen.insert(digest)
-                    && query::deleted_manifest(view, name, &digest)?.is_some()
-                {
-                    pending.push((digest, true));
-                    let children = query::references(view, name, &digest)?
-                        .unwrap_or_default()
-                        .manifests;
-                    pending.extend(children.into_iter().map(|child| (child, false)));
-                }
-            }
-            Ok(ordered)
-        });
-        for digest in ordered.await?.into_iter().filter(|digest| *digest != root) {
+        let children = self
+            .admin
+            .read_unchecked(|view| Ok(query::deleted_children(view, name, root)?));
+        for digest in children.await? {
             self.restore_one(principal, name, digest).await?;
         }
         Ok(())
@@ -308,8 +313,7 @@ impl Catalog {
             Response::Rejected(Rejection::TagUnknown | Rejection::ManifestUnknown) => {
                 Err(AdminError::NotFound(subject))
             }
-            Response::Rejected(Rejection::LoginRequired) => Err(AdminError::LoginRequired),
-            Response::Rejected(rejection) => Err(AdminError::Precondition(rejection.to_string())),
+            Response::Rejected(rejection) => Err(rejection.into()),
             response => Ok(response),
         }
     }

@@ -351,7 +351,7 @@ impl Snapshots {
                     .to_owned(),
             )
             .into()),
-            Response::Rejected(rejection) => Err(AdminError::Precondition(rejection.to_string())),
+            Response::Rejected(rejection) => Err(rejection.into()),
             _ => Ok(outcome.index),
         }
     }

@@ -2,6 +2,7 @@
 
 use airgap::{Inventory, PrefixMap, Selection};
 use metadata::command::{TagUpdate, TagUpdates};
+use metadata::policy::{self, Immutables};
 use metadata::query;
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
@@ -124,14 +125,20 @@ impl TagPlan<'_> {
             return Ok(None);
         }
         let is_wanted = wanted.is_some() || self.prune;
-        let is_conflict = is_wanted && current.as_ref() != from && !self.is_own(repository, tag)?;
+        let is_immutable = current.is_some()
+            && policy::immutable_by(&policy::matching::<Immutables>(self.view, repository)?, tag)
+                .is_some();
+        let is_conflict = is_wanted
+            && (is_immutable || (current.as_ref() != from && !self.is_own(repository, tag)?));
         Ok(Some(TagChange {
             repository: repository.clone(),
             tag: tag.clone(),
             current,
             wanted,
             is_conflict,
-            is_applied: is_wanted && (!is_conflict || self.on_conflict == OnConflict::Overwrite),
+            is_applied: is_wanted
+                && !is_immutable
+                && (!is_conflict || self.on_conflict == OnConflict::Overwrite),
         }))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use oci::Digest;
 
-use super::{Refusal, Scope, index, review, ticket};
+use super::{Refusal, Scope, immutable, index, quota, review, ticket};
 use crate::command::{CommitBlob, MountBlob, TicketKind, TouchBlob, UnlinkBlob};
 use crate::ids::{NodeId, RepositoryId, RuleId, TicketId};
 use crate::key;
@@ -38,6 +38,13 @@ pub(super) fn commit(
     let before: Option<BlobRecord> = scope.load(&key::blob(&command.digest))?;
     if let Some(known) = &before {
         check_size(command, known)?;
+    }
+    if !is_staged {
+        quota::check(
+            scope,
+            &command.repository,
+            [(command.digest, command.size_bytes)],
+        )?;
     }
     let rule = topology.rule_of(&command.repository);
     let linked = before.iter().flat_map(|known| &known.rules);
@@ -121,6 +128,11 @@ pub(super) fn mount(scope: &mut Scope<'_, '_>, command: &MountBlob) -> Result<Re
     }
     let before: BlobRecord =
         scope.load_promised(&key::blob(&command.digest), EVERY_LINK_HAS_A_BLOB)?;
+    quota::check(
+        scope,
+        &command.repository,
+        [(command.digest, before.size_bytes)],
+    )?;
     let rule = scope.rule_of(&command.repository)?;
     let repository = scope.repository_or_new(&command.repository)?;
     let mut after = before.clone();
@@ -147,6 +159,7 @@ pub(super) fn unlink(scope: &mut Scope<'_, '_>, command: &UnlinkBlob) -> Result<
     let repository = scope.known_repository(&command.repository)?;
     let link = check_linked(scope, repository, &command.digest)?;
     if let Some(manifest) = index::referencing_manifest(scope, repository, &command.digest)? {
+        immutable::check_manifest(scope, &command.repository, repository, manifest)?;
         return Err(Rejection::BlobReferenced { manifest }.into());
     }
     index::put_link(scope, repository, &command.digest, Some(link), None);

@@ -3,7 +3,7 @@
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{ApplyError, Scope};
-use crate::command::{Command, Publish, PutResource, SetNodeState};
+use crate::command::{Command, DeleteResource, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain};
 use crate::feature_level::RESOURCES_LEVEL;
 use crate::ids::LogTime;
@@ -21,6 +21,22 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
         (_, Response::Rejected(_)) => return Ok(()),
         (_, Response::ManifestsCollected(manifests)) => collected(scope, manifests)?,
         (Command::Publish(publish), _) => published(publish),
+        (Command::ChangeResources(c), _) => {
+            let puts = c
+                .puts
+                .iter()
+                .filter(|put| !put.is_bookkeeping)
+                .map(put_resource);
+            let deletes = c.deletes.iter().filter(|delete| !delete.is_bookkeeping);
+            puts.chain(deletes.map(delete_resource)).collect()
+        }
+        (Command::ExpireTags(c), _) => {
+            let deleted = |tag| Event {
+                detail: "by retention".to_owned(),
+                ..content("tag.delete", &c.repository, None, tag)
+            };
+            c.tags.chunks(1).map(deleted).collect()
+        }
         _ => {
             Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
         }
@@ -165,6 +181,10 @@ fn put_resource(command: &PutResource) -> Event {
     )
 }
 
+fn delete_resource(command: &DeleteResource) -> Event {
+    about(&format!("{}.delete", command.kind), &command.name, "")
+}
+
 fn of_content(command: &Command, response: &Response) -> Option<Event> {
     let one = std::slice::from_ref::<Tag>;
     Some(match (command, response) {
@@ -197,7 +217,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::PutResource(c) if c.is_bookkeeping => return None,
         Command::DeleteResource(c) if c.is_bookkeeping => return None,
         Command::PutResource(c) => put_resource(c),
-        Command::DeleteResource(c) => about(&format!("{}.delete", c.kind), &c.name, ""),
+        Command::DeleteResource(c) => delete_resource(c),
         Command::RecordEvent(c) => about(&c.action, &c.target, &c.detail),
         Command::SetReplication(c) => {
             let detail = format!("{} copies, {} to write", c.copies, c.write_copies);
@@ -217,9 +237,11 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::RemoveNode(c) => about("node.remove", c.node, ""),
         Command::RedeemToken(c) => about("node.join", &c.address, ""),
         Command::RecoverCluster(c) => about("cluster.recover", c.survivor, ""),
-        // Audited by `of_content`, `collected` and `published`.
-        Command::Publish(_) |
-        Command::CommitBlob(_)
+        // Audited by `record` and `of_content`.
+        Command::Publish(_)
+        | Command::ChangeResources(_)
+        | Command::ExpireTags(_)
+        | Command::CommitBlob(_)
         | Command::MountBlob(_)
         | Command::UnlinkBlob(_)
         | Command::PutManifest(_)
@@ -241,6 +263,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::DropPlacement(_)
         | Command::ReportLost(_)
         | Command::RecountLinks(_)
+        | Command::CountQuota(_)
         | Command::Tick(_)
         | Command::GcStep(_) => return None,
     })

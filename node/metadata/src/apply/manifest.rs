@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oci::{Digest, Tag};
 
-use super::{ApplyError, Refusal, Scope, index, restore, review, rules, tag};
+use super::{ApplyError, Refusal, Scope, immutable, index, quota, restore, review, rules, tag};
 use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifest};
 use crate::ids::RepositoryId;
 use crate::key::{self, Reader, Table};
@@ -22,6 +22,12 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Re
     let known = scope.repository(&command.repository)?;
     check_references(scope, known, command, &topology)?;
     let tags = check_tags(scope, known, command)?;
+    let blobs = command.facts.blobs.iter();
+    quota::check(
+        scope,
+        &command.repository,
+        blobs.map(|blob| (blob.digest, blob.size_bytes)),
+    )?;
 
     let repository = match known {
         Some(known) => known,
@@ -129,6 +135,9 @@ fn check_tags<'c>(
             None => None,
         };
         let moves = before.is_some_and(|before| before.digest != command.digest);
+        if moves {
+            immutable::check_tag(scope, &command.repository, tag)?;
+        }
         if moves && matches!(command.precondition, Precondition::CreateOnly(_)) {
             return Err(Rejection::OverwriteDenied(tag.clone()).into());
         }
@@ -248,7 +257,7 @@ fn attach(
         review::edge_added(scope, repository, &named)?;
     }
     put_referrer(scope, repository, digest, stored);
-    Ok(())
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn put_referrer(
@@ -277,7 +286,7 @@ fn detach(
     if let Some(subject) = &stored.record.subject {
         scope.delete(key::referrer(repository, subject, digest));
     }
-    Ok(())
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn delete(
@@ -287,6 +296,7 @@ pub(super) fn delete(
     let repository = scope.known_repository(&command.repository)?;
     let stored =
         load_stored(scope, repository, &command.digest)?.ok_or(Rejection::ManifestUnknown)?;
+    immutable::check_manifest(scope, &command.repository, repository, command.digest)?;
     let by = scope.entry.subject.clone();
     let reason = DeleteReason::Asked { by };
     hide(scope, repository, &command.digest, stored, reason)?;
@@ -311,6 +321,7 @@ pub(super) fn hide(
     if let Some(subject) = &stored.record.subject {
         scope.delete(key::referrer(repository, subject, digest));
     }
+    quota::recount(scope, repository, &stored.references.blobs)?;
     for tag in &tags {
         let before: TagRecord =
             scope.load_promised(&key::tag(repository, tag), "every tag of a manifest exists")?;
@@ -332,7 +343,7 @@ pub(super) fn hide(
     index::put_deleted_manifest(scope, repository, digest, None, Some(&deleted))
 }
 
-fn tags_of(
+pub(super) fn tags_of(
     scope: &Scope<'_, '_>,
     repository: RepositoryId,
     digest: &Digest,

@@ -8,12 +8,15 @@ mod blob;
 mod cluster;
 mod collect;
 mod event;
+mod expire;
+mod immutable;
 mod index;
 mod join;
 mod manifest;
 mod node;
 mod placement;
 mod publish;
+mod quota;
 mod remember;
 mod resource;
 mod restore;
@@ -39,14 +42,16 @@ use crate::record::{
 };
 use crate::response::{Outcome, Rejection, Response};
 use crate::scan;
-use crate::view::ViewError;
+use crate::view::{MetadataView, ViewError};
 
 pub use blob::REPAIR_TTL_MS;
 pub use collect::{
     MAX_BLOBS_PER_COMMAND, MAX_GC_BUDGET, MAX_MANIFESTS_PER_COMMAND, MAX_REASON_BYTES,
 };
+pub use expire::MAX_EXPIRED_PER_COMMAND;
 pub use index::TAG_HISTORY_MAX;
 pub use placement::MAX_PLACEMENTS_PER_COMMAND;
+pub use quota::SCANNER;
 pub use remember::DELETED_TTL_MS;
 pub use rules::MAX_RECOUNT_BUDGET;
 pub use session::{ANSWERS_PER_SESSION, SESSION_TTL_MS};
@@ -122,6 +127,24 @@ pub fn apply_outcome(
     Ok(outcome)
 }
 
+/// What the command would get as the next entry. Nothing is changed.
+///
+/// # Errors
+/// As [`apply`].
+pub fn try_out(view: &dyn MetadataView, command: Command) -> Result<Response, ApplyError> {
+    let entry = Entry {
+        request: None,
+        proposed_at: Default::default(),
+        subject: "dry run".to_owned(),
+        command,
+    };
+    apply(
+        &mut Overlay::new(view),
+        LogIndex(view.applied().0 + 1),
+        &entry,
+    )
+}
+
 fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal> {
     resource::check_principal(scope)?;
     match command {
@@ -160,6 +183,9 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::RedeemToken(command) => join::redeem(scope, command),
         Command::PutResource(command) => resource::put(scope, command),
         Command::DeleteResource(command) => resource::delete(scope, command),
+        Command::ChangeResources(command) => resource::change(scope, command),
+        Command::CountQuota(id) => quota::step(scope, id),
+        Command::ExpireTags(command) => expire::expire(scope, command),
         Command::RecordEvent(_) => Ok(Response::Done),
     }
 }
@@ -203,6 +229,27 @@ struct Scope<'s, 'v> {
 }
 
 impl Scope<'_, '_> {
+    /// For parts that depend on each other: they run on an overlay of their own, which a rejection discards.
+    fn all_or_nothing(
+        &mut self,
+        parts: impl FnOnce(&mut Scope<'_, '_>) -> Result<(), Refusal>,
+    ) -> Result<Response, Refusal> {
+        let mut trial = Overlay::new(&*self.state);
+        let mut inner = Scope {
+            state: &mut trial,
+            at: self.at,
+            now: self.now,
+            entry: self.entry,
+            totals: None,
+            new_repositories: 0,
+        };
+        parts(&mut inner)?;
+        inner.save_totals();
+        let changes = trial.into_changes();
+        self.state.extend(changes);
+        Ok(Response::Done)
+    }
+
     fn load<R: Record>(&self, key: &[u8]) -> Result<Option<R>, ApplyError> {
         Ok(scan::load(self.state, key)?)
     }

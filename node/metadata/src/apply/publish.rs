@@ -1,29 +1,16 @@
 //! `Publish`: many changes that become visible together.
 
-use super::{Refusal, Scope, index, manifest, resource, review, tag};
-use crate::changes::Overlay;
+use super::{Refusal, Scope, immutable, index, manifest, resource, review, tag};
 use crate::command::{Publish, PutManifest, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key;
+use crate::policy::Releases;
 use crate::record::BlobRecord;
+use crate::resource::Kind as _;
 use crate::response::{Rejection, Response};
 
-/// Its parts depend on each other, so they run on an overlay of their own, which a rejection discards.
 pub(super) fn publish(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<Response, Refusal> {
-    let mut trial = Overlay::new(&*scope.state);
-    let mut inner = Scope {
-        state: &mut trial,
-        at: scope.at,
-        now: scope.now,
-        entry: scope.entry,
-        totals: None,
-        new_repositories: 0,
-    };
-    run(&mut inner, command)?;
-    inner.save_totals();
-    let changes = trial.into_changes();
-    scope.state.extend(changes);
-    Ok(Response::Done)
+    scope.all_or_nothing(|scope| run(scope, command))
 }
 
 fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
@@ -32,7 +19,8 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
     }
     if let Some(record) = &command.record {
         let current = crate::resource::revision(scope.state)?;
-        if current > command.planned_at {
+        // An import depends on the trusted keys; a release only on its own record and tags.
+        if current > command.planned_at && record.kind != Releases::NAME {
             return Err(Rejection::StaleResource { current }.into());
         }
         resource::put(scope, record)?;
@@ -79,6 +67,9 @@ fn update_tags(
             && !scope.exists(&key::manifest(repository, digest))?
         {
             return Err(Rejection::ReferencesUnknown(vec![*digest]).into());
+        }
+        if before.is_some_and(|before| Some(before.digest) != update.digest) {
+            immutable::check_tag(scope, &updates.repository, &update.tag)?;
         }
         index::put_tag(scope, repository, &update.tag, before, update.digest)?;
     }

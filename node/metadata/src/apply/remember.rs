@@ -7,9 +7,11 @@ use super::{ApplyError, Scope};
 use crate::codec::CodecError;
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
+use crate::policy::{self, Pulls, ScanResults};
 use crate::record::{
     DeletedBlobRecord, DeletedManifestRecord, PurgedManifestRecord, RepositoryStateRecord,
 };
+use crate::resource::Kind as _;
 use crate::scan;
 use crate::view::ViewError;
 
@@ -56,6 +58,12 @@ pub(super) fn purged_manifest(
         &key::repository_state(repository),
         "every repository with content has a state",
     )?;
+    for kind in [Pulls::NAME, ScanResults::NAME] {
+        let about = key::resource(kind, &policy::image_name(&state.name, digest));
+        if scope.exists(&about)? {
+            scope.delete(about);
+        }
+    }
     let named = deleted.tags.len().min(TAGS_MAX);
     let after = PurgedManifestRecord {
         repository: state.name,

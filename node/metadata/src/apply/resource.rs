@@ -2,18 +2,22 @@
 
 use proto::record::Resource;
 
-use super::{Refusal, Scope};
-use crate::command::{Command, DeleteResource, PutResource};
+use super::{Refusal, Scope, quota};
+use crate::command::{ChangeResources, Command, DeleteResource, PutResource};
 use crate::ids::LogIndex;
 use crate::key::{self, Table};
+use crate::policy::Quotas;
 use crate::record::RevisionRecord;
-use crate::resource::{ABSENT, is_login_required};
+use crate::resource::{ABSENT, Kind as _, is_login_required};
 use crate::response::{Rejection, Response};
 
 pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutResource) -> Result<Response, Refusal> {
     scope.cluster()?;
     let key = key::resource(&command.kind, &command.name);
     let before = load_expected(scope, &key, command.expected)?;
+    if before.is_none() && command.kind == Quotas::NAME {
+        quota::created(scope, &command.name);
+    }
     let record = Resource {
         created: before.map_or(scope.at.0, |before| before.created),
         revision: scope.at.0,
@@ -33,6 +37,22 @@ pub(super) fn delete(
         .ok_or(Rejection::StaleResource { current: ABSENT })?;
     scope.delete(key);
     Ok(changed(scope, command.is_bookkeeping))
+}
+
+pub(super) fn change(
+    scope: &mut Scope<'_, '_>,
+    command: &ChangeResources,
+) -> Result<Response, Refusal> {
+    scope.all_or_nothing(|scope| {
+        command
+            .puts
+            .iter()
+            .try_for_each(|one| put(scope, one).map(drop))?;
+        command
+            .deletes
+            .iter()
+            .try_for_each(|one| delete(scope, one).map(drop))
+    })
 }
 
 fn load_expected(

@@ -3,7 +3,7 @@
 use oci::{Digest, Tag};
 
 use super::manifest::{self, Stored};
-use super::{ApplyError, Refusal, Scope, index, remember, review};
+use super::{ApplyError, Refusal, Scope, immutable, index, quota, remember, review};
 use crate::codec::Record;
 use crate::command::{RestoreManifest, RestoreTag};
 use crate::ids::{LogIndex, RepositoryId};
@@ -41,6 +41,7 @@ pub(super) fn manifest(
     }
     let deleted = load(scope, repository, &command.digest)?.ok_or(Rejection::ManifestUnknown)?;
     let references = check(scope, repository, &command.digest, &deleted)?;
+    quota::check_stored(scope, &command.repository, &references.blobs)?;
     bring_back(scope, repository, &command.digest, &deleted, references)?;
     let mut tags = Vec::new();
     for tag in deleted.tags {
@@ -99,7 +100,7 @@ fn bring_back(
         referrer: deleted.referrer.clone(),
     };
     manifest::put_referrer(scope, repository, digest, &stored);
-    Ok(())
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Response, Refusal> {
@@ -110,10 +111,14 @@ pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Res
     }
     let digest = value(scope, repository, &command.tag, command.revision)?;
     let digest = digest.ok_or(Rejection::TagUnknown)?;
+    if before.is_some_and(|before| before.digest != digest) {
+        immutable::check_tag(scope, &command.repository, &command.tag)?;
+    }
     let is_deleted = !scope.exists(&key::manifest(repository, &digest))?;
     if is_deleted {
         let deleted = load(scope, repository, &digest)?.ok_or(Rejection::ManifestUnknown)?;
         let references = check(scope, repository, &digest, &deleted)?;
+        quota::check_stored(scope, &command.repository, &references.blobs)?;
         bring_back(scope, repository, &digest, &deleted, references)?;
     }
     index::put_tag(scope, repository, &command.tag, before, Some(digest))?;

@@ -8,6 +8,7 @@ mod join;
 mod manifests;
 mod node_states;
 mod placements;
+mod policies;
 mod publish;
 mod random;
 mod remember;

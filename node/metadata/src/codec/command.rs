@@ -7,7 +7,7 @@ use proto::log::entry::Command as Message;
 
 use super::{
     CodecError, digest, digest_bytes, digests, gc, join, media_type, optional_digest,
-    optional_digest_bytes, optional_media_type, optional_text, placement, profile, publish,
+    optional_digest_bytes, optional_media_type, optional_text, placement, policy, profile, publish,
     repository, resource, tag, tags, tags_text,
 };
 use crate::command::{
@@ -21,10 +21,7 @@ use crate::ids::{NodeId, TicketId};
 pub(super) fn encode(command: &Command) -> Message {
     match command {
         Command::InitializeCluster(c) => Message::InitializeCluster(encode_initialize_cluster(c)),
-        Command::SetReplication(c) => Message::SetReplication(pb::SetReplication {
-            copies: c.copies,
-            write_copies: c.write_copies,
-        }),
+        Command::SetReplication(c) => Message::SetReplication(encode_set_replication(c)),
         Command::RegisterNode(c) => Message::RegisterNode(encode_register_node(c)),
         Command::OpenTickets(c) => Message::OpenTickets(encode_open_tickets(c)),
         Command::RenewTickets(c) => Message::RenewTickets(pb::RenewTickets {
@@ -82,6 +79,9 @@ pub(super) fn encode(command: &Command) -> Message {
         Command::RedeemToken(c) => Message::RedeemToken(join::encode_redeem(c)),
         Command::StageBlob(c) => Message::StageBlob(encode_commit_blob(c)),
         Command::Publish(c) => Message::Publish(publish::encode(c)),
+        Command::ChangeResources(c) => Message::ChangeResources(policy::encode_changes(c)),
+        Command::CountQuota(id) => Message::CountQuota(id.clone()),
+        Command::ExpireTags(c) => Message::ExpireTags(policy::encode_expire(c)),
         Command::PutResource(c) => Message::PutResource(resource::encode_put(c)),
         Command::DeleteResource(c) => Message::DeleteResource(resource::encode_delete(c)),
         Command::RecordEvent(c) => Message::RecordEvent(resource::encode_record(c)),
@@ -93,12 +93,7 @@ pub(super) fn decode(message: Message) -> Result<Command, CodecError> {
         Message::InitializeCluster(m) => Command::InitializeCluster(decode_initialize_cluster(m)),
         Message::SetReplication(m) => Command::SetReplication(decode_set_replication(&m)),
         Message::RegisterNode(m) => Command::RegisterNode(decode_register_node(m)?),
-        Message::OpenTickets(m) => Command::OpenTickets(OpenTickets {
-            kind: decode_ticket_kind(m.kind)?,
-            node: NodeId(m.node),
-            count: m.count,
-            ttl_ms: m.ttl_ms,
-        }),
+        Message::OpenTickets(m) => Command::OpenTickets(decode_open_tickets(&m)?),
         Message::RenewTickets(m) => Command::RenewTickets(RenewTickets {
             tickets: decode_tickets(&m.tickets),
             ttl_ms: m.ttl_ms,
@@ -152,9 +147,28 @@ pub(super) fn decode(message: Message) -> Result<Command, CodecError> {
         Message::RedeemToken(m) => Command::RedeemToken(join::decode_redeem(m)),
         Message::StageBlob(m) => Command::StageBlob(decode_commit_blob(m)?),
         Message::Publish(m) => Command::Publish(publish::decode(m)?),
+        Message::ChangeResources(m) => Command::ChangeResources(policy::decode_changes(m)),
+        Message::CountQuota(id) => Command::CountQuota(id),
+        Message::ExpireTags(m) => Command::ExpireTags(policy::decode_expire(&m)?),
         Message::PutResource(m) => Command::PutResource(resource::decode_put(m)),
         Message::DeleteResource(m) => Command::DeleteResource(resource::decode_delete(m)),
         Message::RecordEvent(m) => Command::RecordEvent(resource::decode_record(m)),
+    })
+}
+
+fn encode_set_replication(command: &SetReplication) -> pb::SetReplication {
+    pb::SetReplication {
+        copies: command.copies,
+        write_copies: command.write_copies,
+    }
+}
+
+fn decode_open_tickets(message: &pb::OpenTickets) -> Result<OpenTickets, CodecError> {
+    Ok(OpenTickets {
+        kind: decode_ticket_kind(message.kind)?,
+        node: NodeId(message.node),
+        count: message.count,
+        ttl_ms: message.ttl_ms,
     })
 }
 

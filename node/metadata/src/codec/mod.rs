@@ -8,6 +8,7 @@ mod gc;
 mod gc_record;
 mod join;
 mod placement;
+mod policy;
 mod profile;
 mod publish;
 mod record;

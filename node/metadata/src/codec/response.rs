@@ -207,6 +207,21 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
         Rejection::StaleResource { current } => Reason::StaleResource(current.0),
         Rejection::LoginRequired => Reason::LoginRequired(Nothing {}),
         Rejection::OverwriteDenied(tag) => Reason::OverwriteDenied(tag.to_string()),
+        Rejection::Immutable { tag, rule } => Reason::Immutable(pb::rejection::Immutable {
+            tag: tag.to_string(),
+            rule: rule.clone(),
+        }),
+        Rejection::QuotaExceeded {
+            rule,
+            used_bytes,
+            limit_bytes,
+            needed_bytes,
+        } => Reason::QuotaExceeded(pb::rejection::QuotaExceeded {
+            rule: rule.clone(),
+            used_bytes: *used_bytes,
+            limit_bytes: *limit_bytes,
+            needed_bytes: *needed_bytes,
+        }),
     }
 }
 
@@ -261,5 +276,15 @@ fn decode_rejection(reason: Reason) -> Result<Rejection, CodecError> {
         },
         Reason::LoginRequired(_) => Rejection::LoginRequired,
         Reason::OverwriteDenied(text) => Rejection::OverwriteDenied(tag(&text)?),
+        Reason::Immutable(m) => Rejection::Immutable {
+            tag: tag(&m.tag)?,
+            rule: m.rule,
+        },
+        Reason::QuotaExceeded(m) => Rejection::QuotaExceeded {
+            rule: m.rule,
+            used_bytes: m.used_bytes,
+            limit_bytes: m.limit_bytes,
+            needed_bytes: m.needed_bytes,
+        },
     })
 }

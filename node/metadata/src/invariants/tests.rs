@@ -147,6 +147,7 @@ fn every_key_that_disappears_is_missed() {
         Table::RemovedNode,
         Table::RedeemedToken,
         Table::Resource,
+        Table::ResourceRevision,
     ]
     .map(|table| table as u8);
     for (key, _) in pairs(&world.view) {

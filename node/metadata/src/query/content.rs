@@ -1,5 +1,7 @@
 //! The tags and manifests of a repository, for walking all of it.
 
+use std::collections::BTreeSet;
+
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{ReferencesRecord, TagRecord, repository};
@@ -77,4 +79,54 @@ pub fn is_linked_by(
         Ok(name.filter(&is_wanted))
     })?;
     Ok(!found.is_empty())
+}
+
+/// Up to `limit` live manifests of the repository that name a blob or a manifest.
+pub fn referencing(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+    limit: usize,
+) -> Result<Vec<Digest>, ViewError> {
+    let Some(repository) = repository(view, name)? else {
+        return Ok(Vec::new());
+    };
+    let prefix = key::edges_of(digest, repository);
+    scan::page(view, &prefix, None, limit, |key, _| {
+        let digest = key.get(prefix.len()..).and_then(Digest::from_key);
+        Ok(Some(digest.ok_or(codec::CodecError::Key)?))
+    })
+}
+
+/// Whether the repository remembers a manifest that can no longer be restored.
+pub fn was_purged(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<bool, ViewError> {
+    repository(view, name)?.map_or(Ok(false), |repository| {
+        scan::exists(view, &key::purged_manifest(digest, repository))
+    })
+}
+
+/// The deleted manifests that a deleted index needs, in the order in which they can be restored.
+pub fn deleted_children(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    root: Digest,
+) -> Result<Vec<Digest>, ViewError> {
+    let (mut ordered, mut seen, mut pending) = (Vec::new(), BTreeSet::new(), vec![(root, false)]);
+    while let Some((digest, is_expanded)) = pending.pop() {
+        if is_expanded {
+            ordered.push(digest);
+        } else if seen.insert(digest) && super::deleted_manifest(view, name, &digest)?.is_some() {
+            pending.push((digest, true));
+            let children = references(view, name, &digest)?
+                .unwrap_or_default()
+                .manifests;
+            pending.extend(children.into_iter().map(|child| (child, false)));
+        }
+    }
+    ordered.pop();
+    Ok(ordered)
 }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::apply::try_out;
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::query;
 use metadata::resource::{self, Stored};
+use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
@@ -140,14 +142,17 @@ impl Cache {
                     .look(|view| query::references(view, &repository, &digest))?
                     .unwrap_or_default()
                     .blobs;
-                drop(
-                    local
-                        .propose(Command::DeleteManifest(DeleteManifest {
-                            repository: repository.clone(),
-                            digest,
-                        }))
-                        .await?,
-                );
+                let delete = Command::DeleteManifest(DeleteManifest {
+                    repository: repository.clone(),
+                    digest,
+                });
+                // Asked first, or every pass would add a rejected entry to the log.
+                if let Ok(Response::Rejected(Rejection::Immutable { .. })) =
+                    local.look(|view| Ok(try_out(view, delete.clone())))?
+                {
+                    return Ok(());
+                }
+                drop(local.propose(delete).await?);
                 for digest in blobs {
                     drop(
                         local

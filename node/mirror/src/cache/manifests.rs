@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::ids::LogIndex;
+use metadata::policy::{self, Immutables};
 use metadata::resource;
 use oci::{Digest, MediaType, Reference, RepositoryName};
 use proto::mirror::{FetchRequest, FetchedManifest};
@@ -245,7 +246,17 @@ impl Cache {
             Duration::from_millis(target.upstream.settings.ttl_ms),
             &target.upstream.name,
         );
-        let Some(stale) = optional(self.local.resolve(&target.local, tag).await)?.or(last) else {
+        let stored = optional(self.local.resolve(&target.local, tag).await)?;
+        let rules = self
+            .local
+            .look(|view| policy::matching::<Immutables>(view, &target.local))?;
+        if let Some(digest) = stored.filter(|_| {
+            tag.tag()
+                .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some())
+        }) {
+            return Ok((digest, Instant::now() + ttl));
+        }
+        let Some(stale) = stored.or(last) else {
             return Ok((self.ask_upstream(target, tag).await?, Instant::now() + ttl));
         };
         let ((sender, checked), cache, of, reference) = (

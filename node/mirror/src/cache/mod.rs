@@ -10,6 +10,7 @@ mod lists;
 mod manifests;
 mod spool;
 mod upstreams;
+mod view;
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, RwLock};
@@ -126,6 +127,13 @@ impl Cache {
     /// How this node reaches other registries.
     pub fn connector(&self) -> &Connector {
         &self.connector
+    }
+
+    /// The upstream in the node's configuration, with its name.
+    pub fn configured(&self) -> Option<(&str, &Upstream)> {
+        self.configured
+            .as_ref()
+            .map(|entry| (entry.name.as_str(), &entry.settings))
     }
 
     /// Work that a shutdown may cut off: whatever it has not stored is fetched again.

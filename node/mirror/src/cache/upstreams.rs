@@ -232,14 +232,20 @@ impl Cache {
 
     /// Refuses a write to a repository that belongs to an upstream.
     pub fn require_pushable(&self, name: &RepositoryName) -> Result<()> {
+        match self.cached_target(name)? {
+            Some(target) => Err(MirrorError::Denied(format!(
+                "{name} is a cache of the upstream {}, and takes no pushes",
+                target.upstream.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The upstream whose content a repository holds.
+    pub fn cached_target(&self, name: &RepositoryName) -> Result<Option<Target>> {
         match self.table()?.by_prefix(name) {
-            Some(target) if !self.local.look(|view| is_pushed(view, name))? => {
-                Err(MirrorError::Denied(format!(
-                    "{name} is a cache of the upstream {}, and takes no pushes",
-                    target.upstream.name
-                )))
-            }
-            _ => Ok(()),
+            Some(target) if !self.local.look(|view| is_pushed(view, name))? => Ok(Some(target)),
+            _ => Ok(None),
         }
     }
 

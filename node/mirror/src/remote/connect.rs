@@ -42,15 +42,32 @@ impl Connector {
         self.connect(endpoint, secret).map(drop)
     }
 
+    /// [`Connector::check`] with the stored login and proxy, which a new URL would silently leave behind.
+    pub fn check_stored(&self, endpoint: &RemoteEndpoint, secret_name: &str) -> Result<()> {
+        match self.stored(secret_name) {
+            None if endpoint.username.is_empty() => self.check(endpoint, &RemoteSecret::default()),
+            Some(secret) if secret.url == endpoint.url => self.check(endpoint, &secret),
+            _ => Err(MirrorError::Invalid(
+                "a login or proxy belongs to its URL; set both with `add --replace`".to_owned(),
+            )),
+        }
+    }
+
+    fn stored(&self, secret_name: &str) -> Option<RemoteSecret> {
+        // Without a login or proxy there is no secret, and perhaps no key to read one.
+        let value = self.vault.get(secret_name).ok()?.value?;
+        RemoteSecret::decode(value.as_slice()).ok()
+    }
+
     pub(crate) fn connect_stored(
         &self,
         endpoint: &RemoteEndpoint,
         secret_name: &str,
     ) -> Result<Remote> {
-        // Without a login or proxy there is no secret, and perhaps no key to read one.
-        let value = self.vault.get(secret_name).ok().and_then(|slot| slot.value);
-        let secret = value.and_then(|value| RemoteSecret::decode(value.as_slice()).ok());
-        match secret.filter(|secret| secret.url == endpoint.url) {
+        match self
+            .stored(secret_name)
+            .filter(|secret| secret.url == endpoint.url)
+        {
             Some(secret) => self.connect(endpoint, &secret),
             None if endpoint.username.is_empty() => {
                 self.connect(endpoint, &RemoteSecret::default())

@@ -1,12 +1,12 @@
 //! Pushes what the event table says has changed.
 
 use metadata::event::{self, Event};
+use metadata::policy::attachment;
 use metadata::query;
 use oci::{Digest, Reference, Tag};
 
 use super::worker::Worker;
 use crate::copy::Copier;
-use crate::store::attachment;
 use crate::{MirrorError, Result};
 
 const BATCH_EVENTS: usize = 50;

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use metadata::policy::attachment;
 use oci::{Reference, RepositoryName};
 use proto::resource::{SyncProgress, SyncRun};
 use runtime::Clock;
 
 use super::worker::Worker;
 use crate::copy::Copier;
-use crate::store::attachment;
 use crate::{MirrorError, Result};
 
 /// The next leader repeats at most this much checking.

@@ -39,6 +39,18 @@ impl Registry {
         revision: Option<LogIndex>,
         subject: &str,
     ) -> Result<(Digest, bool), GcError> {
+        self.gc_barrier().await?;
+        let before = revision.map(|revision| LogIndex(revision.0.saturating_add(1)));
+        let history =
+            self.gc_look(|view| query::tag_history_before(view, repository, tag, before, 2))?;
+        // Without a revision, the newest change is the delete.
+        if let Some(digest) = history
+            .get(usize::from(revision.is_none()))
+            .and_then(|change| change.digest)
+            && (revision.is_some() || history[0].digest.is_none())
+        {
+            self.restore_children(repository, digest, subject).await?;
+        }
         let command = Command::RestoreTag(RestoreTag {
             repository: repository.clone(),
             tag: tag.clone(),
@@ -123,6 +135,30 @@ impl Registry {
     /// # Errors
     /// [`GcError`]; `Refused` when it is not deleted, or gone for good.
     pub async fn restore_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        subject: &str,
+    ) -> Result<Vec<Tag>, GcError> {
+        self.gc_barrier().await?;
+        self.restore_children(repository, *digest, subject).await?;
+        self.restore_one(repository, digest, subject).await
+    }
+
+    /// Retention deletes the platforms of an index with it.
+    async fn restore_children(
+        &self,
+        repository: &RepositoryName,
+        root: Digest,
+        subject: &str,
+    ) -> Result<(), GcError> {
+        for child in self.gc_look(|view| query::deleted_children(view, repository, root))? {
+            self.restore_one(repository, &child, subject).await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_one(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -43,6 +43,8 @@ pub struct WebServices {
     pub gc: GarbageCollection,
     /// Air-gap snapshots.
     pub snapshots: Snapshots,
+    /// Documents, policies and releases.
+    pub governance: admin::Governance,
 }
 
 #[derive(Clone)]

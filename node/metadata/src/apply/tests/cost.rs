@@ -94,7 +94,7 @@ fn work_does_not_grow_with_the_repository() {
 #[test]
 fn a_push_is_a_handful_of_reads_and_writes() {
     let costs = costs(1);
-    let is_small = |(reads, writes): &(u64, usize)| *reads <= 34 && *writes <= 20;
+    let is_small = |(reads, writes): &(u64, usize)| *reads <= 37 && *writes <= 20;
     assert!(costs.iter().all(is_small), "{costs:?}");
 }
 

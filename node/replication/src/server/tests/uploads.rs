@@ -100,6 +100,7 @@ async fn upload_requests_reach_their_owner_whole() {
         UploadAnswer::Overloaded,
         UploadAnswer::ReadOnly,
         UploadAnswer::TooLarge { limit_bytes: 7 },
+        UploadAnswer::Denied("over quota".into()),
         UploadAnswer::NodesDown(vec![NodeId(8), NodeId(9)]),
         UploadAnswer::Unavailable {
             reason: "no quorum".into(),

@@ -3,6 +3,7 @@
 mod accounts;
 mod content;
 mod operations;
+mod policies;
 
 use axum::routing::get;
 use axum::{Json, Router};
@@ -15,7 +16,8 @@ const DESCRIPTION: &str = "Repositories, accounts, events and operations of an A
 pub(super) fn router() -> Router {
     let routes = content::routes()
         .merge(accounts::routes())
-        .merge(operations::routes());
+        .merge(operations::routes())
+        .merge(policies::routes());
     let (router, generated) = OpenApiRouter::new()
         .nest("/api/v1", routes)
         .split_for_parts();

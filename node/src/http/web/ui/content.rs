@@ -187,6 +187,8 @@ struct ImagePage<'a> {
     scope: Scope,
     reference: &'a str,
     image: Image,
+    verdict: proto::admin::ImageVerdict,
+    may_scan: bool,
     host: &'a str,
 }
 
@@ -199,7 +201,19 @@ async fn image(
         .catalog
         .image(&call.who, &name, &reference)
         .await?;
+    // The page also serves without a quorum, and says nothing of what cannot be determined.
+    let verdict = call
+        .services
+        .governance
+        .inspect(&call.who, &name, &image.digest)
+        .await
+        .unwrap_or_default();
     let content = ImagePage {
+        verdict,
+        may_scan: call
+            .services
+            .governance
+            .may_scan(&call.who, &oci::RepositoryName::parse(&name)?),
         scope: Scope::of(&call, &name)?,
         reference: &reference,
         image,

@@ -6,6 +6,7 @@ mod content;
 mod login;
 mod operations;
 mod page;
+mod policies;
 mod show;
 
 use axum::Router;
@@ -18,4 +19,5 @@ pub(super) fn router() -> Router {
         .merge(login::routes())
         .merge(accounts::routes())
         .merge(operations::routes())
+        .merge(policies::routes())
 }

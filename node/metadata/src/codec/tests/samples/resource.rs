@@ -5,7 +5,8 @@ use proto::record::Resource;
 
 use super::stored;
 use crate::command::{
-    Command, Precondition, Publish, PutManifest, RecordEvent, TagUpdate, TagUpdates,
+    ChangeResources, Command, DeleteResource, ExpireTags, Precondition, Publish, PutManifest,
+    RecordEvent, TagUpdate, TagUpdates,
 };
 use crate::event::{self, Event, EventChain, EventRetention};
 use crate::ids::{LogIndex, TicketId};
@@ -41,6 +42,27 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             Command::StageBlob(commit(TicketId::new(LogIndex(7), 1), "a", "l", &[1, 2])),
         ),
         ("publish", Command::Publish(publish())),
+        (
+            "change_resources",
+            Command::ChangeResources(ChangeResources {
+                puts: Vec::from_iter(publish().record),
+                deletes: vec![DeleteResource {
+                    kind: "k".to_owned(),
+                    name: "n".to_owned(),
+                    expected,
+                    is_bookkeeping: false,
+                }],
+            }),
+        ),
+        ("count_quota", Command::CountQuota("7".to_owned())),
+        (
+            "expire_tags",
+            Command::ExpireTags(ExpireTags {
+                repository: repository("a"),
+                tags: vec![tag("v1")],
+                planned_at: LogIndex(7),
+            }),
+        ),
     ]
 }
 
@@ -74,6 +96,22 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         ),
         ("login_required", Rejection::LoginRequired),
         ("overwrite_denied", Rejection::OverwriteDenied(tag("v1"))),
+        (
+            "immutable",
+            Rejection::Immutable {
+                tag: tag("v1"),
+                rule: "a v*".to_owned(),
+            },
+        ),
+        (
+            "quota_exceeded",
+            Rejection::QuotaExceeded {
+                rule: "a".to_owned(),
+                used_bytes: 1,
+                limit_bytes: 2,
+                needed_bytes: 3,
+            },
+        ),
     ];
     rejections
         .map(|(name, rejection)| (name, Response::Rejected(rejection)))

@@ -1,0 +1,138 @@
+//! `clusterctl retention`.
+
+use clap::Subcommand;
+use proto::admin::{RetainReply, RetainRequest, TagDecision};
+use serde_json::json;
+
+use super::{Client, Outcome, list, remove, save};
+use crate::output::{self, Format};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add or replace a rule. A tag that it covers is deleted unless some rule keeps it.
+    Add {
+        /// Repository pattern, such as 'ci/*'.
+        repositories: String,
+        /// The tags that it covers, such as 'pr-*'.
+        #[arg(default_value = "*")]
+        tags: String,
+        /// Keep this many of the newest, in each repository.
+        #[arg(long, value_name = "COUNT")]
+        keep_last: Option<u64>,
+        /// Keep those pushed within this time, such as 30d.
+        #[arg(long, value_name = "DURATION")]
+        pushed_within: Option<String>,
+        /// Keep those pulled or pushed within this time.
+        #[arg(long, value_name = "DURATION")]
+        pulled_within: Option<String>,
+        /// Keep those that match.
+        #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+        keep_tags: Vec<String>,
+    },
+    /// List the rules.
+    List,
+    /// Remove a rule.
+    Remove {
+        /// Repository pattern of the rule.
+        repositories: String,
+        /// Its tag pattern.
+        #[arg(default_value = "*")]
+        tags: String,
+    },
+    /// Apply the rules now, and give the reason for each tag. The leader also does so by itself.
+    Run {
+        /// Only these repositories.
+        #[arg(default_value = "*")]
+        repositories: String,
+        /// Change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
+    match command {
+        Command::Add {
+            repositories,
+            tags,
+            keep_last,
+            pushed_within,
+            pulled_within,
+            keep_tags,
+        } => {
+            let entry = json!({
+                "repositories": repositories, "tags": tags, "keep_last": keep_last,
+                "pushed_within": pushed_within, "pulled_within": pulled_within, "keep_tags": keep_tags,
+            });
+            save(client, format, "retention", entry).await
+        }
+        Command::List => {
+            list(
+                client,
+                format,
+                "retention",
+                [
+                    "repositories",
+                    "tags",
+                    "keep_last",
+                    "pushed_within",
+                    "pulled_within",
+                    "keep_tags",
+                ],
+            )
+            .await
+        }
+        Command::Remove { repositories, tags } => {
+            remove(
+                client,
+                format,
+                "retention",
+                format!("{repositories} {tags}"),
+            )
+            .await
+        }
+        Command::Run {
+            repositories,
+            dry_run,
+        } => {
+            let done = client
+                .retain(RetainRequest {
+                    repositories,
+                    dry_run,
+                })
+                .await?
+                .into_inner();
+            show(format, &done, dry_run);
+            Ok(())
+        }
+    }
+}
+
+fn show(format: Format, done: &RetainReply, dry_run: bool) {
+    if format == Format::Json {
+        println!("{:#}", json!(done));
+        return;
+    }
+    let row = |one: &TagDecision| {
+        [
+            format!("{}:{}", one.repository, one.tag),
+            if one.is_deleted { "delete" } else { "keep" }.to_owned(),
+            one.reason.clone(),
+        ]
+    };
+    output::list(
+        format,
+        &done.tags,
+        ["TAG", "OUTCOME", "REASON"],
+        row,
+        |one| json!(one),
+    );
+    let (verb, freed) = (
+        if dry_run { "to delete" } else { "deleted" },
+        output::size(done.freed_bytes),
+    );
+    println!(
+        "tags {verb}: {}, kept: {}; that frees {freed} once they can no longer be restored",
+        done.deleted_tags, done.kept_tags
+    );
+}

@@ -1,0 +1,189 @@
+//! `clusterctl immutable`, `quota` and `signature`.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use serde_json::json;
+
+use super::{Client, Outcome, image, list, remove, save};
+use crate::client::{CommandError, request};
+use crate::commands::access::read_text;
+use crate::output::Format;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Immutable {
+    /// Refuse to move or delete these tags, or what they need. Pushing the same image again still succeeds.
+    Add {
+        /// Repository pattern, such as 'rel/*'.
+        repositories: String,
+        /// Tag pattern, such as 'v*'.
+        #[arg(default_value = "*")]
+        tags: String,
+    },
+    /// List the rules.
+    List,
+    /// Remove a rule.
+    Remove {
+        /// Repository pattern of the rule.
+        repositories: String,
+        /// Its tag pattern.
+        #[arg(default_value = "*")]
+        tags: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Quota {
+    /// Limit the blobs that the images of these repositories need, together and each counted once.
+    Set {
+        /// Repository pattern, such as 'team/*'.
+        repositories: String,
+        /// Size, such as 500GiB.
+        limit: String,
+    },
+    /// List the quotas with their use.
+    List,
+    /// Remove a quota.
+    Remove {
+        /// Repository pattern of the quota.
+        repositories: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Signature {
+    /// Set the keys that are trusted to sign the images of these repositories.
+    Set {
+        /// Repository pattern, such as 'prod/*'.
+        repositories: String,
+        /// A PEM file with cosign's public key, or with notation's certificate or its CA. Repeat it for more.
+        #[arg(long = "key", value_name = "FILE", required = true)]
+        keys: Vec<PathBuf>,
+        /// Refuse pulls of images that none of them has signed.
+        #[arg(long)]
+        require: bool,
+    },
+    /// List the rules.
+    List,
+    /// Remove a rule.
+    Remove {
+        /// Repository pattern of the rule.
+        repositories: String,
+    },
+    /// Verify an image against every rule that covers it. Exits with 1 unless all are met.
+    Verify {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+        image: String,
+    },
+}
+
+pub(super) async fn immutable(client: &mut Client, format: Format, command: Immutable) -> Outcome {
+    match command {
+        Immutable::Add { repositories, tags } => {
+            save(
+                client,
+                format,
+                "immutable",
+                json!({ "repositories": repositories, "tags": tags }),
+            )
+            .await
+        }
+        Immutable::List => list(client, format, "immutable", ["repositories", "tags"]).await,
+        Immutable::Remove { repositories, tags } => {
+            remove(
+                client,
+                format,
+                "immutable",
+                format!("{repositories} {tags}"),
+            )
+            .await
+        }
+    }
+}
+
+pub(super) async fn quota(client: &mut Client, format: Format, command: Quota) -> Outcome {
+    match command {
+        Quota::Set {
+            repositories,
+            limit,
+        } => {
+            save(
+                client,
+                format,
+                "quota",
+                json!({ "repositories": repositories, "limit": limit }),
+            )
+            .await
+        }
+        Quota::List => list(client, format, "quota", ["repositories", "limit", "status"]).await,
+        Quota::Remove { repositories } => remove(client, format, "quota", repositories).await,
+    }
+}
+
+pub(super) async fn signature(client: &mut Client, format: Format, command: Signature) -> Outcome {
+    match command {
+        Signature::Set {
+            repositories,
+            keys,
+            require,
+        } => {
+            let keys = keys
+                .iter()
+                .map(|path| read_text(Some(path)))
+                .collect::<Result<Vec<_>, _>>()?
+                .join("\n");
+            save(
+                client,
+                format,
+                "signature",
+                json!({ "repositories": repositories, "keys": keys, "required": require }),
+            )
+            .await
+        }
+        Signature::List => {
+            list(
+                client,
+                format,
+                "signature",
+                ["repositories", "keys", "required"],
+            )
+            .await
+        }
+        Signature::Remove { repositories } => {
+            remove(client, format, "signature", repositories).await
+        }
+        Signature::Verify { image: text } => {
+            let checks = client
+                .inspect(request(image(&text)?))
+                .await?
+                .into_inner()
+                .signatures;
+            let row = |one: &proto::admin::SignatureCheck| {
+                let state = if one.format.is_empty() {
+                    "not verified".to_owned()
+                } else {
+                    format!("verified ({})", one.format)
+                };
+                [one.rule.clone(), state, one.signature.clone()]
+            };
+            crate::output::list(
+                format,
+                &checks,
+                ["RULE", "STATE", "SIGNATURE"],
+                row,
+                |one| json!(one),
+            );
+            if checks.is_empty() {
+                Err(CommandError::Refused(
+                    "no signature rule covers the repository".to_owned(),
+                ))
+            } else if checks.iter().any(|one| one.format.is_empty()) {
+                Err(CommandError::Refused(
+                    "no trusted key has signed the image".to_owned(),
+                ))
+            } else {
+                Ok(())
+            }
+        }
+    }
+}

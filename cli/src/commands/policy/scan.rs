@@ -1,0 +1,191 @@
+//! `clusterctl scan`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use proto::admin::{AffectedImage, FindVulnerabilityRequest, ImageVerdict, ShownFinding};
+use serde_json::json;
+
+use super::{Client, Outcome, image, list, remove, save};
+use crate::client::{CommandError, request};
+use crate::output::{self, Format};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Scan the images of these repositories, now and when they are pushed. Replaces their rule.
+    Set {
+        /// Repository pattern, such as 'prod/*'.
+        repositories: String,
+        /// Scan each image again after this time, such as 24h.
+        #[arg(long, value_name = "DURATION")]
+        every: Option<String>,
+        /// Refuse pulls of images with a finding of this severity or worse, and of those without a result.
+        #[arg(long, value_name = "SEVERITY", value_parser = ["unknown", "low", "medium", "high", "critical"], ignore_case = true)]
+        block: Option<String>,
+        /// A finding that does not block until a date, such as CVE-2026-1234=2027-03-01.
+        #[arg(long, value_name = "ID=DATE", value_delimiter = ',')]
+        allow: Vec<String>,
+    },
+    /// List the rules.
+    List,
+    /// Remove a rule. Results stay.
+    Remove {
+        /// Repository pattern of the rule.
+        repositories: String,
+    },
+    /// Scan an image now and show its findings. Exits with 1 if the scan fails.
+    Run {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+        image: String,
+    },
+    /// Show an image's findings, and whether it may be pulled.
+    Show {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+        image: String,
+    },
+    /// List the images that have a vulnerability.
+    Find {
+        /// Such as CVE-2026-1234.
+        id: String,
+    },
+}
+
+pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
+    match command {
+        Command::Set {
+            repositories,
+            every,
+            block,
+            allow,
+        } => save(
+            client,
+            format,
+            "scan",
+            json!({ "repositories": repositories, "every": every, "block": block, "allow": allow }),
+        )
+        .await,
+        Command::List => {
+            list(
+                client,
+                format,
+                "scan",
+                ["repositories", "every", "block", "allow"],
+            )
+            .await
+        }
+        Command::Remove { repositories } => remove(client, format, "scan", repositories).await,
+        Command::Run { image } => scan_now(client, format, &image).await,
+        Command::Show { image: text } => {
+            show(
+                format,
+                &client.inspect(request(image(&text)?)).await?.into_inner(),
+            );
+            Ok(())
+        }
+        Command::Find { id } => find(client, format, id).await,
+    }
+}
+
+async fn scan_now(client: &mut Client, format: Format, text: &str) -> Outcome {
+    let mut wanted = image(text)?;
+    let mut verdict = client
+        .request_scan(request(wanted.clone()))
+        .await?
+        .into_inner();
+    wanted.reference.clone_from(&verdict.digest);
+    while verdict.scans.iter().any(|scan| scan.state == "queued") {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        verdict = client.inspect(request(wanted.clone())).await?.into_inner();
+    }
+    show(format, &verdict);
+    if verdict.scans.iter().any(|scan| !scan.error.is_empty()) {
+        return Err(CommandError::Refused("the scan failed".to_owned()));
+    }
+    Ok(())
+}
+
+fn show(format: Format, verdict: &ImageVerdict) {
+    if format == Format::Json {
+        return println!("{:#}", json!(verdict));
+    }
+    for scan in &verdict.scans {
+        match scan.scanned_unix_ms {
+            0 => println!("{}: not scanned", scan.digest),
+            at => println!(
+                "{}: {}, as of {}",
+                scan.digest,
+                scan.summary,
+                output::moment(at)
+            ),
+        }
+        if !scan.error.is_empty() {
+            println!("the last scan failed: {}", output::printable(&scan.error));
+        }
+        if !scan.findings.is_empty() {
+            let row = |one: &ShownFinding| {
+                [
+                    &one.id,
+                    &one.severity,
+                    &one.package,
+                    &one.installed,
+                    &one.fixed,
+                ]
+                .map(String::clone)
+            };
+            output::list(
+                format,
+                &scan.findings,
+                ["ID", "SEVERITY", "PACKAGE", "INSTALLED", "FIXED IN"],
+                row,
+                |one| json!(one),
+            );
+        }
+    }
+    match verdict.refusal.as_str() {
+        "" => println!("pulls are allowed"),
+        refusal => println!("pulls are refused: {}", output::printable(refusal)),
+    }
+}
+
+async fn find(client: &mut Client, format: Format, id: String) -> Outcome {
+    let (mut wanted, mut images) = (
+        FindVulnerabilityRequest {
+            id,
+            after: String::new(),
+        },
+        Vec::new(),
+    );
+    loop {
+        let page = client
+            .find_vulnerability(wanted.clone())
+            .await?
+            .into_inner();
+        images.extend(page.images);
+        wanted.after = page.next;
+        if wanted.after.is_empty() {
+            break;
+        }
+    }
+    let row = |one: &AffectedImage| {
+        let package = one
+            .finding
+            .as_ref()
+            .map(|finding| format!("{} {}", finding.package, finding.installed));
+        [
+            one.repository.clone(),
+            one.tags.join(","),
+            one.digest.clone(),
+            package.unwrap_or_else(|| "too many findings to tell".to_owned()),
+        ]
+    };
+    output::list(
+        format,
+        &images,
+        ["REPOSITORY", "TAGS", "DIGEST", "PACKAGE"],
+        row,
+        |one| json!(one),
+    );
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Reads one entry of a document as people write it, and writes values back in the same form.
+
+use std::time::Duration;
+
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::Invalid;
+use oci::Tag;
+use serde_json::{Map, Value};
+
+pub(super) type Parsed<T> = Result<T, Invalid>;
+
+const DAY_MS: u64 = 86_400_000;
+const ITEMS_MAX: usize = 1000;
+
+/// Every value may also be a string, as forms and command lines have it.
+pub(crate) struct Fields(pub(crate) Map<String, Value>);
+
+fn wrong(key: &str, expected: &str) -> Invalid {
+    Invalid(format!("{key}: expected {expected}"))
+}
+
+fn scalar(key: &str, value: Value) -> Parsed<String> {
+    match value {
+        Value::String(text) => Ok(text.trim().to_owned()),
+        Value::Null => Ok(String::new()),
+        Value::Array(_) | Value::Object(_) => Err(wrong(key, "a single value")),
+        value => Ok(value.to_string()),
+    }
+}
+
+impl Fields {
+    /// Empty if it is missing.
+    pub(crate) fn text(&mut self, key: &str) -> Parsed<String> {
+        scalar(key, self.0.remove(key).unwrap_or_default())
+    }
+
+    pub(crate) fn required(&mut self, key: &str) -> Parsed<String> {
+        Some(self.text(key)?)
+            .filter(|text| !text.is_empty())
+            .ok_or_else(|| Invalid(format!("{key} is required")))
+    }
+
+    pub(super) fn parsed<T>(
+        &mut self,
+        key: &str,
+        expected: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Parsed<Option<T>> {
+        let text = Some(self.text(key)?).filter(|text| !text.is_empty());
+        text.map(|text| parse(&text).ok_or_else(|| wrong(key, expected)))
+            .transpose()
+    }
+
+    pub(super) fn list(&mut self, key: &str) -> Parsed<Vec<String>> {
+        let mut items = match self.0.remove(key).unwrap_or_default() {
+            Value::Array(items) => items
+                .into_iter()
+                .map(|item| scalar(key, item))
+                .collect::<Parsed<Vec<_>>>()?,
+            value => scalar(key, value)?
+                .split(',')
+                .map(|item| item.trim().to_owned())
+                .collect(),
+        };
+        items.retain(|item| !item.is_empty());
+        Some(items)
+            .filter(|items| items.len() <= ITEMS_MAX)
+            .ok_or_else(|| wrong(key, &format!("at most {ITEMS_MAX} items")))
+    }
+
+    pub(super) fn flag(&mut self, key: &str) -> Parsed<Option<bool>> {
+        self.parsed(key, "true or false", |text| {
+            text.to_lowercase().parse().ok()
+        })
+    }
+
+    pub(super) fn size(&mut self, key: &str) -> Parsed<Option<u64>> {
+        self.parsed(key, "a size such as 500GiB", |text| {
+            parse_size::parse_size(text).ok()
+        })
+    }
+
+    pub(super) fn duration(&mut self, key: &str) -> Parsed<Option<u64>> {
+        // humantime reads a capital M as months.
+        self.parsed(key, "a duration such as 12h or 30d", |text| {
+            u64::try_from(
+                humantime::parse_duration(&text.to_lowercase())
+                    .ok()?
+                    .as_millis(),
+            )
+            .ok()
+        })
+    }
+
+    pub(super) fn repositories(&mut self) -> Parsed<String> {
+        let pattern = self.required("repositories")?;
+        RepositoryPattern::parse(&pattern)
+            .map(|_| pattern)
+            .ok_or_else(|| {
+                wrong(
+                    "repositories",
+                    "one lower-case name, with * for any characters",
+                )
+            })
+    }
+
+    /// The name of a rule about tags.
+    pub(super) fn repositories_and_tags(&mut self) -> Parsed<String> {
+        let (repositories, tags) = (self.repositories()?, self.text("tags")?);
+        Ok(format!(
+            "{repositories} {}",
+            tag_pattern(
+                "tags",
+                if tags.is_empty() {
+                    "*".to_owned()
+                } else {
+                    tags
+                }
+            )?
+        ))
+    }
+
+    /// A misspelt key must not pass for a setting that was left out.
+    pub(crate) fn finish(self) -> Parsed<()> {
+        self.0
+            .keys()
+            .next()
+            .map_or(Ok(()), |key| Err(Invalid(format!("unknown key {key:?}"))))
+    }
+}
+
+pub(super) fn tag_pattern(key: &str, pattern: String) -> Parsed<String> {
+    Tag::parse(&pattern.replace('*', "x"))
+        .map(|_| pattern)
+        .map_err(|_| wrong(key, "a tag, with * for any characters"))
+}
+
+pub(super) fn show_duration(ms: u64) -> String {
+    let rest = humantime::format_duration(Duration::from_millis(ms % DAY_MS));
+    match (ms / DAY_MS, ms % DAY_MS) {
+        (0, _) => rest.to_string(),
+        (days, 0) => format!("{days}d"),
+        (days, _) => format!("{days}d {rest}"),
+    }
+}
+
+/// Exact, so that it reads back the same.
+pub(super) fn show_size(bytes: u64) -> String {
+    let units = [
+        (1 << 40, "TiB"),
+        (1 << 30, "GiB"),
+        (1 << 20, "MiB"),
+        (1_000_000_000, "GB"),
+        (1_000_000, "MB"),
+        (1 << 10, "KiB"),
+        (1000, "kB"),
+    ];
+    let (unit, name) = units
+        .into_iter()
+        .find(|(unit, _)| bytes > 0 && bytes.is_multiple_of(*unit))
+        .unwrap_or((1, "B"));
+    format!("{}{name}", bytes / unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    proptest::proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(22), ..Config::default() })]
+
+        #[test]
+        fn what_is_shown_reads_back(number in 0_u64..100_000, shift in 0_u32..40) {
+            let value = number << shift;
+            let mut fields = Fields(Map::from_iter([("s".to_owned(), show_size(value).into()), ("d".to_owned(), show_duration(value).into())]));
+            assert_eq!((fields.size("s"), fields.duration("d")), (Ok(Some(value)), Ok(Some(value))));
+        }
+    }
+}

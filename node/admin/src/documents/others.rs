@@ -1,0 +1,225 @@
+//! The entries of accounts, permissions and other registries. No entry has a secret.
+
+use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::{Name, Role, Rule, Subject};
+use metadata::resource::Invalid;
+use mirror::cache::Upstreams;
+use mirror::normalize_endpoint;
+use mirror::sync::Rules;
+use proto::resource as pb;
+use serde_json::{Value, json};
+use trust::signing::PublicKey;
+use webhook::Webhooks;
+
+use super::fields::{Fields, Parsed, show_duration, show_size};
+use super::{Described, Handling};
+use crate::snapshot::TrustedKeys;
+
+impl Described for Grants {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::Grant)> {
+        let rule = Rule::parse(
+            &fields.required("subject")?,
+            &fields.required("role")?,
+            &fields.repositories()?,
+        )?;
+        if rule.subject == Subject::Anonymous && rule.role == Role::Admin {
+            return Err(Invalid("anonymous cannot be an admin".to_owned()));
+        }
+        Ok((rule.name(), rule.grant()))
+    }
+
+    fn write(_: &str, grant: &pb::Grant) -> Value {
+        json!(grant)
+    }
+}
+
+impl Described for Memberships {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::Membership)> {
+        let (member, group) = (
+            Subject::account(&fields.required("member")?)?,
+            Name::group(&fields.required("group")?)?,
+        );
+        Ok((
+            Memberships::name(&member, &group),
+            pb::Membership {
+                member: member.to_string(),
+                group: group.to_string(),
+            },
+        ))
+    }
+
+    fn write(_: &str, membership: &pb::Membership) -> Value {
+        json!(membership)
+    }
+}
+
+impl Described for TrustedKeys {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::TrustedKey)> {
+        let key = PublicKey::parse(&fields.required("key")?)
+            .ok_or_else(|| Invalid("key: expected an Ed25519 public key in Base64".to_owned()))?;
+        let body = pb::TrustedKey {
+            public_key: key.0.to_vec().into(),
+            repositories: fields.list("repositories")?,
+        };
+        Ok((Name::account(&fields.required("name")?)?.to_string(), body))
+    }
+
+    fn write(name: &str, key: &pb::TrustedKey) -> Value {
+        json!({ "name": name, "key": key.public_key.as_ref().try_into().ok().map(|key| PublicKey(key).to_string()), "repositories": key.repositories })
+    }
+}
+
+impl Described for Robots {
+    const HANDLING: Handling = Handling::Apply;
+
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::Robot)> {
+        let claim = |text: &String| {
+            text.split_once('=').map(|(name, pattern)| pb::Claim {
+                name: name.to_owned(),
+                pattern: pattern.to_owned(),
+            })
+        };
+        let claims: Option<Vec<_>> = fields.list("claims")?.iter().map(claim).collect();
+        let claims = claims.ok_or_else(|| Invalid("claims: expected NAME=PATTERN".to_owned()))?;
+        let oidc = pb::OidcTrust {
+            issuer: fields.text("issuer")?,
+            audience: fields.text("audience")?,
+            claims,
+            jwks: fields.text("jwks")?,
+        };
+        let robot = pb::Robot {
+            description: fields.text("description")?,
+            oidc: Some(oidc).filter(|oidc| *oidc != pb::OidcTrust::default()),
+        };
+        Ok((Name::account(&fields.required("name")?)?.to_string(), robot))
+    }
+
+    fn write(name: &str, robot: &pb::Robot) -> Value {
+        let oidc = robot.oidc.clone().unwrap_or_default();
+        let claims = Vec::from_iter(
+            oidc.claims
+                .iter()
+                .map(|claim| format!("{}={}", claim.name, claim.pattern)),
+        );
+        json!({ "name": name, "description": robot.description, "issuer": oidc.issuer, "audience": oidc.audience, "claims": claims, "jwks": oidc.jwks })
+    }
+}
+
+/// With the name by which clients know that registry.
+fn endpoint(fields: &mut Fields, url: String) -> Parsed<(pb::RemoteEndpoint, String)> {
+    let mut endpoint = pb::RemoteEndpoint {
+        url,
+        username: fields.text("username")?,
+        credential_helper: fields.text("credential_helper")?,
+        ca_pem: fields.text("ca")?,
+    };
+    normalize_endpoint(&mut endpoint).map(|namespace| (endpoint, namespace))
+}
+
+fn with_endpoint(mut entry: Value, key: &str, endpoint: Option<pb::RemoteEndpoint>) -> Value {
+    let pb::RemoteEndpoint {
+        url,
+        username,
+        credential_helper,
+        ca_pem,
+    } = endpoint.unwrap_or_default();
+    for (key, text) in [
+        (key, url),
+        ("username", username),
+        ("credential_helper", credential_helper),
+        ("ca", ca_pem),
+    ] {
+        entry[key] = text.into();
+    }
+    entry
+}
+
+impl Described for Upstreams {
+    const HANDLING: Handling = Handling::Apply;
+
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::Upstream)> {
+        let url = fields.required("url")?;
+        let (endpoint, namespace) = endpoint(fields, url)?;
+        let upstream = pb::Upstream {
+            endpoint: Some(endpoint),
+            namespace: fields
+                .parsed("namespace", "a host", |text| Some(text.to_lowercase()))?
+                .unwrap_or(namespace),
+            is_default: fields.flag("default")?.unwrap_or(false),
+            ttl_ms: fields.duration("ttl")?.unwrap_or(300_000),
+            max_bytes: fields.size("max_size")?.unwrap_or(0),
+            max_idle_ms: fields.duration("max_idle")?.unwrap_or(30 * 86_400_000),
+        };
+        Ok((fields.required("name")?.to_lowercase(), upstream))
+    }
+
+    fn write(name: &str, one: &pb::Upstream) -> Value {
+        let (ttl, max_idle, max_size) = (
+            show_duration(one.ttl_ms),
+            show_duration(one.max_idle_ms),
+            (one.max_bytes > 0).then(|| show_size(one.max_bytes)),
+        );
+        let entry = json!({ "name": name, "namespace": one.namespace, "default": one.is_default, "ttl": ttl, "max_idle": max_idle, "max_size": max_size });
+        with_endpoint(entry, "url", one.endpoint.clone())
+    }
+}
+
+impl Described for Rules {
+    const HANDLING: Handling = Handling::Apply;
+
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::SyncRule)> {
+        let (from, to) = (fields.text("from")?, fields.text("to")?);
+        let is_push = from.is_empty();
+        if to.is_empty() == is_push {
+            return Err(Invalid("set either from or to".to_owned()));
+        }
+        let rule = pb::SyncRule {
+            endpoint: Some(endpoint(fields, if is_push { to } else { from })?.0),
+            is_push,
+            repositories: fields.list("repositories")?,
+            tags: fields.list("tags")?,
+            strip_prefix: fields.text("strip_prefix")?.trim_matches('/').to_owned(),
+            add_prefix: fields.text("prefix")?.trim_matches('/').to_owned(),
+            interval_ms: fields.duration("every")?.unwrap_or(0),
+            on_events: fields.flag("events")?.unwrap_or(is_push),
+            no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
+        };
+        Ok((Name::account(&fields.required("name")?)?.to_string(), rule))
+    }
+
+    fn write(name: &str, rule: &pb::SyncRule) -> Value {
+        let entry = json!({
+            "name": name, "repositories": rule.repositories, "tags": rule.tags, "strip_prefix": rule.strip_prefix, "prefix": rule.add_prefix,
+            "every": (rule.interval_ms > 0).then(|| show_duration(rule.interval_ms)), "events": rule.on_events, "overwrite": !rule.no_overwrite,
+        });
+        with_endpoint(
+            entry,
+            if rule.is_push { "to" } else { "from" },
+            rule.endpoint.clone(),
+        )
+    }
+}
+
+impl Described for Users {
+    const HANDLING: Handling = Handling::Show;
+
+    fn write(name: &str, _: &pb::User) -> Value {
+        json!({ "name": name })
+    }
+}
+
+impl Described for Tokens {
+    const HANDLING: Handling = Handling::Show;
+
+    fn write(id: &str, token: &pb::AccessToken) -> Value {
+        json!({ "id": id, "owner": token.owner, "description": token.description, "expires_unix_ms": token.expires_unix_ms })
+    }
+}
+
+impl Described for Webhooks {
+    const HANDLING: Handling = Handling::Show;
+
+    fn write(name: &str, one: &pb::Webhook) -> Value {
+        json!({ "name": name, "url": one.url, "format": one.format, "actions": one.actions, "repositories": one.repositories })
+    }
+}

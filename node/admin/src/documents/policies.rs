@@ -1,0 +1,170 @@
+//! The entries of the policies.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use ::policy::retention::Retentions;
+use ::policy::scan::{self, Scans};
+use ::policy::signature::Signatures;
+use metadata::policy::{self, Immutables, QuotaUsages, Quotas};
+use metadata::resource::{self, Invalid, Stored};
+use metadata::view::{MetadataView, ViewError};
+use proto::resource::{
+    AllowedFinding, ImmutableRule, Quota, RetentionRule, ScanRule, SignatureRule,
+};
+use serde_json::{Value, json};
+
+use super::Described;
+use super::fields::{Fields, Parsed, show_duration, show_size, tag_pattern};
+
+fn nonzero(ms: u64) -> Option<String> {
+    (ms > 0).then(|| show_duration(ms))
+}
+
+impl Described for Immutables {
+    fn read(fields: &mut Fields) -> Parsed<(String, ImmutableRule)> {
+        Ok((fields.repositories_and_tags()?, ImmutableRule {}))
+    }
+
+    fn write(name: &str, _: &ImmutableRule) -> Value {
+        let (repositories, tags) = policy::patterns(name);
+        json!({ "repositories": repositories, "tags": tags })
+    }
+}
+
+impl Described for Quotas {
+    fn read(fields: &mut Fields) -> Parsed<(String, Quota)> {
+        let (name, limit) = (fields.repositories()?, fields.size("limit")?);
+        Ok((
+            name,
+            Quota {
+                limit_bytes: limit.ok_or_else(|| Invalid("limit is required".to_owned()))?,
+            },
+        ))
+    }
+
+    fn write(name: &str, quota: &Quota) -> Value {
+        json!({ "repositories": name, "limit": show_size(quota.limit_bytes) })
+    }
+
+    fn status(view: &dyn MetadataView, quota: &Stored<Quota>) -> Result<String, ViewError> {
+        let usage = resource::get::<QuotaUsages>(view, &policy::quota_id(quota))?
+            .map(|stored| stored.body)
+            .unwrap_or_default();
+        let used = bytesize::ByteSize(usage.used_bytes).display().iec();
+        Ok(format!(
+            "{used} used ({} bytes){}",
+            usage.used_bytes,
+            if usage.is_counted {
+                ""
+            } else {
+                ", still counting"
+            }
+        ))
+    }
+}
+
+impl Described for Retentions {
+    fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
+        let (name, keep_last) = (
+            fields.repositories_and_tags()?,
+            fields.parsed("keep_last", "a number", |text| text.parse().ok())?,
+        );
+        let rule = RetentionRule {
+            keep_last: keep_last.unwrap_or(0),
+            pushed_within_ms: fields.duration("pushed_within")?.unwrap_or(0),
+            pulled_within_ms: fields.duration("pulled_within")?.unwrap_or(0),
+            keep_tags: fields
+                .list("keep_tags")?
+                .into_iter()
+                .map(|pattern| tag_pattern("keep_tags", pattern))
+                .collect::<Parsed<_>>()?,
+        };
+        if keep_last.is_none() && rule == RetentionRule::default() && fields.0.is_empty() {
+            return Err(Invalid(
+                "the rule keeps nothing; set keep_last, pushed_within, pulled_within or keep_tags"
+                    .to_owned(),
+            ));
+        }
+        Ok((name, rule))
+    }
+
+    fn write(name: &str, rule: &RetentionRule) -> Value {
+        let (repositories, tags) = policy::patterns(name);
+        json!({
+            "repositories": repositories,
+            "tags": tags,
+            "keep_last": (rule.keep_last > 0 || *rule == RetentionRule::default()).then_some(rule.keep_last),
+            "pushed_within": nonzero(rule.pushed_within_ms),
+            "pulled_within": nonzero(rule.pulled_within_ms),
+            "keep_tags": rule.keep_tags,
+        })
+    }
+}
+
+/// `ID=DATE`, which lasts until that day begins in UTC, or `ID=TIME`.
+fn allowed(text: &str) -> Option<AllowedFinding> {
+    let (id, until) = text
+        .split_once('=')
+        .filter(|(id, _)| (1..=128).contains(&id.trim().len()))?;
+    let until = humantime::parse_rfc3339_weak(until.trim())
+        .or_else(|_| humantime::parse_rfc3339_weak(&format!("{} 00:00:00", until.trim())));
+    Some(AllowedFinding {
+        id: id.trim().to_owned(),
+        until_unix_ms: until.ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1000,
+    })
+}
+
+impl Described for Scans {
+    fn read(fields: &mut Fields) -> Parsed<(String, ScanRule)> {
+        let name = fields.repositories()?;
+        let allow: Option<Vec<_>> = fields
+            .list("allow")?
+            .iter()
+            .map(|text| allowed(text))
+            .collect();
+        let rule = ScanRule {
+            interval_ms: fields.duration("every")?.unwrap_or(0),
+            block: fields
+                .parsed(
+                    "block",
+                    "unknown, low, medium, high or critical",
+                    scan::parse_severity,
+                )?
+                .map(Into::into),
+            allowed: allow.ok_or_else(|| {
+                Invalid(
+                    "allow: expected an ID with its expiry, such as CVE-2026-1234=2027-03-01"
+                        .to_owned(),
+                )
+            })?,
+        };
+        Ok((name, rule))
+    }
+
+    fn write(name: &str, rule: &ScanRule) -> Value {
+        let allow = rule.allowed.iter().map(|one| {
+            let until = humantime::format_rfc3339_seconds(
+                UNIX_EPOCH + Duration::from_millis(one.until_unix_ms),
+            );
+            format!("{}={until}", one.id).replace("T00:00:00Z", "")
+        });
+        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow) })
+    }
+}
+
+impl Described for Signatures {
+    fn read(fields: &mut Fields) -> Parsed<(String, SignatureRule)> {
+        let name = fields.repositories()?;
+        Ok((
+            name,
+            SignatureRule {
+                keys_pem: fields.required("keys")?.replace('\r', ""),
+                is_required: fields.flag("required")?.unwrap_or(false),
+            },
+        ))
+    }
+
+    fn write(name: &str, rule: &SignatureRule) -> Value {
+        json!({ "repositories": name, "keys": rule.keys_pem, "required": rule.is_required })
+    }
+}

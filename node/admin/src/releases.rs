@@ -1,0 +1,452 @@
+//! Releases: many tags of many repositories move in one log entry, and move back in one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use access::{Name, Role};
+use metadata::command::{Command, Publish, PutResource, TagUpdate, TagUpdates};
+use metadata::ids::LogIndex;
+use metadata::placement::Topology;
+use metadata::policy::Releases;
+use metadata::query;
+use metadata::resource::{self, ABSENT, Invalid};
+use metadata::response::{Rejection, Response};
+use metadata::view::MetadataView;
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::admin::{ApplyRequest, NamedRelease};
+use proto::resource::{Release, ReleasedTag};
+use runtime::Clock;
+
+use crate::documents::parse::Document;
+use crate::{AdminError, Governance, Principal, Result, deadline};
+
+const TAGS_MAX: usize = 500;
+const MANIFESTS_MAX: usize = 5000;
+/// Older ones are forgotten, and can no longer be rolled back.
+const RELEASES_MAX: usize = 1000;
+const LISTED: usize = 100;
+const ATTEMPTS: usize = 5;
+
+struct Move {
+    place: String,
+    source: (RepositoryName, Reference),
+    target: (RepositoryName, Tag),
+    /// What the target must point to now; the inner `None`: it must not exist.
+    expected: Option<Option<Digest>>,
+}
+
+fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Reference), Invalid> {
+    let parts = text.split_once('@').or_else(|| text.split_once(':'));
+    let parsed = parts.and_then(|(name, reference)| {
+        RepositoryName::parse(name)
+            .ok()
+            .zip(Reference::parse(reference).ok())
+    });
+    parsed.ok_or_else(|| {
+        Invalid(format!(
+            "{key}: expected REPOSITORY:TAG or REPOSITORY@DIGEST, without the registry's host"
+        ))
+    })
+}
+
+fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
+    let Document {
+        mut lists,
+        mut rest,
+    } = Document::parse(text)?;
+    let (name, entries) = (
+        Name::account(&rest.required("name")?)?.to_string(),
+        lists.remove("tag").unwrap_or_default(),
+    );
+    rest.finish()?;
+    if !lists.is_empty() || !(1..=TAGS_MAX).contains(&entries.len()) {
+        return Err(Invalid(format!(
+            "a release has a name and 1 to {TAGS_MAX} [[tag]] entries"
+        )));
+    }
+    let (mut moves, mut targets) = (Vec::new(), BTreeSet::new());
+    for entry in entries {
+        let place = entry.place.clone();
+        moves.push(entry.read(|fields| {
+            let (source, (repository, reference)) = (
+                image("source", &fields.required("source")?)?,
+                image("target", &fields.required("target")?)?,
+            );
+            let tag = reference
+                .tag()
+                .cloned()
+                .filter(|tag| targets.insert((repository.clone(), tag.clone())));
+            let tag = tag.ok_or_else(|| {
+                Invalid("target: expected a tag that no other entry has".to_owned())
+            })?;
+            let expected = match fields.text("expect")?.to_lowercase().as_str() {
+                "" => None,
+                "absent" => Some(None),
+                digest => Some(Some(Digest::parse(digest).map_err(|_| {
+                    Invalid("expect: expected a digest, or absent".to_owned())
+                })?)),
+            };
+            Ok(Move {
+                place,
+                source,
+                target: (repository, tag),
+                expected,
+            })
+        })?);
+    }
+    Ok((name, moves))
+}
+
+/// A [`Publish`] in the making.
+struct Draft<'a> {
+    governance: &'a Governance,
+    view: &'a dyn MetadataView,
+    publish: Publish,
+    copied: BTreeSet<(RepositoryName, Digest)>,
+    tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
+}
+
+impl Draft<'_> {
+    fn add(&mut self, one: &Move) -> Result<ReleasedTag> {
+        let Move {
+            place,
+            source: (from, reference),
+            target: (to, tag),
+            expected,
+        } = one;
+        let digest = match reference {
+            Reference::Tag(tag) => query::tag(self.view, from, tag)?.map(|record| record.digest),
+            Reference::Digest(digest) => query::manifest(self.view, from, digest)?.map(|_| *digest),
+        };
+        let digest = digest.ok_or_else(|| {
+            AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
+        })?;
+        self.copy(from, to, digest)?;
+        let before = self.set(to, tag.clone(), Some(digest))?;
+        let shown = before.map(|before| before.to_string());
+        if expected.is_some_and(|expected| expected != before) {
+            return Err(AdminError::Precondition(format!(
+                "{place}: {to}:{tag} is {}, which is not what was expected",
+                shown.as_deref().unwrap_or("absent")
+            )));
+        }
+        Ok(ReleasedTag {
+            repository: to.to_string(),
+            tag: tag.to_string(),
+            before: shown.unwrap_or_default(),
+            after: digest.to_string(),
+        })
+    }
+
+    fn finish(self, record: PutResource) -> Publish {
+        let repositories = self.tags.into_iter().map(|(repository, tags)| TagUpdates {
+            repository,
+            tags: tags.into_values().collect(),
+        });
+        Publish {
+            repositories: repositories.collect(),
+            planned_at: self.view.applied(),
+            record: Some(record),
+            ..self.publish
+        }
+    }
+
+    /// Returns where the tag points now.
+    fn set(
+        &mut self,
+        repository: &RepositoryName,
+        tag: Tag,
+        digest: Option<Digest>,
+    ) -> Result<Option<Digest>> {
+        let before = query::tag(self.view, repository, &tag)?.map(|record| record.digest);
+        self.tags.entry(repository.clone()).or_default().insert(
+            tag.clone(),
+            TagUpdate {
+                tag,
+                digest,
+                exists: before.is_some(),
+            },
+        );
+        Ok(before)
+    }
+
+    /// An image with its platforms, referrers and cosign tags. Blobs are only linked.
+    fn copy(&mut self, from: &RepositoryName, to: &RepositoryName, root: Digest) -> Result<()> {
+        let (view, mut pending) = (
+            self.view,
+            Vec::from_iter((from != to).then_some((root, false))),
+        );
+        let topology = Topology::load(view)?;
+        if !topology.covers(&[topology.rule_of(from)], topology.rule_of(to)) {
+            return Err(AdminError::Precondition(format!(
+                "the placement rule of {from} keeps its blobs out of the regions of {to}"
+            )));
+        }
+        while let Some((digest, has_children)) = pending.pop() {
+            // Such as a platform that nobody pulled through the cache.
+            let record = query::manifest(view, from, &digest)?.ok_or_else(|| {
+                AdminError::Precondition(format!("{from} lacks {digest}, which {root} lists"))
+            })?;
+            if has_children {
+                let body = query::manifest_body(view, from, &digest)?.unwrap_or_default();
+                let mut prepared = self.governance.registry.prepare_manifest(
+                    to,
+                    digest,
+                    &record.media_type,
+                    body,
+                )?;
+                for foreign in prepared.foreign.clone() {
+                    query::linked_blob(view, from, &foreign)?
+                        .into_iter()
+                        .for_each(|blob| prepared.keep(foreign, blob.size_bytes));
+                }
+                prepared.put.allows_missing_manifests = record.allows_missing_manifests;
+                self.publish.manifests.extend(
+                    query::manifest(view, to, &digest)?
+                        .is_none()
+                        .then_some(prepared.put),
+                );
+            } else if self.copied.insert((to.clone(), digest)) {
+                pending.extend(
+                    query::manifest_digests(view, from, Some(&digest))?
+                        .into_iter()
+                        .map(|referrer| (referrer, false)),
+                );
+                for (tag, attached) in query::tags_with_prefix(
+                    view,
+                    from,
+                    &format!("{}-{:.64}", digest.algorithm(), digest.hex()),
+                )? {
+                    // The target's own signatures stay.
+                    if query::tag(view, to, &tag)?.is_none() {
+                        self.set(to, tag, Some(attached))?;
+                        pending.push((attached, false));
+                    }
+                }
+                pending.push((digest, true));
+                pending.extend(
+                    query::references(view, from, &digest)?
+                        .unwrap_or_default()
+                        .manifests
+                        .into_iter()
+                        .map(|child| (child, false)),
+                );
+            }
+            if self.copied.len() > MANIFESTS_MAX {
+                return Err(Invalid(format!(
+                    "a release promotes at most {MANIFESTS_MAX} manifests"
+                ))
+                .into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Governance {
+    fn may_release_to(&self, principal: &Principal, name: &RepositoryName) -> Result<()> {
+        principal.require(name, Role::Push)?;
+        if !matches!(principal, Principal::Operator) {
+            self.registry.require_writable()?;
+        }
+        Ok(self.cache.require_pushable(name)?)
+    }
+
+    /// Needs the role pull on each source and push on each target.
+    pub async fn apply_release(
+        &self,
+        principal: &Principal,
+        request: &ApplyRequest,
+    ) -> Result<NamedRelease> {
+        let (name, moves) = parse(&request.document)?;
+        for one in &moves {
+            principal.require(&one.source.0, Role::Pull)?;
+            self.may_release_to(principal, &one.target.0)?;
+            let (from, reference) = &one.source;
+            if *from != one.target.0
+                && let Some(verdict) =
+                    mirror::optional(Box::pin(self.policies.inspect(from, reference)).await)?
+                && !verdict.refusal.is_empty()
+            {
+                return Err(AdminError::Forbidden(format!(
+                    "{}: {}",
+                    one.place, verdict.refusal
+                )));
+            }
+        }
+        let released = self.publish(principal, &name, request.dry_run, |draft| {
+            if resource::get::<Releases>(draft.view, &name)?.is_some() {
+                return Err(AdminError::Exists(format!("the release {name}")));
+            }
+            let mut release = Release {
+                principal: principal.name().to_owned(),
+                unix_ms: Clock::system().unix_ms(),
+                ..Release::default()
+            };
+            for one in &moves {
+                release.tags.push(draft.add(one)?);
+            }
+            Ok((release, ABSENT))
+        });
+        let released = released.await?;
+        for old in self
+            .admin
+            .look(newest_first)?
+            .into_iter()
+            .skip(RELEASES_MAX)
+            .filter(|_| !request.dry_run)
+        {
+            // The next release tries again.
+            drop(
+                self.admin
+                    .propose(resource::delete::<Releases>(&old.name, None), "")
+                    .await,
+            );
+        }
+        Ok(released)
+    }
+
+    /// Points every tag of a release to what it was before, if none has moved since.
+    pub async fn roll_back_release(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<NamedRelease> {
+        let name = Name::account(name)?.to_string();
+        self.publish(principal, &name, false, |draft| {
+            let stored = resource::get::<Releases>(draft.view, &name)?
+                .ok_or_else(|| AdminError::NotFound(format!("the release {name}")))?;
+            for one in &stored.body.tags {
+                let (repository, before) = (
+                    RepositoryName::parse(&one.repository)?,
+                    Digest::parse(&one.before).ok(),
+                );
+                self.may_release_to(principal, &repository)?;
+                if before.is_none() && !matches!(principal, Principal::Operator) {
+                    // It deletes the tag.
+                    principal.require(&repository, Role::Maintain)?;
+                    self.registry.require_deletes()?;
+                }
+                let problem = if stored.body.is_rolled_back {
+                    "it was rolled back already".to_owned()
+                } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
+                    != Digest::parse(&one.after).ok()
+                {
+                    format!("{repository}:{} has moved since", one.tag)
+                } else if before
+                    .map(|before| query::manifest(draft.view, &repository, &before))
+                    .transpose()?
+                    == Some(None)
+                {
+                    format!("{repository}@{} was deleted; restore it first", one.before)
+                } else {
+                    continue;
+                };
+                return Err(AdminError::Precondition(format!(
+                    "cannot roll back {name}: {problem}"
+                )));
+            }
+            Ok((
+                Release {
+                    is_rolled_back: true,
+                    ..stored.body
+                },
+                stored.revision,
+            ))
+        })
+        .await
+    }
+
+    /// The newest releases.
+    pub async fn releases(&self, principal: &Principal) -> Result<Vec<NamedRelease>> {
+        Ok(self
+            .admin
+            .read(principal, newest_first)
+            .await?
+            .into_iter()
+            .take(LISTED)
+            .collect())
+    }
+
+    /// `plan` returns the record and the revision that it must have. A concurrent change makes it plan again.
+    async fn publish(
+        &self,
+        principal: &Principal,
+        name: &str,
+        dry_run: bool,
+        plan: impl Fn(&mut Draft<'_>) -> Result<(Release, LogIndex)>,
+    ) -> Result<NamedRelease> {
+        for _ in 0..ATTEMPTS {
+            let planned = self.admin.read_unchecked(|view| {
+                let mut draft = Draft {
+                    governance: self,
+                    view,
+                    publish: Publish::default(),
+                    copied: BTreeSet::new(),
+                    tags: BTreeMap::new(),
+                };
+                let (release, revision) = plan(&mut draft)?;
+                let record =
+                    resource::put_command::<Releases>(name, release.clone(), Some(revision))?;
+                let publish = draft.finish(record);
+                let trial = dry_run
+                    .then(|| metadata::apply::try_out(view, Command::Publish(publish.clone())))
+                    .transpose();
+                Ok((
+                    release,
+                    publish,
+                    trial.map_err(|error| AdminError::Internal(error.to_string()))?,
+                ))
+            });
+            let ((release, publish, trial), log, subject) = (
+                planned.await?,
+                self.admin.log.clone(),
+                principal.name().to_owned(),
+            );
+            let response = match trial {
+                Some(response) => response,
+                None => {
+                    self.admin
+                        .tracked(async move {
+                            Ok(log
+                                .propose(Command::Publish(publish), &subject, deadline())
+                                .await?
+                                .response)
+                        })
+                        .await?
+                }
+            };
+            match response {
+                Response::Rejected(
+                    Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
+                ) => {}
+                Response::Rejected(Rejection::OutOfBounds) => {
+                    return Err(Invalid(
+                        "the release does not fit one log entry; split it".to_owned(),
+                    )
+                    .into());
+                }
+                Response::Rejected(rejection) => return Err(rejection.into()),
+                _ => {
+                    return Ok(NamedRelease {
+                        name: name.to_owned(),
+                        release: Some(release),
+                    });
+                }
+            }
+        }
+        Err(AdminError::Conflict)
+    }
+}
+
+fn newest_first(view: &dyn MetadataView) -> Result<Vec<NamedRelease>> {
+    let mut all = resource::list::<Releases>(view, "", None, usize::MAX)?;
+    all.sort_by_key(|stored| Reverse(stored.created));
+    Ok(all
+        .into_iter()
+        .map(|stored| NamedRelease {
+            name: stored.name,
+            release: Some(stored.body),
+        })
+        .collect())
+}

@@ -1,0 +1,85 @@
+//! Retention's deletes. What they take can be restored like any other delete.
+
+use oci::{Digest, Tag};
+
+use super::{ApplyError, Refusal, Scope, immutable, index, manifest, tag};
+use crate::command::ExpireTags;
+use crate::ids::{LogIndex, RepositoryId};
+use crate::record::DeleteReason;
+use crate::response::{Rejection, Response};
+use crate::{key, scan};
+
+/// How many tags one command may delete.
+pub const MAX_EXPIRED_PER_COMMAND: usize = 64;
+
+pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<Response, Refusal> {
+    if command.tags.len() > MAX_EXPIRED_PER_COMMAND {
+        return Err(Rejection::OutOfBounds.into());
+    }
+    let repository = scope.known_repository(&command.repository)?;
+    for name in &command.tags {
+        let record = tag::load(scope, repository, name)?.ok_or(Rejection::TagUnknown)?;
+        if record.index > command.planned_at {
+            return Err(Rejection::PreconditionFailed {
+                current: Some(record.digest),
+            }
+            .into());
+        }
+        immutable::check_tag(scope, &command.repository, name)?;
+    }
+    for name in &command.tags {
+        if let Some(record) = tag::load(scope, repository, name)? {
+            // The manifest takes its last tag along, so that restoring it brings the tag back.
+            delete_unneeded(scope, repository, (name, record.digest), command.planned_at)?;
+            let left = tag::load(scope, repository, name)?;
+            index::put_tag(scope, repository, name, left, None)?;
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// A manifest and its children, as far as no tag, index or subject that stays needs them. Referrers go with their subject
+/// when that can no longer be restored.
+fn delete_unneeded(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    (expired, root): (&Tag, Digest),
+    planned_at: LogIndex,
+) -> Result<(), ApplyError> {
+    let mut pending = vec![root];
+    while let Some(digest) = pending.pop() {
+        let Some(stored) = manifest::load_stored(scope, repository, &digest)? else {
+            continue;
+        };
+        let has_subject = stored
+            .record
+            .subject
+            .map(|subject| scope.exists(&key::manifest(repository, &subject)))
+            .transpose()?;
+        let own = key::tag_of(repository, &digest, expired);
+        let others = scan::page(
+            scope.state,
+            &key::tags_of(repository, &digest),
+            None,
+            1,
+            |key, _| Ok((key != own).then_some(())),
+        )?;
+        if !others.is_empty()
+            || has_subject == Some(true)
+            || stored.record.pushed_at > planned_at
+            || index::is_referenced(scope, repository, &digest)?
+        {
+            continue;
+        }
+        pending.extend(&stored.references.manifests);
+        let by = scope.entry.subject.clone();
+        manifest::hide(
+            scope,
+            repository,
+            &digest,
+            stored,
+            DeleteReason::Asked { by },
+        )?;
+    }
+    Ok(())
+}

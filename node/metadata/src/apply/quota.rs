@@ -1,0 +1,259 @@
+//! Quotas count the blobs that live manifests name, each once, so a delete makes room at once.
+//!
+//! A marker for each quota, blob and repository makes counting idempotent. That lets a new quota count what exists in
+//! bounded steps while pushes and deletes go on.
+
+use std::collections::BTreeMap;
+
+use oci::{Digest, RepositoryName, glob_matches};
+use prost::Message as _;
+use proto::record::Resource;
+use proto::resource::{QuotaBlob, QuotaUsage};
+
+use super::{ApplyError, Refusal, Scope};
+use crate::ids::RepositoryId;
+use crate::key::{self, Table};
+use crate::policy::{self, QuotaBlobs, QuotaUsages, Quotas};
+use crate::query::{self, browse};
+use crate::record::{BlobRecord, EdgeKind, RepositoryStateRecord};
+use crate::resource::{self, Kind};
+use crate::response::{Rejection, Response};
+use crate::scan;
+
+/// The scanner's reports are stored even over quota.
+pub const SCANNER: &str = "scanner";
+/// Links, repositories or markers in one step.
+const STEP: usize = 500;
+
+/// Refuses blobs that would take the repository over a quota.
+pub(super) fn check(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    blobs: impl IntoIterator<Item = (Digest, u64)>,
+) -> Result<(), Refusal> {
+    let quotas = policy::matching::<Quotas>(scope.state, name)?;
+    if quotas.is_empty() || scope.entry.subject == SCANNER {
+        return Ok(());
+    }
+    let blobs: BTreeMap<Digest, u64> = blobs.into_iter().collect();
+    for quota in quotas {
+        let (id, mut needed_bytes) = (policy::quota_id(&quota), 0_u64);
+        for (digest, size_bytes) in &blobs {
+            if !is_counted(scope, &id, digest)? {
+                needed_bytes = needed_bytes.saturating_add(*size_bytes);
+            }
+        }
+        let (used_bytes, limit_bytes) = (usage(scope, &id)?.used_bytes, quota.body.limit_bytes);
+        if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
+            return Err(Rejection::QuotaExceeded {
+                rule: quota.name,
+                used_bytes,
+                limit_bytes,
+                needed_bytes,
+            }
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// [`check`] for blobs that the cluster has.
+pub(super) fn check_stored(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    digests: &[Digest],
+) -> Result<(), Refusal> {
+    let sized = |digest: &Digest| {
+        Ok((
+            *digest,
+            scope
+                .load::<BlobRecord>(&key::blob(digest))?
+                .map_or(0, |blob| blob.size_bytes),
+        ))
+    };
+    check(
+        scope,
+        name,
+        digests
+            .iter()
+            .map(sized)
+            .collect::<Result<Vec<_>, ApplyError>>()?,
+    )
+}
+
+/// Call it after the edges to `blobs` have changed.
+pub(super) fn recount(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    blobs: &[Digest],
+) -> Result<(), ApplyError> {
+    if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
+        return Ok(());
+    }
+    let state: RepositoryStateRecord = scope.load_promised(
+        &key::repository_state(repository),
+        "every repository has a state",
+    )?;
+    for quota in policy::matching::<Quotas>(scope.state, &state.name)? {
+        let id = policy::quota_id(&quota);
+        let mut counted = usage(scope, &id)?;
+        for digest in blobs {
+            count(
+                scope,
+                (&id, &mut counted),
+                (&state.name, repository),
+                digest,
+            )?;
+        }
+        save::<QuotaUsages>(scope, &id, &counted);
+    }
+    Ok(())
+}
+
+/// A quota was created by this entry.
+pub(super) fn created(scope: &mut Scope<'_, '_>, repositories: &str) {
+    let usage = QuotaUsage {
+        repositories: repositories.to_owned(),
+        ..QuotaUsage::default()
+    };
+    save::<QuotaUsages>(scope, &policy::quota_id_of(scope.at, repositories), &usage);
+}
+
+/// One step of counting for a new quota, or of forgetting a removed one.
+pub(super) fn step(scope: &mut Scope<'_, '_>, id: &str) -> Result<Response, Refusal> {
+    let Some(mut counted) =
+        resource::get::<QuotaUsages>(scope.state, id)?.map(|stored| stored.body)
+    else {
+        return Ok(Response::Done);
+    };
+    if resource::get::<Quotas>(scope.state, &counted.repositories)?
+        .is_none_or(|quota| policy::quota_id(&quota) != id)
+    {
+        let markers = resource::list::<QuotaBlobs>(scope.state, &format!("{id} "), None, STEP)?;
+        if markers.len() < STEP {
+            scope.delete(key::resource(QuotaUsages::NAME, id));
+        }
+        markers
+            .iter()
+            .for_each(|marker| scope.delete(key::resource(QuotaBlobs::NAME, &marker.name)));
+    } else if !counted.is_counted {
+        count_some(scope, id, &mut counted)?;
+        save::<QuotaUsages>(scope, id, &counted);
+    }
+    Ok(Response::Done)
+}
+
+fn count_some(
+    scope: &mut Scope<'_, '_>,
+    id: &str,
+    counted: &mut QuotaUsage,
+) -> Result<(), ApplyError> {
+    let (pattern, mut left) = (counted.repositories.clone(), STEP);
+    let prefix = pattern.split('*').next().unwrap_or_default();
+    while left > 0 {
+        if let Some(name) = RepositoryName::parse(&counted.repository)
+            .ok()
+            .filter(|name| glob_matches(&pattern, name.as_str()))
+            && let Some(repository) = scope.repository(&name)?
+        {
+            let links = key::of_repository(Table::Link, repository);
+            let after =
+                Digest::from_key(&counted.digest).map(|digest| key::link(repository, &digest));
+            let page = scan::page(scope.state, &links, after.as_deref(), left, |key, _| {
+                Ok(key.get(links.len()..).and_then(Digest::from_key))
+            })?;
+            for digest in &page {
+                count(scope, (id, counted), (&name, repository), digest)?;
+                counted.digest = digest.to_key().into();
+            }
+            if page.len() == left {
+                break;
+            }
+            left -= page.len();
+        }
+        let after = Some(counted.repository.as_str()).filter(|name| !name.is_empty());
+        let Some(next) = browse::repositories(scope.state, &[prefix], after, 1, true, |_| true)?
+            .0
+            .pop()
+        else {
+            counted.is_counted = true;
+            break;
+        };
+        (counted.repository, counted.digest, left) =
+            (next.to_string(), bytes::Bytes::new(), left - 1);
+    }
+    Ok(())
+}
+
+fn count(
+    scope: &mut Scope<'_, '_>,
+    (id, counted): (&str, &mut QuotaUsage),
+    (name, repository): (&RepositoryName, RepositoryId),
+    digest: &Digest,
+) -> Result<(), ApplyError> {
+    let marker = format!("{id} {digest} {name}");
+    match (
+        resource::get::<QuotaBlobs>(scope.state, &marker)?,
+        is_named_as_blob(scope, repository, digest)?,
+    ) {
+        (None, true) => {
+            let size_bytes = query::blob(scope.state, digest)?.map_or(0, |blob| blob.size_bytes);
+            counted.used_bytes += if is_counted(scope, id, digest)? {
+                0
+            } else {
+                size_bytes
+            };
+            save::<QuotaBlobs>(scope, &marker, &QuotaBlob { size_bytes });
+        }
+        (Some(stored), false) => {
+            scope.delete(key::resource(QuotaBlobs::NAME, &marker));
+            if !is_counted(scope, id, digest)? {
+                counted.used_bytes = counted.used_bytes.saturating_sub(stored.body.size_bytes);
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The same bytes may also be a manifest that an index names.
+fn is_named_as_blob(
+    scope: &Scope<'_, '_>,
+    repository: RepositoryId,
+    digest: &Digest,
+) -> Result<bool, ApplyError> {
+    let as_child = EdgeKind::Child.encode();
+    let found = scan::page(
+        scope.state,
+        &key::edges_of(digest, repository),
+        None,
+        1,
+        |_, value| Ok((value != as_child).then_some(())),
+    )?;
+    Ok(!found.is_empty())
+}
+
+fn is_counted(scope: &Scope<'_, '_>, id: &str, digest: &Digest) -> Result<bool, ApplyError> {
+    Ok(scan::first_key(
+        scope.state,
+        &key::resource(QuotaBlobs::NAME, &format!("{id} {digest} ")),
+    )?
+    .is_some())
+}
+
+fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {
+    let stored = resource::get::<QuotaUsages>(scope.state, id)?;
+    stored.map(|stored| stored.body).ok_or(ApplyError::Broken {
+        law: "every quota has a usage",
+    })
+}
+
+fn save<K: Kind>(scope: &mut Scope<'_, '_>, name: &str, body: &K::Body) {
+    let record = Resource {
+        created: scope.at.0,
+        revision: scope.at.0,
+        in_backups: true,
+        body: body.encode_to_vec().into(),
+    };
+    scope.save(key::resource(K::NAME, name), &record);
+}

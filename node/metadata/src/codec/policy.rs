@@ -1,0 +1,49 @@
+//! The commands of policies.
+
+use proto::log as pb;
+
+use super::{CodecError, repository, resource, tag};
+use crate::command::{ChangeResources, ExpireTags};
+use crate::ids::LogIndex;
+
+pub(super) fn encode_changes(command: &ChangeResources) -> pb::ChangeResources {
+    pb::ChangeResources {
+        puts: command.puts.iter().map(resource::encode_put).collect(),
+        deletes: command
+            .deletes
+            .iter()
+            .map(resource::encode_delete)
+            .collect(),
+    }
+}
+
+pub(super) fn decode_changes(message: pb::ChangeResources) -> ChangeResources {
+    ChangeResources {
+        puts: message.puts.into_iter().map(resource::decode_put).collect(),
+        deletes: message
+            .deletes
+            .into_iter()
+            .map(resource::decode_delete)
+            .collect(),
+    }
+}
+
+pub(super) fn encode_expire(command: &ExpireTags) -> pb::ExpireTags {
+    pb::ExpireTags {
+        repository: command.repository.to_string(),
+        tags: command.tags.iter().map(ToString::to_string).collect(),
+        planned_at: command.planned_at.0,
+    }
+}
+
+pub(super) fn decode_expire(message: &pb::ExpireTags) -> Result<ExpireTags, CodecError> {
+    Ok(ExpireTags {
+        repository: repository(&message.repository)?,
+        tags: message
+            .tags
+            .iter()
+            .map(|text| tag(text))
+            .collect::<Result<_, _>>()?,
+        planned_at: LogIndex(message.planned_at),
+    })
+}

@@ -1,0 +1,26 @@
+//! Commands of policies.
+
+use oci::{RepositoryName, Tag};
+
+use super::{DeleteResource, PutResource};
+use crate::ids::LogIndex;
+
+/// Writes and deletes resources: all of them, or none. No two have the same kind and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangeResources {
+    /// To create or replace.
+    pub puts: Vec<PutResource>,
+    /// To delete.
+    pub deletes: Vec<DeleteResource>,
+}
+
+/// Deletes tags, and the manifests that only they needed. Rejected whole if one is immutable, is gone or has moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpireTags {
+    /// Where.
+    pub repository: RepositoryName,
+    /// At most `MAX_EXPIRED_PER_COMMAND`.
+    pub tags: Vec<Tag>,
+    /// The state that the proposer decided on.
+    pub planned_at: LogIndex,
+}

@@ -1,0 +1,150 @@
+//! Rules by repository pattern, and the kinds of resources that apply itself reads or writes.
+
+use oci::{Digest, RepositoryName, Tag, glob_matches};
+use proto::resource::{ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult};
+
+use crate::ids::LogIndex;
+use crate::resource::{self, Kind, Stored};
+use crate::view::{MetadataView, ViewError};
+
+/// Declares a kind whose body has no secret.
+#[macro_export]
+macro_rules! plain_kind {
+    ($(#[$doc:meta])* $visibility:vis $kind:ident($body:ty) = $name:literal $(, $($item:item)+)?) => {
+        $(#[$doc])*
+        $visibility struct $kind;
+
+        impl $crate::resource::Kind for $kind {
+            type Body = $body;
+            const NAME: &'static str = $name;
+            $($($item)+)?
+
+            fn redact(body: $body) -> $body {
+                body
+            }
+        }
+    };
+}
+
+plain_kind! {
+    /// Immutable tags, named by their repository pattern and their tag pattern.
+    pub Immutables(ImmutableRule) = "immutable"
+}
+plain_kind! {
+    /// Quotas, by repository pattern.
+    pub Quotas(Quota) = "quota",
+    fn summary(body: &Quota) -> String {
+        format!("{} bytes", body.limit_bytes)
+    }
+}
+plain_kind! {
+    /// What each quota has counted, by [`quota_id`].
+    pub QuotaUsages(QuotaUsage) = "quota-usage", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    pub(crate) QuotaBlobs(QuotaBlob) = "quota-blob", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    /// When a manifest was last pulled, by [`image_name`].
+    pub Pulls(LastPull) = "pull", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    /// Results of vulnerability scans, by [`image_name`].
+    pub ScanResults(ScanResult) = "scan-result", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    /// Releases, by name.
+    pub Releases(Release) = "release",
+    fn summary(release: &Release) -> String {
+        format!("{} tags{}", release.tags.len(), if release.is_rolled_back { ", rolled back" } else { "" })
+    }
+}
+
+/// The name of a resource about one manifest. The digest comes first, so that its copies in other repositories are next to it.
+pub fn image_name(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("{digest} {repository}")
+}
+
+/// The inverse of [`image_name`].
+pub fn parse_image_name(name: &str) -> Option<(RepositoryName, Digest)> {
+    let (digest, repository) = name.split_once(' ')?;
+    Some((
+        RepositoryName::parse(repository).ok()?,
+        Digest::parse(digest).ok()?,
+    ))
+}
+
+/// A quota that is removed and set again counts anew.
+pub fn quota_id(quota: &Stored<Quota>) -> String {
+    quota_id_of(quota.created, &quota.name)
+}
+
+/// One entry may create several quotas. A pattern has no space, and so neither has the ID.
+pub(crate) fn quota_id_of(created: LogIndex, repositories: &str) -> String {
+    format!("{created}:{repositories}")
+}
+
+/// The repository pattern and the tag pattern in a rule's name.
+pub fn patterns(rule: &str) -> (&str, &str) {
+    rule.split_once(' ').unwrap_or((rule, "*"))
+}
+
+/// The rules of a kind that cover a repository.
+///
+/// A space and `*` sort before every character of a name. So the first rule that shares a prefix with the name shows up to
+/// where no other can branch off, and a lookup takes a few seeks however many rules there are.
+pub fn matching<K: Kind>(
+    view: &dyn MetadataView,
+    repository: &RepositoryName,
+) -> Result<Vec<Stored<K::Body>>, ViewError> {
+    let (name, mut found, mut shared) = (repository.as_str(), Vec::new(), 0);
+    while shared <= name.len()
+        && let Some(first) = resource::list::<K>(view, &name[..shared], None, 1)?.pop()
+    {
+        shared = first
+            .name
+            .bytes()
+            .zip(name.bytes())
+            .take_while(|(a, b)| a == b)
+            .count();
+        if first
+            .name
+            .as_bytes()
+            .get(shared)
+            .is_none_or(|next| *next <= b'*')
+        {
+            found.extend(resource::list::<K>(
+                view,
+                &format!("{}*", &name[..shared]),
+                None,
+                usize::MAX,
+            )?);
+            if shared == name.len() {
+                found.extend(resource::get::<K>(view, name)?);
+                found.extend(resource::list::<K>(
+                    view,
+                    &format!("{name} "),
+                    None,
+                    usize::MAX,
+                )?);
+            }
+        }
+        shared += 1;
+    }
+    found.retain(|rule| glob_matches(patterns(&rule.name).0, name));
+    Ok(found)
+}
+
+/// The subject of a fallback or cosign tag, and what follows it.
+pub fn attachment(tag: &Tag) -> Option<(Digest, &str)> {
+    let (subject, suffix) = tag.as_str().split_once('.').unwrap_or((tag.as_str(), ""));
+    Some((Digest::parse(&subject.replacen('-', ":", 1)).ok()?, suffix))
+}
+
+/// The rule among `rules` that makes a tag immutable. Cosign's tags never are: each new signature moves them.
+pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option<&'r str> {
+    let mut names = rules.iter().map(|rule| rule.name.as_str());
+    names
+        .find(|name| glob_matches(patterns(name).1, tag.as_str()))
+        .filter(|_| attachment(tag).is_none())
+}

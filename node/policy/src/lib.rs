@@ -1,0 +1,130 @@
+//! The policies that need more than the log: retention, vulnerability scans, signatures, and the pulls that they refuse.
+//! Immutable tags and quotas are decided by `metadata::apply`.
+//!
+//! This crate must not know HTTP servers, gRPC, Raft or who is logged in.
+
+mod gate;
+mod pulls;
+pub mod retention;
+pub mod scan;
+pub mod signature;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::command::Command;
+use metadata::policy::{QuotaUsages, Quotas, quota_id};
+use metadata::resource;
+use metadata::view::{MetadataView, ViewError};
+use mirror::{Local, Result};
+use runtime::Shutdown;
+
+pub use gate::Pull;
+
+const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the node's configuration decides.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Between two runs of the retention rules; zero: only on request.
+    pub retention_interval: Duration,
+    /// Between two log entries that record this node's pulls.
+    pub pull_interval: Duration,
+    /// `None`: this node does not scan.
+    pub scanner: Option<scan::ScannerOptions>,
+}
+
+/// One node's policy service.
+pub struct Policies {
+    local: Local,
+    cache: Arc<mirror::cache::Cache>,
+    options: Options,
+    gates: gate::State,
+    pulls: pulls::State,
+}
+
+impl Policies {
+    /// Starts the service, and its background tasks until `work` closes.
+    pub fn start(
+        local: Local,
+        cache: Arc<mirror::cache::Cache>,
+        options: Options,
+        work: &Shutdown,
+    ) -> Arc<Policies> {
+        let policies = Arc::new(Policies {
+            local,
+            cache,
+            options,
+            gates: gate::State::default(),
+            pulls: pulls::State::default(),
+        });
+        let stop = || work.token();
+        drop(work.spawn(
+            "record pulls",
+            stop().run_until_cancelled_owned(policies.clone().record_pulls()),
+        ));
+        drop(work.spawn(
+            "count quotas",
+            stop().run_until_cancelled_owned(policies.clone().resume_counting()),
+        ));
+        let (leading, worker) = (policies.clone(), policies.clone());
+        let while_leading = move || {
+            Vec::from_iter(
+                (leading.local.log.is_leader() && leading.local.log.has_quorum())
+                    .then_some(((), ())),
+            )
+        };
+        runtime::supervise(work, "scan and retain", while_leading, move |()| {
+            let policies = worker.clone();
+            async move {
+                tokio::join!(policies.retain_on_schedule(), policies.scan_forever());
+            }
+        });
+        policies
+    }
+
+    /// Whether this node would scan if it led.
+    pub fn has_scanner(&self) -> bool {
+        self.options.scanner.is_some()
+    }
+
+    /// Counts what was stored before new quotas, and forgets removed ones.
+    pub async fn count_quotas(&self) -> Result<()> {
+        loop {
+            let pending = self.local.scan(unsettled_quotas).await?;
+            if pending.is_empty() {
+                return Ok(());
+            }
+            let steps = pending
+                .into_iter()
+                .take(64)
+                .map(|id| self.local.propose(Command::CountQuota(id)));
+            futures::future::try_join_all(steps).await?;
+        }
+    }
+
+    /// Continues where a node that failed has stopped.
+    async fn resume_counting(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(QUOTA_INTERVAL).await;
+            if self.local.log.is_leader()
+                && let Err(error) = self.count_quotas().await
+            {
+                tracing::warn!(%error, "failed to count a quota");
+            }
+        }
+    }
+}
+
+fn unsettled_quotas(view: &dyn MetadataView) -> std::result::Result<Vec<String>, ViewError> {
+    let mut ids = Vec::new();
+    for usage in resource::list::<QuotaUsages>(view, "", None, usize::MAX)? {
+        if !usage.body.is_counted
+            || resource::get::<Quotas>(view, &usage.body.repositories)?
+                .is_none_or(|quota| quota_id(&quota) != usage.name)
+        {
+            ids.push(usage.name);
+        }
+    }
+    Ok(ids)
+}

@@ -1,0 +1,317 @@
+//! Vulnerability scans. Only what the scanner wrote to the state counts; its reports in the repository are for other tools.
+
+mod trivy;
+mod worker;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use metadata::command::{ChangeResources, Command};
+use metadata::policy::{ScanResults, image_name, parse_image_name};
+use metadata::query::{self, browse};
+use metadata::resource::{self, Stored};
+use metadata::view::{MetadataView, ViewError};
+use mirror::{MirrorError, Result, Source as _, optional};
+use oci::{Digest, Reference, RepositoryName};
+use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
+use proto::resource::{Finding, ScanRequest, ScanResult, ScanRule, Severity};
+use runtime::Clock;
+
+use crate::gate::Class;
+use crate::{Policies, Pull};
+
+type Read<T> = std::result::Result<T, ViewError>;
+
+/// The names of [`Severity`], by its number.
+pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
+const PLATFORMS_MAX: usize = 32;
+const RESULTS_AT_ONCE: usize = 64;
+const AFFECTED_PAGE: usize = 500;
+
+metadata::plain_kind! {
+    /// Scan rules, by repository pattern.
+    pub Scans(ScanRule) = "scan",
+    fn summary(rule: &ScanRule) -> String {
+        let allowed: Vec<&str> = rule.allowed.iter().map(|one| one.id.as_str()).collect();
+        format!("block {}, allow {:.1000}", rule.block.map_or("nothing", severity_name), allowed.join(","))
+    }
+}
+metadata::plain_kind! {
+    Requests(ScanRequest) = "scan-request", const IS_BOOKKEEPING: bool = true;
+}
+
+/// How this node runs Trivy.
+#[derive(Clone, Debug)]
+pub struct ScannerOptions {
+    /// The program.
+    pub program: PathBuf,
+    /// Added to `trivy image`.
+    pub arguments: Vec<String>,
+    /// Where this registry has Trivy's database; `None`: Trivy downloads it.
+    pub database: Option<(RepositoryName, Reference)>,
+    /// For the database, and a copy of each image while it is scanned.
+    pub directory: PathBuf,
+    /// For one image.
+    pub timeout: Duration,
+    /// Images at once.
+    pub parallel: usize,
+    /// Larger images fail.
+    pub image_max_bytes: u64,
+}
+
+/// As Trivy and people write it.
+pub fn severity_name(severity: i32) -> &'static str {
+    usize::try_from(severity)
+        .ok()
+        .and_then(|at| SEVERITIES.get(at))
+        .unwrap_or(&SEVERITIES[0])
+}
+
+/// In any letter case.
+pub fn parse_severity(text: &str) -> Option<Severity> {
+    Severity::from_str_name(&format!("SEVERITY_{}", text.trim().to_uppercase()))
+}
+
+/// The image's own result, or until it has one that of the same image in another repository: a promotion needs no wait.
+fn result(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Read<Option<ScanResult>> {
+    let own =
+        resource::get::<ScanResults>(view, &image_name(name, digest))?.map(|stored| stored.body);
+    if own.is_some() {
+        return Ok(own);
+    }
+    let others = resource::list::<ScanResults>(view, &format!("{digest} "), None, 8)?
+        .into_iter()
+        .map(|stored| stored.body);
+    Ok(others
+        .filter(|other| other.scanned_unix_ms > 0)
+        .max_by_key(|other| other.scanned_unix_ms))
+}
+
+pub(crate) fn refusal(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+    rules: &[Stored<ScanRule>],
+) -> Read<Option<String>> {
+    let mut blocking = rules
+        .iter()
+        .filter_map(|rule| Some((rule, rule.body.block?)))
+        .peekable();
+    if blocking.peek().is_none() {
+        return Ok(None);
+    }
+    let (result, now_ms) = (
+        result(view, name, digest)?.unwrap_or_default(),
+        Clock::system().unix_ms(),
+    );
+    Ok(blocking.find_map(|(rule, least)| {
+        let is_allowed = |finding: &&Finding| {
+            rule.body
+                .allowed
+                .iter()
+                .any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
+        };
+        let reason = match result
+            .findings
+            .iter()
+            .take_while(|finding| finding.severity >= least)
+            .find(|finding| !is_allowed(finding))
+        {
+            Some(finding) => format!(
+                "it has {} ({}) in {}",
+                finding.id,
+                severity_name(finding.severity),
+                finding.package
+            ),
+            None if result.omitted.is_some_and(|severity| severity >= least) => {
+                "it has too many findings".to_owned()
+            }
+            // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
+            None if !result.error.is_empty()
+                && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
+                    .contains(&rule.body.interval_ms) =>
+            {
+                "its scan failed".to_owned()
+            }
+            None if result.scanned_unix_ms > 0 => return None,
+            None if result.error.is_empty() => "it has not been scanned yet".to_owned(),
+            None => "its scan failed".to_owned(),
+        };
+        Some(format!(
+            "the scan rule {} blocks the image: {reason}",
+            rule.name
+        ))
+    }))
+}
+
+fn shown(finding: Finding) -> ShownFinding {
+    ShownFinding {
+        severity: severity_name(finding.severity).to_owned(),
+        id: finding.id,
+        package: finding.package,
+        installed: finding.installed,
+        fixed: finding.fixed,
+    }
+}
+
+pub(crate) fn show(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Read<ImageScan> {
+    let result = result(view, name, digest)?.unwrap_or_default();
+    let state = match (
+        resource::get::<Requests>(view, &image_name(name, digest))?,
+        result.scanned_unix_ms,
+    ) {
+        (Some(_), _) => "queued",
+        (None, 0) if result.error.is_empty() => "none",
+        (None, 0) => "failed",
+        (None, _) => "scanned",
+    };
+    let counts = result
+        .counts
+        .iter()
+        .zip(SEVERITIES)
+        .rev()
+        .filter(|(count, _)| **count > 0);
+    let summary = counts
+        .map(|(count, name)| format!("{count} {name}"))
+        .reduce(|all, one| format!("{all}, {one}"));
+    Ok(ImageScan {
+        digest: digest.to_string(),
+        state: state.to_owned(),
+        summary: summary
+            .or_else(|| (result.scanned_unix_ms > 0).then(|| "no findings".to_owned()))
+            .unwrap_or_default(),
+        scanned_unix_ms: result.scanned_unix_ms,
+        error: result.error,
+        findings: result.findings.into_iter().map(shown).collect(),
+    })
+}
+
+/// A page of the live images with the finding `id`, among the repositories that `is_visible` allows.
+pub fn affected(
+    view: &dyn MetadataView,
+    id: &str,
+    after: &str,
+    is_visible: impl Fn(&RepositoryName) -> bool,
+) -> Read<AffectedImages> {
+    let mut page = AffectedImages {
+        images: Vec::new(),
+        next: after.to_owned(),
+    };
+    while page.images.len() < AFFECTED_PAGE {
+        let results =
+            resource::list::<ScanResults>(view, "", Some(page.next.as_str()), RESULTS_AT_ONCE)?;
+        page.next.clear();
+        for Stored { name, body, .. } in &results {
+            let Some((repository, digest)) =
+                parse_image_name(name).filter(|(repository, _)| is_visible(repository))
+            else {
+                continue;
+            };
+            let finding = body
+                .findings
+                .iter()
+                .find(|finding| finding.id.eq_ignore_ascii_case(id));
+            if (finding.is_none() && body.omitted.is_none())
+                || query::manifest(view, &repository, &digest)?.is_none()
+            {
+                continue;
+            }
+            let mut tags = Vec::new();
+            for tagged in query::referencing(view, &repository, &digest, 8)?
+                .into_iter()
+                .chain([digest])
+            {
+                tags.extend(
+                    browse::tags_of(view, &repository, &tagged, 8)?
+                        .iter()
+                        .map(ToString::to_string),
+                );
+            }
+            page.images.push(AffectedImage {
+                repository: repository.to_string(),
+                digest: digest.to_string(),
+                tags,
+                finding: finding.cloned().map(shown),
+            });
+            // The cursor is shown, so it must name a visible image.
+            if page.images.len() == AFFECTED_PAGE {
+                return Ok(AffectedImages {
+                    next: name.clone(),
+                    ..page
+                });
+            }
+        }
+        let Some(last) = results.last() else { break };
+        page.next.clone_from(&last.name);
+    }
+    Ok(page)
+}
+
+impl Policies {
+    /// The manifest if it is an image, or the images that it lists.
+    pub(crate) async fn images(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<Vec<Digest>> {
+        let children = self
+            .local
+            .look(|view| query::references(view, repository, &digest))?
+            .unwrap_or_default()
+            .manifests;
+        let mut images = Vec::new();
+        for digest in children.into_iter().take(PLATFORMS_MAX).chain([digest]) {
+            if optional(
+                self.class(&Pull {
+                    repository,
+                    digest,
+                    upstream: None,
+                })
+                .await,
+            )? == Some(Class::Image)
+            {
+                images.push(digest);
+            }
+        }
+        Ok(images)
+    }
+
+    /// Has the leader scan an image, or the platforms of an index, whether or not a rule covers it.
+    pub async fn request_scan(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<()> {
+        let images = self
+            .images(repository, self.local.resolve(repository, reference).await?)
+            .await?;
+        if self.options.scanner.is_none() {
+            return Err(MirrorError::Invalid(
+                "no scanner is configured; set scan.trivy on every node".to_owned(),
+            ));
+        } else if images.is_empty() {
+            return Err(MirrorError::Invalid(format!(
+                "{reference} is no container image"
+            )));
+        }
+        let puts = images.iter().map(|digest| {
+            resource::put_command::<Requests>(&image_name(repository, digest), ScanRequest {}, None)
+        });
+        let command = ChangeResources {
+            puts: puts.collect::<std::result::Result<_, _>>()?,
+            deletes: Vec::new(),
+        };
+        self.local
+            .propose(Command::ChangeResources(command))
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,340 @@
+//! The leader's scans: of what is requested, of what is pushed, and of what is due. The state is the queue, so the next
+//! leader finds whatever is left.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::apply::SCANNER;
+use metadata::command::{Command, DeleteManifest};
+use metadata::event;
+use metadata::policy::{ScanResults, image_name, parse_image_name};
+use metadata::query::{self, browse};
+use metadata::resource;
+use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
+use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
+use proto::resource::ScanResult;
+use runtime::Clock;
+use serde_json::json;
+
+use super::trivy::{Reports, ScanError, Trivy};
+use super::{Requests, Scans};
+use crate::gate::Class;
+use crate::{Policies, Pull};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Between two walks over all images, unless a rule's interval is shorter.
+const WALK_INTERVAL: Duration = Duration::from_secs(300);
+/// A failed scan is tried again after this long.
+const RETRY_MS: u64 = 300_000;
+const BATCH: usize = 64;
+const REPORT_TYPE: &str = "application/vnd.aquasec.trivy.report+json";
+const SBOM_TYPE: &str = "application/vnd.cyclonedx+json";
+const OURS: &str = "dev.argosy.scanner";
+
+type Image = (RepositoryName, Digest);
+
+struct Queue {
+    events: u64,
+    /// The rules of the last walk, and when it began.
+    walked: Option<(Vec<resource::Stored<proto::resource::ScanRule>>, Instant)>,
+    /// Where the walk under way continues.
+    walk: Option<(RepositoryName, Option<Digest>)>,
+}
+
+impl Policies {
+    pub(crate) async fn scan_forever(&self) {
+        let Some(options) = &self.options.scanner else {
+            return self.fail_requests().await;
+        };
+        let events = self.local.look(event::chain).map_or(0, |chain| chain.last);
+        let (trivy, mut queue) = (
+            Trivy::new(options.clone(), self.local.clone()),
+            Queue {
+                events,
+                walked: None,
+                walk: None,
+            },
+        );
+        loop {
+            let round = async {
+                let images =
+                    stream::iter(self.next_images(&mut queue, options.parallel).await?).map(Ok);
+                images
+                    .try_for_each_concurrent(options.parallel, |image| {
+                        self.scan(Some(&trivy), image)
+                    })
+                    .await
+            };
+            if let Err(error) = round.await {
+                tracing::warn!(%error, "failed to scan images");
+                // What it had taken from the queue is found again by a walk.
+                (queue.walked, queue.walk) = (None, None);
+                tokio::time::sleep(20 * POLL_INTERVAL).await;
+            } else if queue.walk.is_none() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Another node took them, and somebody may be waiting.
+    async fn fail_requests(&self) {
+        loop {
+            tokio::time::sleep(20 * POLL_INTERVAL).await;
+            let requests = self
+                .local
+                .look(|view| resource::list::<Requests>(view, "", None, BATCH))
+                .unwrap_or_default();
+            for image in requests
+                .iter()
+                .filter_map(|request| parse_image_name(&request.name))
+            {
+                // The next round tries again.
+                drop(self.scan(None, image).await);
+            }
+        }
+    }
+
+    /// Requests and pushes go before the walk, which yields few at a time so that it cannot hold them up.
+    async fn next_images(&self, queue: &mut Queue, few: usize) -> Result<BTreeSet<Image>> {
+        let is_new = |event: &event::Event| {
+            matches!(
+                event.action.as_str(),
+                "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
+            )
+        };
+        let (requests, pushed) = self.local.look(|view| {
+            Ok((
+                resource::list::<Requests>(view, "", None, BATCH)?,
+                event::after(view, queue.events, BATCH, is_new)?,
+            ))
+        })?;
+        let mut images: BTreeSet<Image> = requests
+            .iter()
+            .filter_map(|request| parse_image_name(&request.name))
+            .collect();
+        queue.events = pushed.cursor;
+        for (name, digest) in pushed.events.iter().filter_map(|event| {
+            Some((
+                event::repository(event)?,
+                Digest::parse(&event.digest).ok()?,
+            ))
+        }) {
+            if !self.rules(&name)?.scans.is_empty() {
+                for digest in self.images(&name, digest).await? {
+                    images.extend(
+                        self.is_due(&name, digest)
+                            .await?
+                            .then(|| (name.clone(), digest)),
+                    );
+                }
+            }
+        }
+        if images.is_empty() {
+            self.walk(queue, few, &mut images).await?;
+        }
+        Ok(images)
+    }
+
+    async fn walk(
+        &self,
+        queue: &mut Queue,
+        few: usize,
+        images: &mut BTreeSet<Image>,
+    ) -> Result<()> {
+        let first = |after: Option<&str>| {
+            Ok::<_, MirrorError>(
+                self.local
+                    .look(|view| query::repositories(view, after, 1))?
+                    .pop()
+                    .map(|name| (name, None)),
+            )
+        };
+        let Some((name, after)) = queue.walk.take() else {
+            let rules = self
+                .local
+                .scan(|view| resource::list::<Scans>(view, "", None, usize::MAX))
+                .await?;
+            let intervals = rules
+                .iter()
+                .map(|rule| Duration::from_millis(rule.body.interval_ms))
+                .filter(|interval| !interval.is_zero());
+            let interval = intervals.fold(WALK_INTERVAL, Duration::min);
+            if !rules.is_empty()
+                && queue
+                    .walked
+                    .as_ref()
+                    .is_none_or(|(known, when)| *known != rules || when.elapsed() > interval)
+            {
+                (queue.walked, queue.walk) = (Some((rules, Instant::now())), first(None)?);
+            }
+            return Ok(());
+        };
+        let limit = if self.rules(&name)?.scans.is_empty() {
+            0
+        } else {
+            BATCH
+        };
+        for digest in self
+            .local
+            .look(|view| browse::manifests(view, &name, after.as_ref(), limit))?
+        {
+            images.extend(
+                self.is_due(&name, digest)
+                    .await?
+                    .then(|| (name.clone(), digest)),
+            );
+            queue.walk = Some((name.clone(), Some(digest)));
+            if images.len() == few {
+                break;
+            }
+        }
+        if queue.walk.is_none() {
+            queue.walk = first(Some(name.as_str()))?;
+        }
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    async fn is_due(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
+        let result = self
+            .local
+            .look(|view| resource::get::<ScanResults>(view, &image_name(repository, &digest)))?;
+        let Some(result) = result.map(|stored| stored.body) else {
+            return Ok(optional(
+                self.class(&Pull {
+                    repository,
+                    digest,
+                    upstream: None,
+                })
+                .await,
+            )? == Some(Class::Image));
+        };
+        let (rules, age_ms) = (
+            self.rules(repository)?,
+            Clock::system()
+                .unix_ms()
+                .saturating_sub(result.attempted_unix_ms),
+        );
+        Ok((!result.error.is_empty() && age_ms >= RETRY_MS)
+            || rules
+                .scans
+                .iter()
+                .any(|rule| (1..=age_ms).contains(&rule.body.interval_ms)))
+    }
+
+    /// An error here is the cluster's. That of a scan is recorded, next to the findings of the last one that succeeded.
+    async fn scan(&self, trivy: Option<&Trivy>, (name, digest): Image) -> Result<()> {
+        let (key, local) = (
+            image_name(&name, &digest),
+            self.local.acting_as(SCANNER.to_owned()),
+        );
+        let request = local.look(|view| resource::get::<Requests>(view, &key))?;
+        if let Some(image) = optional(local.manifest(&name, &Reference::Digest(digest)).await)? {
+            let scanned = match trivy {
+                Some(trivy) => trivy.scan(&name, &image).await,
+                None => Err(ScanError::Failed("the leader has no scan.trivy".to_owned())),
+            };
+            let now_ms = Clock::system().unix_ms();
+            let result = match scanned {
+                Ok((result, reports)) => {
+                    // A cache holds only what its upstream has.
+                    if self.cache.cached_target(&name)?.is_none()
+                        && let Err(error) = attach(&local, &name, &image, reports).await
+                    {
+                        tracing::warn!(repository = %name, %digest, %error, "failed to store the reports of a scan");
+                    }
+                    ScanResult {
+                        scanned_unix_ms: now_ms,
+                        ..result
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(repository = %name, %digest, %error, "failed to scan an image");
+                    let before = local.look(|view| resource::get::<ScanResults>(view, &key))?;
+                    ScanResult {
+                        error: format!("{:.1000}", error.to_string()),
+                        ..before.map(|stored| stored.body).unwrap_or_default()
+                    }
+                }
+            };
+            drop(
+                local
+                    .propose(resource::put::<ScanResults>(
+                        &key,
+                        ScanResult {
+                            attempted_unix_ms: now_ms,
+                            ..result
+                        },
+                        None,
+                    )?)
+                    .await?,
+            );
+        }
+        if let Some(request) = request {
+            // One that came during the scan stays.
+            drop(
+                local
+                    .propose(resource::delete::<Requests>(&key, Some(request.revision)))
+                    .await?,
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Stores the reports as referrers, in place of those of the scan before.
+async fn attach(
+    local: &mirror::Local,
+    name: &RepositoryName,
+    image: &Document,
+    reports: Reports,
+) -> Result<()> {
+    let store = async |media_type: &str, bytes: Bytes| {
+        let blob = Descriptor::new(
+            MediaType::parse(media_type)?,
+            Digest::of(Algorithm::Sha256, &bytes),
+            bytes.len() as u64,
+        );
+        if !local.claim_blob(name, &blob.digest, None).await? {
+            local
+                .put_blob(name, &blob, stream::iter([Ok(bytes)]).boxed())
+                .await?;
+        }
+        Ok::<_, MirrorError>(blob)
+    };
+    let (config, mut stored) = (
+        store(media_type::OCI_EMPTY, Bytes::from_static(b"{}")).await?,
+        Vec::new(),
+    );
+    for (artifact_type, bytes) in [(REPORT_TYPE, reports.report), (SBOM_TYPE, reports.sbom)] {
+        let body = json!({
+            "schemaVersion": 2,
+            "mediaType": media_type::OCI_MANIFEST,
+            "artifactType": artifact_type,
+            "config": config,
+            "layers": [store(artifact_type, bytes).await?],
+            "subject": Descriptor::new(image.media_type.clone(), image.digest, image.body.len() as u64),
+            "annotations": { OURS: "trivy" },
+        });
+        let document = Document::check(None, None, body.to_string().into())?;
+        local.put_manifest(name, &document, None).await?;
+        stored.push(document.digest);
+    }
+    for referrer in
+        local.look(|view| query::referrers(view, name, &image.digest, None, None, 1000))?
+    {
+        if referrer.annotations.contains_key(OURS) && !stored.contains(&referrer.digest) {
+            drop(
+                local
+                    .propose(Command::DeleteManifest(DeleteManifest {
+                        repository: name.clone(),
+                        digest: referrer.digest,
+                    }))
+                    .await?,
+            );
+        }
+    }
+    Ok(())
+}

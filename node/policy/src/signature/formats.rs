@@ -1,0 +1,114 @@
+//! The three envelopes. Each check wants a trusted signature over a payload that names the image's digest.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use oci::{Descriptor, Digest};
+use serde_json::Value;
+use trust::verify::TrustedKeys;
+
+/// Returns until when the signature holds, in Unix milliseconds.
+type Check = fn(&Descriptor, &[u8], &Digest, &TrustedKeys) -> Option<u64>;
+
+const IN_TOTO: &str = "application/vnd.in-toto+json";
+/// Any other predicate is an attestation, which says nothing about whether the image may run.
+const COSIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
+const NOTARY_PAYLOAD: &str = "application/vnd.cncf.notary.payload.v1+json";
+const NOTARY_EXPIRY: &str = "io.cncf.notary.expiry";
+const NOTARY_SCHEME: &str = "io.cncf.notary.signingScheme";
+
+pub(super) fn of(layer: &Descriptor) -> Option<(&'static str, Check)> {
+    match layer.media_type.as_str() {
+        "application/vnd.dev.cosign.simplesigning.v1+json" => Some(("cosign", simple_signing)),
+        "application/jose+json" => Some(("notation", jws)),
+        name if name.starts_with("application/vnd.dev.sigstore.bundle") => {
+            Some(("cosign bundle", bundle))
+        }
+        _ => None,
+    }
+}
+
+fn json(bytes: &[u8]) -> Option<Value> {
+    serde_json::from_slice(bytes).ok()
+}
+
+fn simple_signing(
+    layer: &Descriptor,
+    payload: &[u8],
+    digest: &Digest,
+    keys: &TrustedKeys,
+) -> Option<u64> {
+    let signature = STANDARD
+        .decode(
+            layer
+                .annotations
+                .get("dev.cosignproject.cosign/signature")?,
+        )
+        .ok()?;
+    let names_it =
+        json(payload)?["critical"]["image"]["docker-manifest-digest"] == digest.to_string();
+    (names_it && keys.verify(payload, &signature)).then_some(u64::MAX)
+}
+
+fn bundle(_: &Descriptor, bundle: &[u8], digest: &Digest, keys: &TrustedKeys) -> Option<u64> {
+    let envelope = json(bundle)?.get_mut("dsseEnvelope")?.take();
+    let payload = STANDARD.decode(envelope["payload"].as_str()?).ok()?;
+    let statement = json(&payload).filter(|statement| {
+        envelope["payloadType"] == IN_TOTO && statement["predicateType"] == COSIGN_PREDICATE
+    })?;
+    statement["subject"]
+        .as_array()?
+        .iter()
+        .find(|subject| subject["digest"][digest.algorithm().as_str()] == digest.hex())?;
+    let message = [
+        format!("DSSEv1 {} {IN_TOTO} {} ", IN_TOTO.len(), payload.len()).as_bytes(),
+        &payload,
+    ]
+    .concat();
+    // DSSE allows several, and a bundle has one.
+    let signature = STANDARD
+        .decode(envelope["signatures"][0]["sig"].as_str()?)
+        .ok()?;
+    keys.verify(&message, &signature).then_some(u64::MAX)
+}
+
+fn jws(_: &Descriptor, envelope: &[u8], digest: &Digest, keys: &TrustedKeys) -> Option<u64> {
+    let envelope = json(envelope)?;
+    let part = |name: &str| URL_SAFE_NO_PAD.decode(envelope[name].as_str()?).ok();
+    let header = json(&part("protected")?).filter(|header| {
+        header["cty"] == NOTARY_PAYLOAD && header[NOTARY_SCHEME] == "notary.x509"
+    })?;
+    // What else is critical asks for a verification plug-in.
+    let is_understood = header["crit"]
+        .as_array()?
+        .iter()
+        .all(|name| name == NOTARY_EXPIRY || name == NOTARY_SCHEME);
+    json(&part("payload")?).filter(|payload| {
+        is_understood && payload["targetArtifact"]["digest"] == digest.to_string()
+    })?;
+    let chain = envelope["header"]["x5c"]
+        .as_array()?
+        .iter()
+        .map(|text| STANDARD.decode(text.as_str()?).ok());
+    let message = format!(
+        "{}.{}",
+        envelope["protected"].as_str()?,
+        envelope["payload"].as_str()?
+    );
+    let mut until = keys.verify_jws(
+        chain.collect::<Option<_>>()?,
+        header["alg"].as_str()?,
+        message.as_bytes(),
+        &part("signature")?,
+    )?;
+    if let Some(expiry) = header.get(NOTARY_EXPIRY) {
+        until = until.min(
+            u64::try_from(
+                chrono::DateTime::parse_from_rfc3339(expiry.as_str()?)
+                    .ok()?
+                    .timestamp_millis(),
+            )
+            .ok()?,
+        );
+    }
+    Some(until).filter(|until| runtime::Clock::system().unix_ms() < *until)
+}
