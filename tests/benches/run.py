@@ -27,6 +27,9 @@ import following
 import large
 import logins
 import members
+import mirrors
+import policies
+import table
 import tending
 import web
 from harness import secret
@@ -35,7 +38,8 @@ from servers import start_argosy, start_peer
 MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
-OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS}
+OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS}
 
 
 class Bench:
@@ -59,7 +63,7 @@ class Bench:
             "ops": result["operations"] / seconds,
             "mbs": result["bytes"] / seconds / 1e6,
             "cpu": cpu / result["bytes"] * 1e9 if result["bytes"] else None,
-            "p50": result["p50_ms"], "p99": result["p99_ms"],
+            "digest": result["digest"], "p50": result["p50_ms"], "p99": result["p99_ms"],
             "cpu_op": cpu / max(result["operations"], 1) * 1e6,
         }
 
@@ -167,6 +171,9 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
+    parser.add_argument("--previous", help="argosy of the last release, for `table` and `regions`")
+    parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
+    parser.add_argument("--rounds", type=int, default=3, help="of `table`")
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000) "

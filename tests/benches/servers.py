@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
@@ -24,7 +25,7 @@ class Server:
 
     def __init__(self, name, home):
         self.name, self.home, self.processes, self.endpoints, self.grpc = name, home, [], [], []
-        self.commands = []
+        self.commands, self.variables = [], {}
         self.start_seconds = None
         os.makedirs(home)
 
@@ -34,14 +35,16 @@ class Server:
 
     def run(self, number):
         log = open(os.path.join(self.home, f"log-{number}"), "a")
-        return subprocess.Popen(self.commands[number], stdout=log, stderr=log, cwd=self.home)
+        return subprocess.Popen(self.commands[number], stdout=log, stderr=log, cwd=self.home, env=os.environ | self.variables,
+                                process_group=0)
 
-    def wait(self, path):
+    def wait(self, path, ca=None):
+        scheme, context = ("https", ssl.create_default_context(cafile=ca)) if ca else ("http", None)
         started = time.monotonic()
         for endpoint in self.endpoints:
             while True:
                 try:
-                    with urllib.request.urlopen(f"http://{endpoint}{path}", timeout=2) as answer:
+                    with urllib.request.urlopen(f"{scheme}://{endpoint}{path}", timeout=2, context=context) as answer:
                         if answer.status == 200:
                             break
                 except OSError:
@@ -68,7 +71,8 @@ class Server:
         return most / 1024
 
     def kill(self, number):
-        self.processes[number].send_signal(signal.SIGKILL)
+        if self.processes[number].poll() is None:
+            os.killpg(self.processes[number].pid, signal.SIGKILL)
         self.processes[number].wait()
 
     def revive(self, number):
@@ -81,8 +85,9 @@ class Server:
         shutil.rmtree(self.home, ignore_errors=True)
 
 
-def start_peer(home):
+def start_peer(home, variables=()):
     server = Server("docker-registry", home)
+    server.variables = dict(variables)
     (port,) = free_ports(1)
     server.endpoints = [f"127.0.0.1:{port}"]
     config = os.path.join(home, "config.yml")
@@ -111,7 +116,7 @@ def argosy_config(home, number, http, grpc):
             f'[http]\nlisten = "{http}"\n[grpc]\nlisten = "{grpc}"\n')
 
 
-def start_argosy(home, binary, nodes, settings="", network=None):
+def start_argosy(home, binary, nodes, settings="", network=None, ca=None):
     """`settings` is TOML for every node; with a `network` they reach each other through its proxies."""
     server = Server(f"argosy x{nodes}", home)
     ports = free_ports(2 * nodes)
@@ -131,5 +136,5 @@ def start_argosy(home, binary, nodes, settings="", network=None):
                 file.write(f"[cluster]\nmembers = [{members}]\n")
             file.write(settings)
         server.spawn([binary, "serve", "--config", config])
-    server.wait("/readyz")
+    server.wait("/readyz", ca)
     return server

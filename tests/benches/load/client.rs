@@ -2,6 +2,33 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+trait Stream: Read + Write {}
+impl<S: Read + Write> Stream for S {}
+
+/// How requests are secured.
+#[derive(Clone, Default)]
+pub(crate) struct Security {
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// A complete header line, or nothing.
+    pub(crate) authorization: String,
+}
+
+/// TLS that trusts the CA in this file.
+pub(crate) fn trusting(path: &str) -> anyhow::Result<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(path)?)?;
+    Ok(Arc::new(
+        ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    ))
+}
 
 /// Bytes read at once; a pulled blob is thrown away as it comes.
 const READ_BYTES: usize = 256 * 1024;
@@ -9,7 +36,8 @@ const READ_BYTES: usize = 256 * 1024;
 /// One connection to one endpoint.
 pub(crate) struct Client {
     endpoint: String,
-    stream: Option<TcpStream>,
+    security: Security,
+    stream: Option<Box<dyn Stream>>,
     buffer: Vec<u8>,
 }
 
@@ -23,9 +51,10 @@ pub(crate) struct Answer {
 }
 
 impl Client {
-    pub(crate) fn new(endpoint: &str) -> Client {
+    pub(crate) fn new(endpoint: &str, security: Security) -> Client {
         Client {
             endpoint: endpoint.to_owned(),
+            security,
             stream: None,
             buffer: vec![0; READ_BYTES],
         }
@@ -42,15 +71,11 @@ impl Client {
         let length: usize = body.iter().map(|part| part.len()).sum();
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => {
-                let stream = TcpStream::connect(&self.endpoint)?;
-                stream.set_nodelay(true)?;
-                stream
-            }
+            None => self.connect()?,
         };
         let mut head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {}\r\n{headers}",
-            self.endpoint
+            "{method} {path} HTTP/1.1\r\nHost: {}\r\n{}{headers}",
+            self.endpoint, self.security.authorization
         );
         if length > 0 || method != "GET" {
             head.push_str(&format!("Content-Length: {length}\r\n"));
@@ -74,7 +99,20 @@ impl Client {
         Ok(answer)
     }
 
-    fn read(&mut self, stream: &mut TcpStream, no_body: bool) -> io::Result<(Answer, bool)> {
+    fn connect(&self) -> io::Result<Box<dyn Stream>> {
+        let stream = TcpStream::connect(&self.endpoint)?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = self.security.tls.clone() else {
+            return Ok(Box::new(stream));
+        };
+        let connection = ClientConnection::new(tls, ServerName::from(stream.peer_addr()?.ip()));
+        Ok(Box::new(StreamOwned::new(
+            connection.map_err(io::Error::other)?,
+            stream,
+        )))
+    }
+
+    fn read(&mut self, stream: &mut dyn Stream, no_body: bool) -> io::Result<(Answer, bool)> {
         let mut filled = 0;
         let head_end = loop {
             let read = stream.read(&mut self.buffer[filled..])?;

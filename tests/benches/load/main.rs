@@ -12,8 +12,9 @@ use std::process::ExitCode;
 use scenarios::{Outcome, Plan};
 
 const USAGE: &str = "usage: load SCENARIO key=value...
-scenarios: push pull images manifests list mounts deletes tags repositories
-keys: endpoints=HOST:PORT,... clients=N count=N size=BYTES repository=NAME path=PATH accept=TYPE seed=N seconds=S rate=N";
+scenarios: push pull images pull-images manifests list mounts deletes tags repositories
+keys: endpoints=HOST:PORT,... clients=N count=N size=BYTES repository=NAME path=PATH accept=TYPE seed=N seconds=S rate=N
+      ca=FILE authorization=VALUE";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -35,10 +36,11 @@ fn main() -> ExitCode {
             seconds,
             p50_ms,
             p99_ms,
+            digest,
         }) => {
             println!(
                 "{{\"operations\":{operations},\"bytes\":{bytes},\"seconds\":{seconds:.6},\
-                 \"p50_ms\":{p50_ms:.3},\"p99_ms\":{p99_ms:.3}}}"
+                 \"p50_ms\":{p50_ms:.3},\"p99_ms\":{p99_ms:.3},\"digest\":\"{digest}\"}}"
             );
             ExitCode::SUCCESS
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
 
-use crate::client::{Answer, Client};
+use crate::client::{Answer, Client, Security, trusting};
 
 const OCTETS: &str = "Content-Type: application/octet-stream\r\n";
 const MANIFEST: &str = "Content-Type: application/vnd.docker.distribution.manifest.v2+json\r\n";
@@ -26,6 +26,7 @@ pub(crate) struct Plan {
     seconds: f64,
     /// Operations that become due in a second; one that waits for a client takes longer by that. 0: no pace.
     rate: f64,
+    security: Security,
 }
 
 /// What was done.
@@ -36,6 +37,8 @@ pub(crate) struct Outcome {
     /// Time of one operation: half of them took less, and 99 of 100.
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
+    /// Of the last blob that `push` pushed.
+    pub(crate) digest: String,
 }
 
 type Failure = String;
@@ -53,6 +56,7 @@ impl Plan {
             seed: 1,
             seconds: 0.0,
             rate: 0.0,
+            security: Security::default(),
         };
         for argument in arguments {
             let (key, value) = argument
@@ -79,6 +83,12 @@ impl Plan {
                 "repository" => plan.repository = value.into(),
                 "path" => plan.path = value.into(),
                 "accept" => plan.accept = value.into(),
+                "ca" => {
+                    plan.security.tls = Some(trusting(value).map_err(|error| error.to_string())?)
+                }
+                "authorization" => {
+                    plan.security.authorization = format!("Authorization: {value}\r\n")
+                }
                 _ => return Err(format!("unknown key {key:?}")),
             }
         }
@@ -89,7 +99,10 @@ impl Plan {
     }
 
     fn client(&self, number: usize) -> Client {
-        Client::new(&self.endpoints[number % self.endpoints.len()])
+        Client::new(
+            &self.endpoints[number % self.endpoints.len()],
+            self.security.clone(),
+        )
     }
 }
 
@@ -98,6 +111,7 @@ pub(crate) fn run(scenario: &str, plan: &Plan) -> Result<Outcome, Failure> {
         "push" => push(plan),
         "pull" | "manifests" | "list" => get(plan),
         "images" => images(plan),
+        "pull-images" => pull_images(plan),
         "mounts" => mounts(plan),
         "deletes" => deletes(plan),
         "tags" => tags(plan),
@@ -153,6 +167,7 @@ fn spread(
         seconds,
         p50_ms: all.percentile(50),
         p99_ms: all.percentile(99),
+        digest: String::new(),
     })
 }
 
@@ -257,11 +272,16 @@ fn push(plan: &Plan) -> Result<Outcome, Failure> {
             (mark, digest_of(&[&mark, &shared]))
         })
         .collect();
-    spread(plan, plan.count, |client, number| {
+    let outcome = spread(plan, plan.count, |client, number| {
         let (mark, digest) = &blobs[number];
         upload(client, &plan.repository, digest, &[mark, &shared])?;
         Ok(plan.size_bytes as u64)
-    })
+    })?;
+    let digest = blobs
+        .last()
+        .map(|(_, digest)| digest.clone())
+        .unwrap_or_default();
+    Ok(Outcome { digest, ..outcome })
 }
 
 /// `count` times GET `path`.
@@ -276,19 +296,46 @@ fn get(plan: &Plan) -> Result<Outcome, Failure> {
 fn push_image(client: &mut Client, plan: &Plan, number: usize) -> Result<u64, Failure> {
     let mut descriptors = Vec::new();
     for layer in 0..=LAYERS {
-        let size = if layer == 0 { 1024 } else { plan.size_bytes };
-        let seed = plan.seed * 1_000_003 + (number * (LAYERS + 1) + layer) as u64;
-        let body = noise(seed, size);
+        let body = layer_of(plan, number, layer);
         let digest = digest_of(&[&body]);
         let path = format!("/v2/{}/blobs/{digest}", plan.repository);
         send(client, "HEAD", &path, "", &[], 404)?;
         upload(client, &plan.repository, &digest, &[&body])?;
-        descriptors.push((digest, size));
+        descriptors.push((digest, body.len()));
     }
     let manifest = manifest(&descriptors);
     let path = format!("/v2/{}/manifests/image-{number}", plan.repository);
     send(client, "PUT", &path, MANIFEST, &[manifest.as_bytes()], 201)?;
     Ok(descriptors.iter().map(|(_, size)| *size as u64).sum())
+}
+
+/// Layer 0 is the config.
+fn layer_of(plan: &Plan, number: usize, layer: usize) -> Vec<u8> {
+    let size = if layer == 0 { 1024 } else { plan.size_bytes };
+    noise(
+        plan.seed * 1_000_003 + (number * (LAYERS + 1) + layer) as u64,
+        size,
+    )
+}
+
+/// Pulls what `images` pushed with the same keys, five times over.
+fn pull_images(plan: &Plan) -> Result<Outcome, Failure> {
+    let paths = |number: usize| {
+        let blobs = (0..=LAYERS)
+            .map(|layer| format!("blobs/{}", digest_of(&[&layer_of(plan, number, layer)])));
+        let all = [format!("manifests/image-{number}")]
+            .into_iter()
+            .chain(blobs);
+        Vec::from_iter(all.map(|path| format!("/v2/{}/{path}", plan.repository)))
+    };
+    let images = Vec::from_iter((0..plan.count).map(paths));
+    let accept = MANIFEST.replace("Content-Type", "Accept");
+    spread(plan, 5 * plan.count, |client, number| {
+        let paths = images[number % plan.count].iter();
+        paths
+            .map(|path| Ok(send(client, "GET", path, &accept, &[], 200)?.body_bytes))
+            .sum()
+    })
 }
 
 fn manifest(descriptors: &[(String, usize)]) -> String {

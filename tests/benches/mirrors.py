@@ -1,0 +1,89 @@
+"""The pull-through cache against a direct pull, and a bucket against docker-registry on the same MinIO."""
+
+import contextlib
+import hashlib
+import http.client
+import os
+import statistics
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from benches.servers import Place, start_argosy, start_peer
+from benches.tending import argosy, ask, say
+from harness.network import Network
+from harness.registry import expect, in_parallel
+from harness.remotes import client, object_store, tap
+
+MIB, ROUNDS = 1 << 20, 3
+
+
+def pushed(endpoint: str, size: int) -> str:
+    """The path of a new blob, after `/v2/`."""
+    return f"bench/app/blobs/{client(f'http://{endpoint}').push_blob('bench/app', os.urandom(size))}"
+
+
+def cache(bench: Any) -> None:
+    with argosy(bench, 1) as origin, argosy(bench, 3) as server, contextlib.ExitStack() as stack:
+        network = stack.enter_context(contextlib.closing(Network(0.025, 40 * MIB)))
+        link = network.link(Place(1, ""), Place(2, origin.endpoints[0]))
+        counted = stack.enter_context(tap(f"http://{origin.endpoints[0]}"))
+        ask(bench, server, "upstream", "add", "far", f"http://{link}")
+        ask(bench, server, "upstream", "add", "counted", counted.url)
+
+        def pull(path: str, **keys: object) -> float:
+            return float(bench.load(server, "pull", path=f"/v2/{path}", **keys)["mbs"])
+
+        cold, warm = [], []
+        for _ in range(ROUNDS):
+            path, own = pushed(origin.endpoints[0], 64 * MIB), pushed(server.endpoints[0], 64 * MIB)
+            cold.append(pull(path, endpoints=link) / pull(f"far/{path}"))
+            for _ in range(2):
+                ratio = pull(f"far/{path}", clients=8, count=64) / pull(own, clients=8, count=64)
+            warm.append(ratio)
+        say("cold pull of 64 MiB, 40 MiB/s, 50 ms", f"{statistics.median(cold):.2f}x the time of a direct one")
+        say("warm pulls, 8 clients", f"{statistics.median(warm):.2f}x the rate of a pushed blob")
+        path = pushed(origin.endpoints[0], 8 * MIB)
+        nodes = [client(f"http://{endpoint}") for endpoint in server.endpoints]
+        in_parallel(lambda n: expect(nodes[n % 3].request("GET", f"/v2/counted/{path}"), 200).status, range(100), 100)
+        say("100 clients on three nodes", f"{counted.count('GET', '/blobs/')} upstream GET")
+
+
+def push_repeated(endpoint: str, piece: bytes, count: int) -> None:
+    digest = hashlib.sha256()
+    for _ in range(count):
+        digest.update(piece)
+    target = f"{client(f'http://{endpoint}').start('bench/huge')}&digest=sha256:{digest.hexdigest()}"
+    with contextlib.closing(http.client.HTTPConnection(endpoint)) as connection:
+        target = target if "?" in target else target.replace("&", "?", 1)
+        connection.request("PUT", target, [piece] * count, {"Content-Length": str(count * len(piece))})
+        if connection.getresponse().status != 201:
+            raise RuntimeError("the push failed")
+
+
+def bucket(bench: Any) -> None:
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
+        store = stack.enter_context(object_store(home, "minio"))
+        peer = start_peer(f"{home}/peer", store.variables() | {"REGISTRY_STORAGE_REDIRECT_DISABLE": "true"})
+        stack.callback(peer.stop)
+        ours = start_argosy(f"{home}/ours", f"{bench.options.binaries}/argosy", 1, store.settings(prefix="ours"))
+        stack.callback(ours.stop)
+        paths = {server: f"/v2/{pushed(server.endpoints[0], 256 * MIB)}" for server in (peer, ours)}
+        work: dict[str, Callable[[Any], float]] = {
+            "push 256 MiB, MB/s": lambda server: bench.load(server, "push", count=2, size=256 * MIB)["mbs"],
+            "push images of 5 x 64 KiB, 1/s": lambda server: bench.load(server, "images", clients=8, count=100)["ops"],
+            "cached pull, MB/s": lambda server: bench.load(server, "pull", clients=8, count=8, path=paths[server])[
+                "mbs"
+            ],
+        }
+        for title, measure in work.items():
+            rounds = [(measure(peer), measure(ours)) for _ in range(ROUNDS)]
+            theirs, mine = (statistics.median(column) for column in zip(*rounds, strict=True))
+            say(title, f"docker-registry {theirs:,.1f}, Argosy {mine:,.1f} ({mine / theirs:.2f}x)")
+        push_repeated(ours.endpoints[0], os.urandom(MIB), 5 << 10)
+        say("peak memory, also with a 5 GiB blob", f"{ours.memory_mib('VmHWM'):.0f} MiB")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket}

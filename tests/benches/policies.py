@@ -1,0 +1,63 @@
+"""What rules cost a push and a pull, and how retention grows with the tags."""
+
+import json
+import statistics
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from benches.airgap import write_images
+from benches.logins import rate
+from benches.tending import argosy, ask, say
+from harness.remotes import client
+
+ROUNDS = 7
+KINDS: dict[str, dict[str, object]] = {
+    "immutable": {"tags": "v*"},
+    "quota": {"limit": "1TiB"},
+    "retention": {"keep_last": 1_000_000},
+    "scan": {},
+}
+
+
+def rules(bench: Any) -> None:
+    """One rule of each kind covers the repositories that are measured."""
+    with argosy(bench, 1) as plain, argosy(bench, 1) as ruled:
+        patterns = ["bench/*", *(f"bench{number}/*" for number in range(249))]
+        file = Path(ruled.home, "rules.json")
+        file.write_text(
+            json.dumps({k: [{"repositories": one, **keys} for one in patterns] for k, keys in KINDS.items()})
+        )
+        ask(bench, ruled, "apply", "-f", str(file))
+        for server in (plain, ruled):
+            client(f"http://{server.endpoints[0]}").image("bench/app", "v1")
+        work: dict[str, Callable[[Any], float]] = {
+            "push images": lambda server: bench.load(server, "images", clients=8, count=300)["ops"],
+            "manifest GET": lambda server: rate(server.endpoints, None),
+        }
+        for title, measure in work.items():
+            ratio = statistics.median(measure(ruled) / measure(plain) for _ in range(ROUNDS))
+            say(f"{title} with 1,000 rules", f"{ratio:.2f}x the rate without")
+
+
+def retention(bench: Any) -> None:
+    """Each tag has a manifest of its own, in one repository, and all are deleted."""
+    first: dict[str, float] = {}
+    for tags in (10_000, 100_000):
+        with argosy(bench, 1) as server:
+            write_images(Path(server.home, "layout"), tags, 0)
+            ask(bench, server, "import", f"{server.home}/layout", "--repository", "bench/app")
+            ask(bench, server, "retention", "add", "bench/*", "--keep-last", "0")
+            for title, flags in (("dry run", ["--dry-run"]), ("run", [])):
+                started = time.monotonic()
+                deleted = ask(bench, server, "retention", "run", *flags)["deleted_tags"]
+                seconds = time.monotonic() - started
+                say(
+                    f"retention, {title}, {deleted:,} tags",
+                    f"{seconds:.2f} s ({seconds / first.setdefault(title, seconds):.1f}x)",
+                )
+            say("peak memory", f"{server.memory_mib('VmHWM'):.0f} MiB")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"rules": rules, "retention": retention}
