@@ -35,23 +35,28 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
     validate(document)
     bodies = {"name": "x", "password": "x", "group": "x", "member": "x", "subject": "anonymous", "role": "pull"}
     special = {"/tokens": {"lifetime_ms": 1, "owner": "root"}, "/webhooks": {"name": "x", "url": "http://127.0.0.1"}}
+    special["/releases"] = {"name": "x", "tag": [{"source": "private:v1", "target": "private:v2"}]}
     callers = [(Api(node), 403), (Api(secured.nodes[0]), 401), (Api(secured.nodes[0], basic("guest")), 403)]
+    digest = f"sha256:{'0' * 64}"
     for template, operations in document["paths"].items():
         path = template.removeprefix("/api/v1").format(
-            name="private", tag="v1", id="x", digest=f"sha256:{'0' * 64}", reference=f"sha256:{'0' * 64}"
+            name="private", tag="v1", id="x", kind="quota", digest=digest, reference=digest
         )
         for method, operation in operations.items():
             body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x"})
-            query = "?group=x&member=x&subject=anonymous&role=pull&repositories=*"
+            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*"
             for position, (api, status) in enumerate(callers):
-                is_content = path.startswith("/repositories") and "deleted" not in path
+                is_content = path.startswith("/repositories") and not path.endswith(("deleted", "restore", "scan"))
+                is_filtered = path in ("/repositories", "/events", "/vulnerabilities/x")
                 is_open = [
-                    is_content or path in ("/cluster", "/events"),
+                    is_content or is_filtered or path == "/cluster" or (path, method) == ("/releases", "post"),
                     False,
-                    path in ("/repositories", "/events") or (path.startswith("/tokens") and method != "post"),
+                    is_filtered or (path.startswith("/tokens") and method != "post"),
                 ]
+                # Who may undo a release depends on its tags, and this one has none.
+                wanted = 404 if path == "/releases/private/rollback" and status == 403 else status
                 if path != "/whoami" and not is_open[position]:
-                    api.call(method.upper(), path[1:] + query, body if "requestBody" in operation else None, status)
+                    api.call(method.upper(), path[1:] + query, body if "requestBody" in operation else None, wanted)
 
 
 def test_sizes_count_each_blob_once_and_tell_what_is_shared(node):

@@ -185,12 +185,14 @@ PAGES += [f"repositories/team/app{tail}" for tail in ("", "/-/images/v1", "/-/ta
 
 
 def test_every_page_fits_a_phone(page, secured):
+    admin(secured.nodes[0], "retention", "add", "phone/*", "--keep-last", "10")
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"{secured.nodes[0].url}/ui/")
     log_in(page, "root")
     for path in PAGES:
         assert page.goto(f"{secured.nodes[0].url}/ui/{path}").status == 200, path
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, path
+    admin(secured.nodes[0], "retention", "remove", "phone/*")
 
 
 @pytest.mark.full

@@ -40,6 +40,14 @@ impl Principal {
         }
     }
 
+    /// Those who have not logged in do not learn which names exist.
+    pub(crate) fn not_found(&self, what: String) -> AdminError {
+        match self {
+            Principal::Client(session) if session.is_anonymous() => AdminError::LoginRequired,
+            _ => AdminError::NotFound(what),
+        }
+    }
+
     /// Refuses unless they have `role` on the repository.
     pub fn require(&self, repository: &RepositoryName, role: Role) -> Result<()> {
         Ok(self

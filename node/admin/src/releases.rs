@@ -315,7 +315,7 @@ impl Governance {
         let name = Name::account(name)?.to_string();
         self.publish(principal, &name, false, |draft| {
             let stored = resource::get::<Releases>(draft.view, &name)?
-                .ok_or_else(|| AdminError::NotFound(format!("the release {name}")))?;
+                .ok_or_else(|| principal.not_found(format!("the release {name}")))?;
             for one in &stored.body.tags {
                 let (repository, before) = (
                     RepositoryName::parse(&one.repository)?,
