@@ -1,9 +1,10 @@
 //! Read indexes, batched: one question for all who ask meanwhile.
 //!
-//! The leader asks its quorum. A follower asks the leader and other voters at once ([`crate::standing`]), and lets the leader
-//! ask its quorum only when their answers prove nothing: during an election, or when it reaches too few of them.
+//! A node asks the leader and other voters at once ([`crate::standing`]), and lets the leader confirm its quorum with a
+//! heartbeat only when their answers prove nothing: during an election, or when it reaches too few of them.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -19,11 +20,17 @@ use crate::error::{Obstacle, log_error};
 use crate::forward::{Cluster, Leader};
 use crate::log_store::LogAdapter;
 use crate::network::peers::Lane;
+use crate::network::standing_call::StandingCall;
 use crate::options::Member;
 use crate::standing::{Answers, Standing};
 
 /// Most callers that one question is for; more wait for the next.
 const CALLERS: usize = 4096;
+
+/// How long the leader asks only the voters that responded first, before it asks all again.
+const NEAREST_FOR: Duration = Duration::from_secs(1);
+/// Added to twice their round trip, after which a heartbeat asks all voters.
+const NEAREST_SLACK: Duration = Duration::from_millis(10);
 
 type ReadIndex = Result<LogIndex, Obstacle>;
 type Caller = oneshot::Sender<ReadIndex>;
@@ -37,11 +44,7 @@ impl Reads {
     /// One question may take `timeout`. Must be called within a tokio runtime.
     pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, timeout: Duration) -> Reads {
         let (callers, waiting) = mpsc::channel(CALLERS);
-        let rounds = Rounds {
-            cluster,
-            log,
-            timeout,
-        };
+        let rounds = Rounds::new(cluster, log, timeout);
         // A task of its own: a caller may give up while others still wait for the same answer.
         tokio::spawn(rounds.run(waiting));
         Reads { callers }
@@ -58,14 +61,33 @@ impl Reads {
 
 /// Asks, round after round.
 pub(crate) struct Rounds {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) log: LogAdapter,
-    pub(crate) timeout: Duration,
+    cluster: Arc<Cluster>,
+    log: LogAdapter,
+    timeout: Duration,
+    calls: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<StandingCall>>>>,
+    nearest: Option<Nearest>,
+}
+
+/// The voters that completed the leader's majority.
+struct Nearest {
+    voters: Vec<NodeId>,
+    round_trip: Duration,
+    measured: Instant,
 }
 
 impl Rounds {
+    pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, timeout: Duration) -> Rounds {
+        Rounds {
+            cluster,
+            log,
+            timeout,
+            calls: Mutex::default(),
+            nearest: None,
+        }
+    }
+
     /// Ends when nobody can ask any more.
-    async fn run(self, mut waiting: mpsc::Receiver<Caller>) {
+    async fn run(mut self, mut waiting: mpsc::Receiver<Caller>) {
         let mut round = Vec::new();
         while let Some(first) = waiting.recv().await {
             round.push(first);
@@ -84,15 +106,68 @@ impl Rounds {
         }
     }
 
-    async fn ask(&self) -> ReadIndex {
+    async fn ask(&mut self) -> ReadIndex {
         match self.cluster.leader() {
             None => Err(Obstacle::NoLeader),
-            Some(leader) if leader.node == self.cluster.node => self.ask_quorum().await,
+            Some(leader) if leader.node == self.cluster.node => self.ask_as_leader().await,
             Some(leader) => match self.ask_at_once(&leader).await {
                 Ok(None) => self.ask_leader(&leader).await,
                 Ok(Some(index)) => Ok(index),
                 Err(obstacle) => Err(obstacle),
             },
+        }
+    }
+
+    async fn ask_as_leader(&mut self) -> ReadIndex {
+        let begun = Instant::now();
+        let known = self.nearest.take();
+        let round_trip = known.as_ref().map_or(Duration::ZERO, |one| one.round_trip);
+        let known = known.filter(|one| one.measured.elapsed() < NEAREST_FOR);
+        let mut voters = self.cluster.voters_besides(self.cluster.node);
+        voters.retain(|voter| {
+            known
+                .as_ref()
+                .is_none_or(|one| one.voters.contains(&voter.node))
+        });
+        // Until the round trip is known, the heartbeat must not win every race against it.
+        let wait = match known {
+            Some(_) => round_trip * 2 + NEAREST_SLACK,
+            None => self.timeout / 8,
+        };
+        let heartbeat = async {
+            tokio::time::sleep(wait).await;
+            self.ask_quorum().await
+        };
+        let proven = tokio::select! {
+            biased;
+            proven = self.ask_voters(&voters) => proven,
+            index = heartbeat => return index,
+        };
+        let Some((index, voters)) = proven else {
+            return self.ask_quorum().await;
+        };
+        self.nearest = known.or(Some(Nearest {
+            voters,
+            round_trip: begun.elapsed(),
+            measured: begun,
+        }));
+        Ok(index)
+    }
+
+    /// The read index and who proved it, if these voters do.
+    async fn ask_voters(&self, voters: &[Member]) -> Option<(LogIndex, Vec<NodeId>)> {
+        let own = Standing::of(&self.cluster, &self.log).await.ok();
+        let (mut answers, mut answered) = (Answers::default(), Vec::new());
+        answers.add(self.cluster.node, own.filter(Standing::leads)?);
+        let mut asked: FuturesUnordered<_> = voters.iter().map(|one| self.standing(one)).collect();
+        loop {
+            if let Some(index) = answers.read_index() {
+                return Some((index, answered));
+            }
+            if let (node, Ok(standing)) = asked.next().await? {
+                answers.add(node, standing);
+                answered.push(node);
+            }
         }
     }
 
@@ -153,11 +228,15 @@ impl Rounds {
     }
 
     async fn standing(&self, of: &Member) -> (NodeId, Result<Standing, Status>) {
-        let peers = &self.cluster.peers;
+        let call = {
+            let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(calls.entry(of.node).or_default())
+        };
         let asked = async {
-            let mut client = peers.client(Lane::Control, of.node, &of.grpc_address)?;
-            let request = peers.request(of.node, wire::StandingRequest {});
-            let answer = client.standing(request).await?.into_inner();
+            let mut call = call.lock().await;
+            let answer = call
+                .ask(&self.cluster.peers, of.node, &of.grpc_address)
+                .await?;
             Standing::from_wire(answer).map_err(|error| Status::internal(error.to_string()))
         };
         (of.node, asked.await)

@@ -49,6 +49,7 @@ mod tests;
 pub use backup::{StatePart, export_backup};
 pub use error::{MembershipError, RestoreError, StartError};
 pub use network::server::{Service, service};
+pub use network::streams::Admission;
 pub use node::RaftNode;
 pub use obstacle::DutyObstacle;
 pub use options::{Formation, MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, Member, RaftOptions};

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use consensus::RaftNode;
+use consensus::{Admission, RaftNode};
 use metadata::ids::NodeId;
 use metadata::{log, query};
 use tokio::sync::Semaphore;
@@ -48,11 +48,8 @@ impl Guard {
 
     /// Who calls, by the certificate that was good when the connection began. A secret may have been replaced since because
     /// somebody had it who should not.
-    fn bearer(&self, call: &Request) -> Result<Option<Bearer>, Status> {
-        let certificates = call
-            .extensions()
-            .get::<Connection>()
-            .and_then(Connection::peer_certs);
+    fn bearer(&self, connection: Option<&Connection>) -> Result<Option<Bearer>, Status> {
+        let certificates = connection.and_then(Connection::peer_certs);
         let Some((chain, own)) = certificates
             .as_ref()
             .and_then(|chain| Some((chain, chain.first()?)))
@@ -69,6 +66,11 @@ impl Guard {
             .map_err(|error| Status::permission_denied(error.to_string()))
     }
 
+    fn admit(&self, path: &str, connection: Option<&Connection>) -> Result<Option<Bearer>, Status> {
+        let bearer = self.bearer(connection)?;
+        self.check(path, bearer).map(|()| bearer)
+    }
+
     fn check(&self, path: &str, bearer: Option<Bearer>) -> Result<(), Status> {
         let (service, method) = path
             .trim_start_matches('/')
@@ -76,7 +78,9 @@ impl Guard {
             .unwrap_or_default();
         let allowed = match (service, method) {
             // What a removed node asks of the cluster is not done: its own state may not say yet that it was removed.
-            ("argosy.raft.v1.Raft", "Forward" | "ReadIndex" | "Standing") => Allowed::Nodes,
+            ("argosy.raft.v1.Raft", "Forward" | "ReadIndex" | "Standing" | "StandingStream") => {
+                Allowed::Nodes
+            }
             ("argosy.raft.v1.Raft", _) => Allowed::AnyNode,
             // A backup reads blobs where they are.
             ("argosy.blob.v1.BlobService", "FetchBlob") => Allowed::Operators,
@@ -116,14 +120,18 @@ impl Guard {
 
 /// Lets a call pass with what is known of its caller, or refuses it.
 pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: Next) -> Response {
-    let bearer = guard.bearer(&call);
-    let admitted = match bearer {
-        Ok(bearer) => guard.check(call.uri().path(), bearer).map(|()| bearer),
-        Err(refused) => Err(refused),
-    };
-    match admitted {
+    match guard.admit(call.uri().path(), call.extensions().get()) {
         Ok(Some(bearer)) => {
             call.extensions_mut().insert(bearer);
+            if call.uri().path().ends_with("Stream") {
+                let (uri, connection) = (call.uri().clone(), call.extensions().get().cloned());
+                let again = move || {
+                    guard
+                        .admit(uri.path(), Option::as_ref(&connection))
+                        .map(drop)
+                };
+                call.extensions_mut().insert(Admission(Arc::new(again)));
+            }
             next.run(call).await
         }
         Ok(None) => match guard.strangers.try_acquire() {

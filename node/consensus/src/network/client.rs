@@ -4,30 +4,34 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, Stream, StreamExt as _};
 use metadata::ids::NodeId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use proto::raft as wire;
 use proto::raft::raft_client::RaftClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::network::convert::{self, Malformed};
-use crate::network::peers::{Lane, Peers};
+use crate::network::peers::{Lane, Peers, Route};
+use crate::network::pipeline::Pipeline;
 use crate::quorum::QuorumContact;
 use crate::snapshot::outgoing::Outgoing;
 use crate::snapshot::{Snapshot, SnapshotData};
-use crate::types::{LogEntry, NodeAddress, TypeConfig, Vote};
+use crate::types::{LogEntry, LogId, NodeAddress, TypeConfig, Vote};
 
 /// Entries in one message at most, unless a single one is larger.
 const APPEND_BYTES: usize = 8 << 20;
 /// A slow link carries up to 8 MiB, and a follower writes and syncs them, before it answers; given up too early, the same
 /// would be sent for ever. The connection notices a dead peer. Heartbeats have their own lane, so this costs no election.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -46,6 +50,8 @@ pub(crate) struct Connection {
     quorum: Arc<QuorumContact>,
     in_membership: String,
     pub(super) lane: Lane,
+    /// The peer was older than `AppendStream`, until a call failed.
+    pub(super) is_unary: bool,
 }
 
 impl Network {
@@ -57,6 +63,7 @@ impl Network {
             target: NodeId(target),
             in_membership: node.grpc_address.clone(),
             lane,
+            is_unary: false,
         }
     }
 }
@@ -64,11 +71,62 @@ impl Network {
 impl Connection {
     /// A client for one call, wherever the node is now.
     pub(super) fn client(&self, lane: Lane) -> Rpc<RaftClient<Channel>> {
-        let known = Some(self.in_membership.as_str());
-        let address = self.peers.address(self.target.0, known).unwrap_or_default();
-        let client = self.peers.client(lane, self.target, &address);
+        let client = self.peers.client(lane, self.target, &self.route().address);
         client.map_err(failed)
     }
+
+    pub(super) fn route(&self) -> Route {
+        let known = Some(self.in_membership.as_str());
+        let address = self.peers.address(self.target.0, known).unwrap_or_default();
+        self.peers.route(&address)
+    }
+
+    pub(super) fn prepare(
+        &self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> (wire::AppendRequest, Sent) {
+        let is_shortened = shorten(&mut request.entries);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let sent = Sent {
+            previous: request.prev_log_id,
+            matched: last.or(request.prev_log_id),
+            term: request.vote.leader_id.term,
+            is_shortened,
+        };
+        let acknowledged = self.peers.acknowledged(self.target, sent.term);
+        let mut message = convert::append_to_wire(request, acknowledged);
+        if let Some(age) = self.quorum.acknowledged() {
+            message.quorum_age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        }
+        (message, sent)
+    }
+
+    pub(super) fn conclude(
+        &self,
+        sent: &Sent,
+        response: wire::AppendResponse,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        let response = convert::append_response_from_wire(response).map_err(malformed)?;
+        if let (AppendEntriesResponse::Success, Some(matched)) = (&response, sent.matched) {
+            self.peers
+                .note_acknowledged(self.target, sent.term, matched.index);
+        }
+        Ok(match response {
+            AppendEntriesResponse::Success if sent.is_shortened => {
+                AppendEntriesResponse::PartialSuccess(sent.matched)
+            }
+            response => response,
+        })
+    }
+}
+
+/// An append, as far as its response needs it.
+pub(super) struct Sent {
+    pub(super) previous: Option<LogId>,
+    /// Where the follower's log matches if it succeeds.
+    pub(super) matched: Option<LogId>,
+    term: u64,
+    pub(super) is_shortened: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -155,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
     async fn append_entries(
         &mut self,
-        mut request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let timeout = if self.lane == Lane::Control {
@@ -163,27 +221,24 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         } else {
             APPEND_TIMEOUT
         };
-        let shortened = shorten(&mut request.entries);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let matched = last.or(request.prev_log_id);
-        let term = request.vote.leader_id.term;
-        let acknowledged = self.peers.acknowledged(self.target, term);
-        let mut message = convert::append_to_wire(request, acknowledged);
-        if let Some(age) = self.quorum.acknowledged() {
-            message.quorum_age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        }
+        let (message, sent) = self.prepare(request);
         let response = call!(self, self.lane, append, message, timeout)?;
-        let response = convert::append_response_from_wire(response).map_err(malformed)?;
-        if let (AppendEntriesResponse::Success, Some(matched)) = (&response, matched) {
-            self.peers
-                .note_acknowledged(self.target, term, matched.index);
+        self.conclude(&sent, response)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.lane != Lane::Entries {
+            return stream_append_sequential(self, input, option);
         }
-        Ok(match response {
-            AppendEntriesResponse::Success if shortened => {
-                AppendEntriesResponse::PartialSuccess(last)
-            }
-            response => response,
-        })
+        let outcomes = Pipeline::run(self, input, option).boxed();
+        Box::pin(std::future::ready(Ok(outcomes)))
     }
 
     async fn vote(
@@ -245,10 +300,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 #[cfg(test)]
 mod tests {
     use openraft::entry::RaftEntry;
-    use proto::raft as wire;
 
     use super::*;
-    use crate::types::{EntryBytes, LogId};
+    use crate::types::EntryBytes;
 
     fn entries(sizes: &[usize]) -> Vec<LogEntry> {
         let entry = |(index, size): (usize, &usize)| {

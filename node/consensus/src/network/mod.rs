@@ -3,6 +3,9 @@
 pub(crate) mod client;
 pub(crate) mod convert;
 pub(crate) mod peers;
+mod pipeline;
 mod reachability;
 pub(crate) mod server;
 mod snapshots;
+pub(crate) mod standing_call;
+pub(crate) mod streams;

@@ -46,6 +46,13 @@ pub(crate) enum Lane {
 /// To whom, where, and what for.
 type Way = (Lane, NodeId, String);
 
+/// What a call that stays open was made with. It is replaced when that changes.
+#[derive(PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) address: String,
+    edition: u64,
+}
+
 /// The other nodes.
 pub(crate) struct Peers {
     dialer: Dialer,
@@ -159,6 +166,13 @@ impl Peers {
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    pub(super) fn route(&self, address: &str) -> Route {
+        Route {
+            address: address.to_owned(),
+            edition: self.dialer.edition(),
+        }
     }
 
     fn channel(&self, lane: Lane, node: NodeId, address: &str) -> Result<Channel, Status> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metadata::codec;
 use metadata::command::Command;
 use metadata::ids::NodeId;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use proto::raft as wire;
 use proto::raft::raft_server::{Raft, RaftServer};
 use storage::failpoints::hit;
@@ -18,9 +18,11 @@ use crate::error::Obstacle;
 use crate::forward::Attempt;
 use crate::network::convert::{self, Malformed};
 use crate::network::peers::{CLUSTER_HEADER, DISK_HEADER, TARGET_HEADER};
+use crate::network::streams::Responses;
 use crate::node::RaftNode;
 use crate::options::{MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, Member};
 use crate::standing::Standing;
+use crate::types::TypeConfig;
 
 /// The service that peers of `node` call; to be mounted on its gRPC front.
 pub fn service(node: Arc<RaftNode>) -> RaftServer<Service> {
@@ -30,8 +32,9 @@ pub fn service(node: Arc<RaftNode>) -> RaftServer<Service> {
 }
 
 /// Answers the peers of one node.
+#[derive(Clone)]
 pub struct Service {
-    node: Arc<RaftNode>,
+    pub(super) node: Arc<RaftNode>,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -85,7 +88,7 @@ impl Service {
     }
 
     /// Raft itself answers only after [`RaftNode::join`] found that this disk may take part.
-    fn check_joined<T>(&self, request: &Request<T>) -> Result<(), Status> {
+    pub(super) fn check_joined<T>(&self, request: &Request<T>) -> Result<(), Status> {
         self.check(request)?;
         match self.node.has_joined() {
             true => Ok(()),
@@ -94,8 +97,44 @@ impl Service {
     }
 
     /// What the front found out about the caller; nothing in tests without one.
-    fn bearer<T>(request: &Request<T>) -> Option<Bearer> {
+    pub(super) fn bearer<T>(request: &Request<T>) -> Option<Bearer> {
         request.extensions().get().copied()
+    }
+
+    /// The request for Raft, and how long ago a quorum acknowledged its sender.
+    pub(super) fn accept_append(
+        &self,
+        request: wire::AppendRequest,
+        bearer: Option<Bearer>,
+    ) -> Result<(AppendEntriesRequest<TypeConfig>, Duration), Status> {
+        let acknowledged = request.acknowledged;
+        let quorum_age = Duration::from_millis(request.quorum_age_ms);
+        let request = convert::append_from_wire(request).map_err(malformed)?;
+        speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
+        let leader = request.vote.leader_id;
+        if self.node.went_back(leader, acknowledged).map_err(stopped)? {
+            return Err(Status::failed_precondition(
+                "this node lost acknowledged log entries",
+            ));
+        }
+        Ok((request, quorum_age))
+    }
+
+    pub(super) fn conclude_append(
+        &self,
+        response: AppendEntriesResponse<TypeConfig>,
+        quorum_age: Duration,
+    ) -> wire::AppendResponse {
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.node.quorum.note(Some(quorum_age));
+        }
+        convert::append_response_to_wire(response)
+    }
+
+    pub(super) async fn own_standing(&self) -> Result<wire::StandingResponse, Status> {
+        let standing = Standing::of(&self.node.cluster, &self.node.log).await;
+        let standing = standing.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(standing.to_wire())
     }
 
     fn not_leader(&self) -> wire::NotLeader {
@@ -134,28 +173,21 @@ impl Raft for Service {
     async fn append(&self, request: Request<wire::AppendRequest>) -> Answer<wire::AppendResponse> {
         self.check_joined(&request)?;
         let bearer = Self::bearer(&request);
-        let request = request.into_inner();
-        let acknowledged = request.acknowledged;
-        let quorum_age = Duration::from_millis(request.quorum_age_ms);
-        let request = convert::append_from_wire(request).map_err(malformed)?;
-        speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
-        let leader = request.vote.leader_id;
-        if self.node.went_back(leader, acknowledged).map_err(stopped)? {
-            return Err(Status::failed_precondition(
-                "this node lost acknowledged log entries",
-            ));
-        }
-        let response = self
-            .node
-            .cluster
-            .raft
-            .append_entries(request)
-            .await
-            .map_err(stopped)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.node.quorum.note(Some(quorum_age));
-        }
-        Ok(Response::new(convert::append_response_to_wire(response)))
+        let (request, quorum_age) = self.accept_append(request.into_inner(), bearer)?;
+        let response = self.node.cluster.raft.append_entries(request).await;
+        Ok(Response::new(
+            self.conclude_append(response.map_err(stopped)?, quorum_age),
+        ))
+    }
+
+    type AppendStreamStream = Responses<wire::AppendResponse>;
+
+    async fn append_stream(
+        &self,
+        call: Request<Streaming<wire::AppendRequest>>,
+    ) -> Answer<Self::AppendStreamStream> {
+        self.check_joined(&call)?;
+        Ok(Response::new(self.appends(call)))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Answer<wire::VoteResponse> {
@@ -285,9 +317,17 @@ impl Raft for Service {
         request: Request<wire::StandingRequest>,
     ) -> Answer<wire::StandingResponse> {
         self.check_joined(&request)?;
-        let standing = Standing::of(&self.node.cluster, &self.node.log).await;
-        let standing = standing.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(standing.to_wire()))
+        self.own_standing().await.map(Response::new)
+    }
+
+    type StandingStreamStream = Responses<wire::StandingResponse>;
+
+    async fn standing_stream(
+        &self,
+        call: Request<Streaming<wire::StandingRequest>>,
+    ) -> Answer<Self::StandingStreamStream> {
+        self.check_joined(&call)?;
+        Ok(Response::new(self.standings(call)))
     }
 
     async fn probe(&self, request: Request<wire::ProbeRequest>) -> Answer<wire::ProbeResponse> {

@@ -14,6 +14,7 @@ mod removal;
 mod restore;
 mod resume;
 mod snapshots;
+mod streams;
 mod suite;
 
 use std::fmt::Debug;

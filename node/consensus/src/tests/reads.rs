@@ -12,11 +12,7 @@ use crate::standing::Standing;
 
 /// What `node` finds out in one round trip, if anything.
 async fn ask_at_once(node: &RaftNode) -> Option<LogIndex> {
-    let rounds = Rounds {
-        cluster: node.cluster.clone(),
-        log: node.log.clone(),
-        timeout: PATIENCE,
-    };
+    let rounds = Rounds::new(node.cluster.clone(), node.log.clone(), PATIENCE);
     let leader = node.cluster.leader()?;
     rounds.ask_at_once(&leader).await.ok().flatten()
 }

@@ -1,0 +1,192 @@
+//! The leader's end of `AppendStream`: one call for many appends, several of them in flight on a long link.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use futures::{Stream, StreamExt as _};
+use openraft::RaftNetworkV2 as _;
+use openraft::network::RPCOption;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use prost::Message as _;
+use proto::raft as wire;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use super::client::{APPEND_TIMEOUT, Connection, Rpc, Sent, failed};
+use super::peers::{Lane, Route};
+use crate::types::TypeConfig;
+
+/// On a quicker link it is cheaper to wait for the response and send a larger batch.
+const LONG_LINK: Duration = Duration::from_millis(3);
+const IN_FLIGHT_MAX: usize = 32;
+const IN_FLIGHT_BYTES: usize = 1 << 20;
+
+type Append = AppendEntriesRequest<TypeConfig>;
+type Outcome = Rpc<StreamAppendResult<TypeConfig>>;
+
+struct Call {
+    requests: mpsc::Sender<wire::AppendRequest>,
+    responses: Streaming<wire::AppendResponse>,
+    route: Route,
+}
+
+struct InFlight {
+    sent: Sent,
+    at: Instant,
+    bytes: usize,
+}
+
+/// When it ends, openraft starts another from the last acknowledged entry.
+pub(super) struct Pipeline<'a, S> {
+    connection: &'a mut Connection,
+    option: RPCOption,
+    /// `None` when nothing more is to be sent.
+    input: Option<S>,
+    call: Option<Call>,
+    in_flight: VecDeque<InFlight>,
+    shortest_round_trip: Option<Duration>,
+}
+
+impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
+    pub(super) fn run(
+        connection: &'a mut Connection,
+        input: S,
+        option: RPCOption,
+    ) -> impl Stream<Item = Outcome> + Send + 'a {
+        let pipeline = Pipeline {
+            connection,
+            option,
+            input: Some(input),
+            call: None,
+            in_flight: VecDeque::new(),
+            shortest_round_trip: None,
+        };
+        futures::stream::unfold(Some(pipeline), |pipeline| async move {
+            let mut pipeline = pipeline?;
+            let outcome = pipeline.next().await?;
+            let Connection { peers, target, .. } = &*pipeline.connection;
+            peers.reachability.note(*target, outcome.as_ref().err());
+            let goes_on = matches!(outcome, Ok(Ok(_)));
+            Some((outcome, goes_on.then_some(pipeline)))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Outcome> {
+        loop {
+            let has_room = self.has_room();
+            let request = match (self.in_flight.front(), &mut self.call, &mut self.input) {
+                (Some(oldest), Some(call), input) => {
+                    let deadline = (oldest.at + APPEND_TIMEOUT).into();
+                    let response = tokio::time::timeout_at(deadline, call.responses.message());
+                    tokio::select! {
+                        biased;
+                        response = response => {
+                            let outcome = self.receive(response.unwrap_or_else(|_| Err(timed_out())))?;
+                            if is_repeated(&outcome, self.in_flight.front().map(|next| &next.sent)) {
+                                continue;
+                            }
+                            return Some(outcome);
+                        }
+                        request = async { input.as_mut()?.next().await }, if has_room && input.is_some() => request,
+                    }
+                }
+                (_, _, input) => input.as_mut()?.next().await,
+            };
+            match request {
+                None => self.input = None,
+                Some(request) => {
+                    if let Some(outcome) = self.send(request).await {
+                        return Some(outcome);
+                    }
+                }
+            }
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.shortest_round_trip >= Some(LONG_LINK)
+            && self.in_flight.len() < IN_FLIGHT_MAX
+            && self.in_flight.iter().map(|one| one.bytes).sum::<usize>() < IN_FLIGHT_BYTES
+    }
+
+    /// `None` when the response is yet to come.
+    async fn send(&mut self, request: Append) -> Option<Outcome> {
+        let (message, sent) = self.connection.prepare(request.clone());
+        if sent.is_shortened {
+            self.input = None;
+        }
+        if !self.connection.is_unary {
+            let (bytes, at) = (message.encoded_len(), Instant::now());
+            match self.put(message).await {
+                Ok(()) => {
+                    self.in_flight.push_back(InFlight { sent, at, bytes });
+                    return None;
+                }
+                Err(status) if status.code() == Code::Unimplemented => {
+                    self.connection.is_unary = true
+                }
+                Err(status) => return Some(Err(failed(status))),
+            }
+        }
+        let response = self.connection.append_entries(request, self.option.clone());
+        let response = response.await;
+        self.connection.is_unary = response.is_ok();
+        Some(response.map(|response| response.into_stream_result(sent.previous, sent.matched)))
+    }
+
+    async fn put(&mut self, message: wire::AppendRequest) -> Result<(), Status> {
+        let route = self.connection.route();
+        if self.call.as_ref().is_some_and(|call| call.route != route) {
+            if !self.in_flight.is_empty() {
+                return Err(Status::aborted(
+                    "the peer's address or our certificate changed",
+                ));
+            }
+            self.call = None;
+        }
+        if let Some(call) = &self.call {
+            // The responses say why a call is closed.
+            let _ = call.requests.try_send(message);
+            return Ok(());
+        }
+        let Connection { peers, target, .. } = &*self.connection;
+        let (requests, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
+        let _ = requests.try_send(message);
+        let mut client = peers.client(Lane::Entries, *target, &route.address)?;
+        let opened = client.append_stream(peers.request(*target, ReceiverStream::new(outgoing)));
+        let opened = tokio::time::timeout(APPEND_TIMEOUT, opened).await;
+        self.call = Some(Call {
+            requests,
+            responses: opened.map_err(|_| timed_out())??.into_inner(),
+            route,
+        });
+        Ok(())
+    }
+
+    /// `None` when the peer ended the call, as it does when it shuts down.
+    fn receive(
+        &mut self,
+        response: Result<Option<wire::AppendResponse>, Status>,
+    ) -> Option<Outcome> {
+        let response = match response {
+            Ok(response) => response?,
+            Err(status) => return Some(Err(failed(status))),
+        };
+        let InFlight { sent, at, .. } = self.in_flight.pop_front()?;
+        let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
+        self.shortest_round_trip = Some(shortest.min(at.elapsed()));
+        let response = self.connection.conclude(&sent, response);
+        Some(response.map(|response| response.into_stream_result(sent.previous, sent.matched)))
+    }
+}
+
+/// Whether the next append in flight will acknowledge the same entry. Only its response may then be passed on: openraft
+/// matches by log ID, would credit the later send time to this response, and confirms reads by that time.
+fn is_repeated(outcome: &Outcome, next: Option<&Sent>) -> bool {
+    matches!((outcome, next), (Ok(Ok(matched)), Some(next)) if next.matched == *matched)
+}
+
+fn timed_out() -> Status {
+    Status::deadline_exceeded("timed out waiting for an append")
+}

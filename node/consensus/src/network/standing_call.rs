@@ -1,0 +1,88 @@
+//! The asking end of `StandingStream`. A message on an open call costs a fraction of a call of its own.
+
+use metadata::ids::NodeId;
+use proto::raft as wire;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use super::peers::{Lane, Peers, Route};
+
+/// A call that is this many responses behind is replaced.
+const UNANSWERED_MAX: usize = 64;
+
+/// The way to ask one peer.
+#[derive(Default)]
+pub(crate) struct StandingCall {
+    open: Option<Open>,
+    /// The peer was older than `StandingStream`, until a call failed.
+    is_unary: bool,
+}
+
+struct Open {
+    requests: mpsc::Sender<wire::StandingRequest>,
+    responses: Streaming<wire::StandingResponse>,
+    /// Only the response to the last request was made after the reader arrived.
+    unanswered: usize,
+    route: Route,
+}
+
+impl StandingCall {
+    /// The response to a request that is sent now. Cancel safe.
+    pub(crate) async fn ask(
+        &mut self,
+        peers: &Peers,
+        node: NodeId,
+        address: &str,
+    ) -> Result<wire::StandingResponse, Status> {
+        let route = peers.route(address);
+        if let Some(open) = &mut self.open
+            && open.route == route
+            && open.unanswered < UNANSWERED_MAX
+            && open.requests.try_send(wire::StandingRequest {}).is_ok()
+        {
+            open.unanswered += 1;
+            // It may have broken while it was idle, so a new call decides.
+            if let Ok(response) = open.last_response().await {
+                return Ok(response);
+            }
+        }
+        self.open = None;
+        let mut client = peers.client(Lane::Control, node, address)?;
+        if !self.is_unary {
+            let (requests, outgoing) = mpsc::channel(UNANSWERED_MAX);
+            let _ = requests.try_send(wire::StandingRequest {});
+            let request = peers.request(node, ReceiverStream::new(outgoing));
+            match client.standing_stream(request).await {
+                Ok(responses) => {
+                    let open = Open {
+                        requests,
+                        responses: responses.into_inner(),
+                        unanswered: 1,
+                        route,
+                    };
+                    return self.open.insert(open).last_response().await;
+                }
+                Err(status) if status.code() == Code::Unimplemented => self.is_unary = true,
+                Err(status) => return Err(status),
+            }
+        }
+        let request = peers.request(node, wire::StandingRequest {});
+        let response = client.standing(request).await;
+        self.is_unary = response.is_ok();
+        Ok(response?.into_inner())
+    }
+}
+
+impl Open {
+    async fn last_response(&mut self) -> Result<wire::StandingResponse, Status> {
+        loop {
+            let response = self.responses.message().await?;
+            let response = response.ok_or_else(|| Status::unavailable("the call has ended"))?;
+            self.unanswered = self.unanswered.saturating_sub(1);
+            if self.unanswered == 0 {
+                return Ok(response);
+            }
+        }
+    }
+}
