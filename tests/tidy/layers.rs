@@ -36,7 +36,15 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("proto", &[])
     },
     Room {
-        libraries: Some(&["base64", "hmac", "serde", "serde_json", "sha2", "thiserror"]),
+        libraries: Some(&[
+            "aws-lc-rs",
+            "base64",
+            "hmac",
+            "serde",
+            "serde_json",
+            "sha2",
+            "thiserror",
+        ]),
         ..room("oci", &[])
     },
     Room {

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::error::{ParseError, excerpt};
 
@@ -206,45 +206,40 @@ impl From<Digest> for String {
 
 /// A running digest of a stream. Cloning it keeps the state so far, which is how a resumed upload goes on.
 #[derive(Clone)]
-pub struct Hasher(State);
-
-#[derive(Clone)]
-enum State {
-    Sha256(Sha256),
-    Sha512(Sha512),
+pub struct Hasher {
+    algorithm: Algorithm,
+    /// AWS-LC's assembly is twice as fast as `sha2` on processors without SHA instructions.
+    context: Context,
 }
 
 impl Hasher {
     /// A hasher that has seen no bytes.
     pub fn new(algorithm: Algorithm) -> Hasher {
-        Hasher(match algorithm {
-            Algorithm::Sha256 => State::Sha256(Sha256::new()),
-            Algorithm::Sha512 => State::Sha512(Sha512::new()),
-        })
+        let context = Context::new(match algorithm {
+            Algorithm::Sha256 => &SHA256,
+            Algorithm::Sha512 => &SHA512,
+        });
+        Hasher { algorithm, context }
     }
 
     /// Takes the next bytes of the stream.
     pub fn update(&mut self, bytes: &[u8]) {
-        match &mut self.0 {
-            State::Sha256(state) => state.update(bytes),
-            State::Sha512(state) => state.update(bytes),
-        }
+        self.context.update(bytes);
     }
 
     /// The digest of everything seen.
     pub fn finish(self) -> Digest {
-        match self.0 {
-            State::Sha256(state) => Digest::Sha256(state.finalize().into()),
-            State::Sha512(state) => Digest::Sha512(state.finalize().into()),
+        let hash = self.context.finish();
+        let byte = |at: usize| hash.as_ref()[at];
+        match self.algorithm {
+            Algorithm::Sha256 => Digest::Sha256(std::array::from_fn(byte)),
+            Algorithm::Sha512 => Digest::Sha512(std::array::from_fn(byte)),
         }
     }
 
     /// The algorithm this hasher computes.
     pub fn algorithm(&self) -> Algorithm {
-        match self.0 {
-            State::Sha256(_) => Algorithm::Sha256,
-            State::Sha512(_) => Algorithm::Sha512,
-        }
+        self.algorithm
     }
 }
 

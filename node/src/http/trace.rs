@@ -30,9 +30,11 @@ pub(super) async fn trace(mut request: Request<Body>, next: Next) -> Response {
         .span
         .set("argosy.request.id", || scope.id().to_owned());
     let mut response = scoped::answer(scope.clone(), request, next).await;
-    let status = response.status().as_u16();
-    let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    scope.enter(|| tracing::debug!(%method, path, status, elapsed_ms, "request"));
+    if tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG {
+        let status = response.status().as_u16();
+        let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        scope.enter(|| tracing::debug!(%method, path, status, elapsed_ms, "request"));
+    }
     response.headers_mut().insert(REQUEST_ID, value(scope.id()));
     measurement.finish(response)
 }

@@ -75,7 +75,7 @@ impl Identity {
         if let Some(cluster_id) = &self.cluster_id {
             text.push_str(&format!("cluster {cluster_id}\n"));
         }
-        let checksum = crc32c::crc32c(text.as_bytes());
+        let checksum = crc_fast::crc32_iscsi(text.as_bytes());
         format!("{text}checksum {checksum:08x}\n")
     }
 

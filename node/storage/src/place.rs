@@ -89,7 +89,7 @@ impl Place {
 
     fn encode(&self) -> String {
         let text = format!("{FIRST_LINE}\n{}\npath {}\n", self.mark, self.path);
-        let checksum = crc32c::crc32c(text.as_bytes());
+        let checksum = crc_fast::crc32_iscsi(text.as_bytes());
         format!("{text}checksum {checksum:08x}\n")
     }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use sha2::{Digest, Sha256};
+use oci::{Algorithm, Hasher};
 
 use crate::client::{Answer, Client, Security, trusting};
 
@@ -224,14 +224,9 @@ fn send(
 }
 
 fn digest_of(parts: &[&[u8]]) -> String {
-    let mut hasher = Sha256::new();
+    let mut hasher = Hasher::new(Algorithm::Sha256);
     parts.iter().for_each(|part| hasher.update(part));
-    let hex: String = hasher
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    format!("sha256:{hex}")
+    hasher.finish().to_string()
 }
 
 /// Bytes that no compression or page of zeroes makes cheap; the same for the same seed.

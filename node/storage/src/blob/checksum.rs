@@ -3,13 +3,36 @@
 //! The digest of a blob covers all of it and can only be checked at its end; a checksum per chunk lets a
 //! reader stop before the first damaged byte (invariant I6).
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use super::CHUNK_BYTES;
+
+/// The CRC-32C of bytes that come in pieces.
+#[derive(Clone, Debug)]
+pub(super) struct Crc(Digest);
+
+impl Default for Crc {
+    fn default() -> Crc {
+        Crc(Digest::new(CrcAlgorithm::Crc32Iscsi))
+    }
+}
+
+impl Crc {
+    pub(super) fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "it has 32 bits")]
+    pub(super) fn finish(&self) -> u32 {
+        self.0.finalize() as u32
+    }
+}
 
 /// Checksums of a stream of bytes so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunningChecksums {
     complete: Vec<u32>,
-    current: u32,
+    current: Crc,
     current_bytes: usize,
 }
 
@@ -18,10 +41,11 @@ impl RunningChecksums {
     pub(super) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (piece, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.current_bytes));
-            self.current = crc32c::crc32c_append(self.current, piece);
+            self.current.update(piece);
             self.current_bytes += piece.len();
             if self.current_bytes == CHUNK_BYTES {
-                self.complete.push(std::mem::take(&mut self.current));
+                self.complete
+                    .push(std::mem::take(&mut self.current).finish());
                 self.current_bytes = 0;
             }
             bytes = rest;
@@ -32,7 +56,7 @@ impl RunningChecksums {
     pub(super) fn finish(&self) -> Vec<u32> {
         let mut checksums = self.complete.clone();
         if self.current_bytes > 0 {
-            checksums.push(self.current);
+            checksums.push(self.current.finish());
         }
         checksums
     }
@@ -40,7 +64,10 @@ impl RunningChecksums {
 
 /// The checksums of bytes in memory.
 pub(super) fn checksums(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks(CHUNK_BYTES).map(crc32c::crc32c).collect()
+    bytes
+        .chunks(CHUNK_BYTES)
+        .map(crc_fast::crc32_iscsi)
+        .collect()
 }
 
 /// How many chunks a blob of this size has.
@@ -59,6 +86,11 @@ pub(super) fn chunk_len(size_bytes: u64, chunk: u64) -> usize {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn it_is_the_checksum_that_is_stored() {
+        assert_eq!(checksums(b"123456789"), [0xe306_9283]);
+    }
 
     #[test]
     fn chunk_arithmetic_at_the_edges() {

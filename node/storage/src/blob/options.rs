@@ -15,7 +15,7 @@ pub struct BlobOptions {
     /// however small it is. The batches of those that are files may have as much again; beyond it they are smaller.
     /// Default 32 MiB.
     pub inline_memory_bytes: u64,
-    /// Bytes that are hashed and written in one go on a blocking thread. An upload holds at most two such
+    /// Bytes that are hashed and written in one go on a blocking thread. An upload holds at most four such
     /// batches, of 64 KiB when there is no memory for larger ones. Default 512 KiB.
     pub batch_bytes: usize,
     /// Dirty bytes of one upload after which the kernel is told to start writing them out, so that the sync

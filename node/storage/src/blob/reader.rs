@@ -5,12 +5,14 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use oci::Digest;
 
 use super::CHUNK_BYTES;
-use super::checksum::chunk_len;
+use super::checksum::{Crc, chunk_len};
+use super::recent_checks::Check;
 use super::threads;
 use crate::error::BlobError;
 use crate::failpoints;
@@ -100,14 +102,24 @@ impl BlobReader {
     }
 
     /// Checks the chunks that cover `range` (cut to the blob) without returning them: for a front that sends the
-    /// file itself. Bounded memory whatever the range.
+    /// file itself. Bounded memory whatever the range. Readers of one file share a check for a second.
     ///
     /// # Errors
     /// `BlobError::Corrupt` names the first damaged chunk.
     pub async fn verify(&self, range: Range<u64>) -> Result<(), BlobError> {
-        let reader = self.clone();
+        let check = self
+            .file()
+            .and_then(|file| Check::of(self.digest, &file, range.clone()));
+        if check.as_ref().is_some_and(Check::has_passed) {
+            return Ok(());
+        }
+        let (reader, started) = (self.clone(), Instant::now());
         let verified = threads::run(move || reader.verify_blocking(range));
-        verified.await.unwrap_or(Err(self.corrupt(0)))
+        verified.await.unwrap_or(Err(self.corrupt(0)))?;
+        if let Some(check) = check {
+            check.pass(started);
+        }
+        Ok(())
     }
 
     /// [`BlobReader::verify`] for callers on a blocking thread.
@@ -122,7 +134,7 @@ impl BlobReader {
         };
         for chunk in range.start / CHUNK_BYTES as u64..end.div_ceil(CHUNK_BYTES as u64) {
             let checksum = match &self.source {
-                Source::Memory(bytes) => crc32c::crc32c(&bytes[self.within(chunk)]),
+                Source::Memory(bytes) => crc_fast::crc32_iscsi(&bytes[self.within(chunk)]),
                 Source::File(file) => self.checksum_of(file, chunk, &mut buffer)?,
             };
             self.expect(chunk, checksum)?;
@@ -178,7 +190,7 @@ impl BlobReader {
                 chunk * CHUNK_BYTES as u64,
                 &mut buffer[start..],
             )?;
-            self.expect(chunk, crc32c::crc32c(&buffer[start..]))?;
+            self.expect(chunk, crc_fast::crc32_iscsi(&buffer[start..]))?;
         }
         Ok(buffer.into())
     }
@@ -188,15 +200,15 @@ impl BlobReader {
             chunk * CHUNK_BYTES as u64,
             chunk_len(self.size_bytes, chunk),
         );
-        let mut checksum = 0;
+        let mut checksum = Crc::default();
         while rest > 0 {
             let piece = &mut buffer[..rest.min(VERIFY_BYTES)];
             self.read(file, chunk, offset, piece)?;
-            checksum = crc32c::crc32c_append(checksum, piece);
+            checksum.update(piece);
             offset += piece.len() as u64;
             rest -= piece.len();
         }
-        Ok(checksum)
+        Ok(checksum.finish())
     }
 
     /// Fills `piece`. When the file ends early or the disk gives up, the chunk must come from another holder

@@ -14,14 +14,12 @@ use rustix::io::Errno;
 use super::checksum::RunningChecksums;
 use super::files;
 use super::follow::Feed;
+use super::hashing::{Batch, Hashing};
 use super::names::NameClaim;
 use super::reader::read_full;
 use super::space::Disk;
 use crate::error::BlobError;
 use crate::failpoints;
-
-/// Hash and checksum take turns on pieces of this size, so that the second finds it in the processor's cache.
-const PIECE_BYTES: usize = 64 * 1024;
 
 /// Reading back, for a resumed upload or another digest algorithm.
 const READ_BACK_BYTES: usize = 512 * 1024;
@@ -45,10 +43,10 @@ pub(super) struct Spool {
     synced_bytes: u64,
     written_back_bytes: u64,
     entry_is_synced: bool,
-    hasher: Hasher,
+    hashing: Hashing,
     checksums: RunningChecksums,
-    /// A digest in another algorithm, of all bytes.
-    other: Option<Digest>,
+    /// The digest of all bytes, once computed.
+    known: Option<Digest>,
     is_lost: bool,
 }
 
@@ -63,9 +61,9 @@ impl Spool {
             synced_bytes: 0,
             written_back_bytes: 0,
             entry_is_synced: false,
-            hasher: Hasher::new(algorithm),
+            hashing: Hashing::new(Hasher::new(algorithm)),
             checksums: RunningChecksums::default(),
-            other: None,
+            known: None,
             is_lost: false,
         }
     }
@@ -89,7 +87,7 @@ impl Spool {
             hasher.update(bytes);
             checksums.update(bytes);
         })?;
-        (spool.hasher, spool.checksums) = (hasher, checksums);
+        (spool.hashing, spool.checksums) = (Hashing::new(hasher), checksums);
         spool.feed.publish(&file, spool.written_bytes);
         spool.file = Some(file);
         Ok(Some(spool))
@@ -118,26 +116,28 @@ impl Spool {
         self.checksums.finish().into()
     }
 
-    /// The digest of all bytes, when it is known without reading them back.
+    /// The digest of all bytes, after [`Spool::compute`].
     pub(super) fn digest(&self, algorithm: Algorithm) -> Option<Digest> {
-        if self.hasher.algorithm() == algorithm {
-            return Some(self.hasher.clone().finish());
-        }
-        self.other.filter(|digest| digest.algorithm() == algorithm)
+        self.known.filter(|digest| digest.algorithm() == algorithm)
     }
 
-    /// Computes a digest that the running hash does not give.
+    /// Waits for the running hash, or reads the file back for another algorithm.
     pub(super) fn compute(&mut self, algorithm: Algorithm) -> Result<(), BlobError> {
+        if self.hashing.algorithm() == algorithm {
+            self.known = self.hashing.digest();
+            return Ok(());
+        }
         let mut hasher = Hasher::new(algorithm);
         if let Some(file) = self.usable_file()? {
             self.read_back(&file, self.written_bytes, |bytes| hasher.update(bytes))?;
         }
-        self.other = Some(hasher.finish());
+        self.known = Some(hasher.finish());
         Ok(())
     }
 
     /// Appends. After an error nothing of these bytes counts, and the spool is as it was before.
-    pub(super) fn write(&mut self, pieces: &[Bytes]) -> Result<(), BlobError> {
+    pub(super) fn write(&mut self, batch: Batch) -> Result<(), BlobError> {
+        let pieces = &batch.pieces;
         self.target.disk.check_writable()?;
         let file = match self.usable_file()? {
             Some(file) => file,
@@ -149,14 +149,11 @@ impl Spool {
             self.undo(&file);
             return Err(self.target.disk.write_failed("write", self.path(), error));
         }
-        self.other = None;
+        self.known = None;
         self.written_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        // Followers go on at once; only the owner waits for the hash.
         self.feed.publish(&file, self.written_bytes);
-        for piece in pieces.iter().flat_map(|piece| piece.chunks(PIECE_BYTES)) {
-            self.hasher.update(piece);
-            self.checksums.update(piece);
-        }
+        pieces.iter().for_each(|piece| self.checksums.update(piece));
+        self.hashing.push(batch);
         self.file = Some(Arc::clone(&file));
         self.start_write_back(&file)
     }

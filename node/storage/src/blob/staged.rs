@@ -10,6 +10,7 @@ pub use super::follow::{ReadMark, StagedReader};
 
 use super::budget::{Budget, Share};
 use super::follow::Feed;
+use super::hashing::Batch;
 use super::spool::{Spool, SpoolTarget};
 use super::threads::{self, Turn};
 use crate::error::BlobError;
@@ -25,7 +26,7 @@ const SMALL_BATCH_BYTES: usize = 64 * 1024;
 /// Bytes on their way in, and the running hash over them.
 ///
 /// One owner appends; any number of [`StagedReader`]s follow. Appending is pipelined: while one batch is
-/// hashed and written on a blocking thread, the caller reads the next from its socket. Holds at most two
+/// hashed and the next is written, the caller reads a third from its socket. Holds at most four
 /// batches in memory. Dropping it leaves its file, so that it can be staged again under its name.
 pub struct StagedBlob {
     feed: Arc<Feed>,
@@ -227,13 +228,11 @@ impl StagedBlob {
             return Ok(());
         }
         let turn = threads::turn().await;
-        let pieces = self.pending.take();
-        let memory = self.batch.hand_over();
-        self.start(turn, move |spool| {
-            let written = spool.write(&pieces);
-            drop((pieces, memory));
-            written
-        })
+        let batch = Batch {
+            pieces: self.pending.take(),
+            _memory: self.batch.hand_over(),
+        };
+        self.start(turn, move |spool| spool.write(batch))
     }
 
     fn start(

@@ -152,7 +152,7 @@ impl Pointer {
             self.number,
             if self.creating { "creating" } else { "whole" }
         );
-        format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
+        format!("{text} {:08x}\n", crc_fast::crc32_iscsi(text.as_bytes()))
     }
 
     fn decode(bytes: &[u8]) -> Option<Pointer> {

@@ -119,7 +119,7 @@ fn encode(generation: u64, mark: Mark) -> [u8; SLOT_BYTES] {
     slot[8..16].copy_from_slice(&generation.to_be_bytes());
     slot[16..24].copy_from_slice(&mark.end.to_be_bytes());
     slot[24..32].copy_from_slice(&mark.votes.to_be_bytes());
-    let checksum = crc32c::crc32c(&slot[..32]);
+    let checksum = crc_fast::crc32_iscsi(&slot[..32]);
     slot[32..].copy_from_slice(&checksum.to_be_bytes());
     slot
 }
@@ -130,7 +130,8 @@ fn decode(file: &[u8], slot: u64) -> Option<(u64, Mark)> {
     let number = |at: usize| -> Option<u64> {
         Some(u64::from_be_bytes(slot.get(at..at + 8)?.try_into().ok()?))
     };
-    let intact = slot.starts_with(MAGIC) && slot[32..] == crc32c::crc32c(&slot[..32]).to_be_bytes();
+    let intact =
+        slot.starts_with(MAGIC) && slot[32..] == crc_fast::crc32_iscsi(&slot[..32]).to_be_bytes();
     intact.then_some(())?;
     Some((
         number(8)?,

@@ -12,6 +12,7 @@ pub(crate) mod hwm;
 pub mod offline;
 pub(crate) mod owner;
 mod sync;
+mod version;
 
 use std::path::Path;
 use std::sync::Arc;

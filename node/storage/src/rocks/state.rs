@@ -20,6 +20,7 @@ use super::generation::{
 };
 use super::owner::Owner;
 use super::snapshot::{CheckpointFiles, RocksCheckpoint, fill};
+use super::version::Version;
 use super::{Database, StorageOptions, family};
 use crate::alarm::Alarm;
 use crate::durable;
@@ -34,6 +35,8 @@ pub struct RocksState {
     options: StorageOptions,
     cache: Cache,
     current: RwLock<Arc<Generation>>,
+    /// Made by the first reader after a change.
+    version: RwLock<Option<Arc<Version>>>,
     /// Held while the state changes or is copied: a commit during an install would be lost with the old
     /// generation, one during a checkpoint could be in it by half.
     writer: Mutex<()>,
@@ -80,6 +83,7 @@ impl RocksState {
             options: options.clone(),
             cache,
             current: RwLock::new(Arc::new(generation)),
+            version: RwLock::default(),
             writer: Mutex::new(()),
             is_failed: AtomicBool::new(false),
             checkpoints,
@@ -96,6 +100,26 @@ impl RocksState {
 
     fn generation(&self) -> Arc<Generation> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn version(&self) -> Result<Arc<Version>, ViewError> {
+        if let Some(version) = &*self.version.read().unwrap_or_else(PoisonError::into_inner) {
+            return Ok(Arc::clone(version));
+        }
+        // Made under the lock, so that a commit which the snapshot misses drops it afterwards.
+        let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
+        let version = match slot.take() {
+            Some(version) => version,
+            None => Arc::new(Version::of(self.generation())?),
+        };
+        Ok(Arc::clone(slot.insert(version)))
+    }
+
+    fn drop_version(&self) {
+        let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
+        let outdated = slot.take();
+        drop(slot);
+        drop(outdated);
     }
 
     /// The right to change the state.
@@ -130,6 +154,7 @@ impl RocksState {
         drop(current);
         // Readers in flight keep it until they are done.
         previous.set_obsolete(true);
+        self.drop_version();
         Ok(())
     }
 }
@@ -148,8 +173,7 @@ impl StateStore for RocksState {
         &self,
         reader: &mut dyn FnMut(&dyn MetadataView) -> Result<(), ViewError>,
     ) -> Result<(), ViewError> {
-        let generation = self.generation();
-        let read = RocksView::new(generation.database()).and_then(|view| reader(&view));
+        let read = self.version().and_then(|version| reader(&*version));
         read.inspect_err(|error| self.alarm.notice(error))
     }
 
@@ -169,6 +193,7 @@ impl StateStore for RocksState {
         self.owner.sign(database, &mut batch);
         failpoints::hit("apply_before_batch")
             .and_then(|()| database.write(batch).map_err(std::io::Error::other))
+            .inspect(|()| self.drop_version())
             .and_then(|()| failpoints::hit("apply_after_batch"))
             .map_err(StorageError::database("commit to the state"))
     }

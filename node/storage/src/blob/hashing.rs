@@ -1,0 +1,141 @@
+//! Hashing the batches of an upload on one thread while the next ones are written on another.
+//!
+//! SHA-256 is the slowest step of a push and cannot be split, so its thread should never wait.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use oci::{Algorithm, Digest, Hasher};
+
+use super::budget::Share;
+
+/// Written bytes, and the memory that they count against until they are hashed.
+pub(super) struct Batch {
+    pub(super) pieces: Vec<Bytes>,
+    pub(super) _memory: Share,
+}
+
+/// The running hash of one upload. Its methods block.
+pub(super) struct Hashing {
+    algorithm: Algorithm,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    /// `None` while a thread hashes.
+    hasher: Option<Hasher>,
+    waiting: VecDeque<Batch>,
+}
+
+impl Hashing {
+    pub(super) fn new(hasher: Hasher) -> Hashing {
+        Hashing {
+            algorithm: hasher.algorithm(),
+            shared: Arc::new(Shared {
+                state: Mutex::new(State {
+                    hasher: Some(hasher),
+                    waiting: VecDeque::new(),
+                }),
+                changed: Condvar::new(),
+            }),
+        }
+    }
+
+    pub(super) fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+
+    /// Queues a batch, once the one before it has left the queue.
+    pub(super) fn push(&self, batch: Batch) {
+        let mut state = self.shared.wait(|state| state.waiting.is_empty());
+        state.waiting.push_back(batch);
+        if state.hasher.is_some() {
+            let shared = Arc::clone(&self.shared);
+            drop(state);
+            tokio::task::spawn_blocking(move || drop(shared.drain(shared.lock())));
+        }
+    }
+
+    /// The digest of all batches.
+    pub(super) fn digest(&self) -> Option<Digest> {
+        let is_done = |state: &State| state.waiting.is_empty() && state.hasher.is_some();
+        self.shared.wait(is_done).hasher.clone().map(Hasher::finish)
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does the work itself unless a thread is at it, so that it never waits for a thread to start.
+    fn wait(&self, is_done: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let mut state = self.lock();
+        while !is_done(&state) {
+            state = if state.hasher.is_some() {
+                self.drain(state)
+            } else {
+                self.changed
+                    .wait(state)
+                    .unwrap_or_else(PoisonError::into_inner)
+            };
+        }
+        state
+    }
+
+    fn drain<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        let Some(mut hasher) = state.hasher.take() else {
+            return state;
+        };
+        while let Some(batch) = state.waiting.pop_front() {
+            drop(state);
+            self.changed.notify_all();
+            batch.pieces.iter().for_each(|piece| hasher.update(piece));
+            drop(batch);
+            state = self.lock();
+        }
+        state.hasher = Some(hasher);
+        self.changed.notify_all();
+        state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blob::budget::Budget;
+
+    #[test]
+    fn batches_are_hashed_in_order_with_or_without_a_free_thread() {
+        for threads in [1, 4] {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .max_blocking_threads(threads)
+                .build()
+                .unwrap();
+            let job = runtime.spawn_blocking(|| {
+                let hashing = Hashing::new(Hasher::new(Algorithm::Sha256));
+                let (budget, mut all) = (Budget::new(3), Vec::new());
+                for number in 0..=255 {
+                    let mut memory = budget.share(1);
+                    assert!(memory.grow(1), "more than two batches are held");
+                    let piece = Bytes::from(vec![number; 10_000]);
+                    all.extend_from_slice(&piece);
+                    hashing.push(Batch {
+                        pieces: vec![piece],
+                        _memory: memory,
+                    });
+                    if number % 51 == 0 {
+                        assert_eq!(hashing.digest(), Some(Digest::of(Algorithm::Sha256, &all)));
+                    }
+                }
+            });
+            runtime.block_on(job).unwrap();
+        }
+    }
+}

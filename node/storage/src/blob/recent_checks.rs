@@ -1,0 +1,92 @@
+//! Lets concurrent pulls of one file share the check of its chunks.
+//!
+//! `sendfile` sends the page cache, so a check has always vouched for the cache a moment later. A shared check vouches
+//! for at most [`VALID_FOR`], and only while the file's inode, size and change time are the same.
+
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime};
+
+use oci::Digest;
+use quick_cache::sync::Cache;
+
+const VALID_FOR: Duration = Duration::from_secs(1);
+
+/// A second change within one tick of the file system's clock would not show, so younger files share nothing.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// Ranges are up to 1 MiB long: more than a node checks within [`VALID_FOR`].
+const RANGES: usize = 8192;
+
+static CHECKED: LazyLock<Cache<Check, Instant>> = LazyLock::new(|| Cache::new(RANGES));
+
+/// A range of one version of one file.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Check {
+    digest: Digest,
+    range: Range<u64>,
+    inode: (u64, u64),
+    size_bytes: u64,
+    changed: SystemTime,
+}
+
+impl Check {
+    /// `None` when the check must not be shared. Taken before the bytes are read.
+    pub(super) fn of(digest: Digest, file: &File, range: Range<u64>) -> Option<Check> {
+        let stat = file.metadata().ok()?;
+        let since_epoch = Duration::new(
+            stat.ctime().try_into().ok()?,
+            stat.ctime_nsec().try_into().ok()?,
+        );
+        let changed = SystemTime::UNIX_EPOCH.checked_add(since_epoch)?;
+        (changed.elapsed().ok()? >= SETTLED_AFTER).then(|| Check {
+            digest,
+            range,
+            inode: (stat.dev(), stat.ino()),
+            size_bytes: stat.len(),
+            changed,
+        })
+    }
+
+    pub(super) fn has_passed(&self) -> bool {
+        CHECKED
+            .get(self)
+            .is_some_and(|started| started.elapsed() < VALID_FOR)
+    }
+
+    pub(super) fn pass(self, started: Instant) {
+        CHECKED.insert(self, started);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use oci::Algorithm;
+
+    use super::*;
+    use crate::blob::checksum::checksums;
+    use crate::blob::reader::BlobReader;
+
+    #[tokio::test]
+    async fn a_write_to_the_file_ends_the_sharing() {
+        let (body, file) = (b"layer", tempfile::tempfile().unwrap());
+        let digest = Digest::of(Algorithm::Sha256, body);
+        file.write_all_at(body, 0).unwrap();
+        let reader =
+            BlobReader::file_of(digest, 5, file.try_clone().unwrap(), checksums(body).into());
+        tokio::time::sleep(SETTLED_AFTER).await;
+        let check = || Check::of(digest, &file, 0..5);
+        check().unwrap().pass(Instant::now() - VALID_FOR);
+        assert!(!check().unwrap().has_passed(), "it has expired");
+        check().unwrap().pass(Instant::now() + 60 * VALID_FOR);
+        assert!(check().unwrap().has_passed());
+        reader.verify(0..5).await.unwrap();
+
+        file.write_all_at(b"L", 0).unwrap();
+        assert!(reader.verify(0..5).await.is_err());
+    }
+}
