@@ -1,11 +1,9 @@
 #!/usr/bin/env python3
 """Measures one-node and three-node Argosy against Debian's docker-registry, on the same disk, in the same run.
 
-Prints each figure and its ratio to docker-registry. The parts `commits`, `gc`, `repair`, `tending`, `cost`, `failover`,
-`failover-wide`, `join`, `join-aside`, `join-large`, `follower-reads`, `edge`, `logins`, `web-lists` and `telemetry` measure Argosy against itself,
-each with a cluster of its own (tending.py,
-members.py, large.py, following.py, edges.py, logins.py, web.py). `airgap` compares snapshots with `skopeo sync`. Nothing here passes or fails by time: a shared machine is no stopwatch, only the ratio within one run says
-something.
+Prints each figure and its ratio to docker-registry. The other parts that --only names start clusters of their own; `table` is the
+overview, with nginx and the last release. Nothing here passes or fails by time: a shared machine is no stopwatch, only the
+ratio within one run says something.
 """
 
 import argparse
@@ -24,6 +22,7 @@ import servers as _  # First: it puts tests/ on the path.
 import airgap
 import edges
 import following
+import growth
 import large
 import logins
 import members
@@ -39,7 +38,7 @@ MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
-             **mirrors.PARTS, **policies.PARTS, **table.PARTS}
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS}
 
 
 class Bench:

@@ -19,6 +19,7 @@ use crate::nemesis::{ELECTION, Kind, Stage};
 use crate::proxy::Weather;
 use crate::report::{Check, Report};
 use crate::run::{self, Workspace};
+use crate::secure;
 
 /// Clients at once: few enough that the order of operations on one tag can be searched.
 const CLIENTS: usize = 8;
@@ -54,6 +55,9 @@ pub(crate) struct Arguments {
     /// Break something on purpose: the run succeeds when the check that has to see it does, and no other.
     #[arg(long, value_enum)]
     sabotage: Option<Sabotage>,
+    /// Clients use TLS and log in.
+    #[arg(long)]
+    secure: bool,
 }
 
 /// Ways to prove that the checks see something.
@@ -110,8 +114,9 @@ impl Arguments {
         let sabotage = sabotage.map_or_else(String::new, |kind| {
             format!(" --sabotage {}", kind.get_name())
         });
+        let secure = if self.secure { " --secure" } else { "" };
         format!(
-            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}",
+            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}{secure}",
             self.minutes,
             self.nodes,
             run::names(&self.kinds())
@@ -153,6 +158,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     let reproduce = arguments.reproduce(seed);
     println!("seed {seed}; {reproduce}");
     let workspace = Workspace::create(arguments.dir.as_deref())?;
+    let mut settings = arguments.settings();
+    if arguments.secure {
+        settings += &secure::prepare(&workspace.path)?;
+    }
     let cluster = Cluster::start(Plan {
         nodes: arguments.nodes,
         port_base: arguments.port_base,
@@ -160,10 +169,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
         disk_bytes,
         has_fake_clock: kinds.contains(&Kind::Clock),
         grows: false,
-        settings: arguments.settings(),
+        settings,
         seed,
     })?;
     cluster.wait_ready(START_TIME)?;
+    if arguments.secure {
+        secure::require_logins(&cluster)?;
+    }
     let report = Arc::new(Report::default());
     let nodes = cluster.nodes.iter().map(|node| (node.id, node.http));
     let mut world = World::new(

@@ -2,8 +2,10 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
 
 /// The whole request may take this long; the node itself gives up after 15 s without a quorum.
@@ -11,6 +13,18 @@ const REQUEST_TIME: Duration = Duration::from_secs(40);
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 /// Larger answers are an error: nothing here is that large.
 const ANSWER_MAX_BYTES: usize = 64 << 20;
+
+/// Set for a run with TLS and logins.
+pub(crate) static SECURITY: OnceLock<Security> = OnceLock::new();
+
+pub(crate) struct Security {
+    pub(crate) tls: Arc<ClientConfig>,
+    /// A complete line.
+    pub(crate) authorization: String,
+}
+
+trait Stream: Read + Write {}
+impl<S: Read + Write> Stream for S {}
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -67,13 +81,26 @@ pub(crate) struct Request<'a> {
 /// Sends `request` to `node` on a connection of its own.
 pub(crate) fn send(node: SocketAddr, request: &Request<'_>) -> Result<Answer, Failure> {
     let deadline = Instant::now() + REQUEST_TIME;
-    let mut stream =
-        TcpStream::connect_timeout(&node, CONNECT_TIME).map_err(|_| Failure::NotSent)?;
+    let socket = TcpStream::connect_timeout(&node, CONNECT_TIME).map_err(|_| Failure::NotSent)?;
     let broken = |error: io::Error| Failure::Broken(error.to_string());
-    let _ = stream.set_nodelay(true);
-    stream
+    let _ = socket.set_nodelay(true);
+    socket
         .set_write_timeout(Some(REQUEST_TIME))
         .map_err(broken)?;
+    socket
+        .set_read_timeout(Some(REQUEST_TIME))
+        .map_err(broken)?;
+    let (mut stream, login): (Box<dyn Stream>, &str) = match SECURITY.get() {
+        None => (Box::new(&socket), ""),
+        Some(Security { tls, authorization }) => {
+            let session = ClientConnection::new(tls.clone(), node.ip().into());
+            let mut session = session.map_err(|error| Failure::Broken(error.to_string()))?;
+            session
+                .complete_io(&mut &socket)
+                .map_err(|_| Failure::NotSent)?;
+            (Box::new(StreamOwned::new(session, &socket)), authorization)
+        }
+    };
     let Request {
         method,
         path,
@@ -81,7 +108,7 @@ pub(crate) fn send(node: SocketAddr, request: &Request<'_>) -> Result<Answer, Fa
         body,
     } = request;
     let mut head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n{login}{headers}Content-Length: {}\r\n\r\n",
         body.len()
     )
     .into_bytes();
@@ -94,14 +121,14 @@ pub(crate) fn send(node: SocketAddr, request: &Request<'_>) -> Result<Answer, Fa
     if !small {
         written = written.and_then(|()| stream.write_all(body));
     }
-    let bytes = match read_all(&mut stream, deadline) {
+    let bytes = match read_all(&mut stream, &socket, deadline) {
         Ok(bytes) => bytes,
         Err(error) => return Err(broken(written.err().unwrap_or(error))),
     };
     parse(&bytes, *method == "HEAD").map_err(|reason| Failure::Broken(reason.to_owned()))
 }
 
-fn read_all(stream: &mut TcpStream, deadline: Instant) -> io::Result<Vec<u8>> {
+fn read_all(stream: &mut dyn Read, socket: &TcpStream, deadline: Instant) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -109,7 +136,7 @@ fn read_all(stream: &mut TcpStream, deadline: Instant) -> io::Result<Vec<u8>> {
         if left.is_zero() || bytes.len() > ANSWER_MAX_BYTES {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        stream.set_read_timeout(Some(left))?;
+        socket.set_read_timeout(Some(left))?;
         match stream.read(&mut buffer) {
             Ok(0) => return Ok(bytes),
             Ok(read) => bytes.extend_from_slice(&buffer[..read]),

@@ -15,6 +15,7 @@ mod proxy;
 mod report;
 mod rng;
 mod run;
+mod secure;
 mod soak;
 
 use std::path::PathBuf;
