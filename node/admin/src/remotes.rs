@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use access::Name;
 use access::vault::Vault;
-use metadata::command::{Command, PutResource};
+use metadata::command::{ChangeResources, Command, PutResource};
 use metadata::event;
 use metadata::query::browse;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
@@ -130,7 +130,7 @@ fn put<K: Kind>(
     name: &str,
     body: K::Body,
     replace: bool,
-) -> Result<Command> {
+) -> Result<PutResource> {
     let existing = resource::get::<K>(view, name)?.map(|stored| stored.revision);
     if existing.is_some() && !replace {
         return Err(AdminError::Exists(format!("the {} {name}", K::NAME)));
@@ -139,7 +139,7 @@ fn put<K: Kind>(
     {
         return Err(too_many(K::NAME));
     }
-    Ok(resource::put::<K>(
+    Ok(resource::put_command::<K>(
         name,
         body,
         Some(existing.unwrap_or(ABSENT)),
@@ -228,7 +228,7 @@ impl Remotes {
         self.admin.change(principal, |view| {
             let pushed = browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| is_new)?.0.pop();
             Ok(Plan {
-                last: Some(put::<Upstreams>(view, &name, upstream, request.replace)?),
+                last: Some(Command::PutResource(put::<Upstreams>(view, &name, upstream, request.replace)?)),
                 commands: vec![secret],
                 warnings: pushed.map(|pushed| format!("repositories that exist under {name}/, such as {pushed}, stay local")).into_iter().collect(),
             })
@@ -297,9 +297,17 @@ impl Remotes {
         self.admin
             .change(principal, |view| {
                 let progress = fresh_progress(view, name, &rule)?;
+                // In one entry, or the old rule would make the run that the new one asks for.
+                let both = ChangeResources {
+                    puts: vec![
+                        put::<Rules>(view, name, rule, request.replace)?,
+                        resource::put_command::<Progress>(name, progress, None)?,
+                    ],
+                    deletes: Vec::new(),
+                };
                 Ok(Plan {
-                    last: Some(put::<Rules>(view, name, rule, request.replace)?),
-                    ..vec![secret, resource::put::<Progress>(name, progress, None)?].into()
+                    last: Some(Command::ChangeResources(both)),
+                    ..vec![secret].into()
                 })
             })
             .await

@@ -116,6 +116,7 @@ pub fn start(
             cache: cache.clone(),
             name: rule.name,
             rule: rule.body,
+            revision: rule.revision,
         }
         .work()
     };

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
 use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Backoff, Clock};
 
-use super::{Progress, secret_name};
+use super::{Progress, Rules, secret_name};
 use crate::cache::Cache;
 use crate::copy::{Copier, Pair};
 use crate::local::Local;
@@ -27,6 +28,7 @@ pub(super) struct Worker {
     pub(super) cache: Arc<Cache>,
     pub(super) name: String,
     pub(super) rule: SyncRule,
+    pub(super) revision: LogIndex,
 }
 
 impl Worker {
@@ -91,10 +93,13 @@ impl Worker {
         }
     }
 
-    /// `None` while the rule is paused or being removed.
+    /// `None` while the rule is paused, and once it was replaced or removed: this task is cancelled only a moment later.
     fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
-        self.local
-            .look(|view| resource::get::<Progress>(view, &self.name))
+        self.local.look(|view| {
+            let rule = resource::get::<Rules>(view, &self.name)?;
+            let is_current = rule.is_some_and(|rule| rule.revision == self.revision);
+            Ok(resource::get::<Progress>(view, &self.name)?.filter(|_| is_current))
+        })
     }
 
     /// `sync run` writes the same resource.
