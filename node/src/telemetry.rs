@@ -18,9 +18,9 @@ pub struct FilterError(String);
 ///
 /// openraft warns of every failed call to a peer; `consensus` logs one line for the whole outage instead.
 ///
-/// Two parts of openraft log errors where nothing is wrong: calls that come too late for a node that stops in order, and
+/// Parts of openraft log errors where nothing is wrong: calls that come too late for a node that stops in order, and
 /// heartbeats that outlive the leadership they were sent under.
-const LIBRARIES: &str = "openraft=error,openraft::raft::raft_inner=off,\
+const LIBRARIES: &str = "openraft=error,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,\
     openraft::core::heartbeat::worker=off,h2=error,hyper=error,hyper_util=error,tonic=error,tower=error,rustls=error,\
     opentelemetry=warn,reqwest=error";
 

@@ -177,6 +177,9 @@ impl Governance {
         id: &str,
         after: &str,
     ) -> Result<AffectedImages> {
+        if let Some(session) = principal.session() {
+            session.catalog()?;
+        }
         self.admin.read_unchecked(|_| Ok(())).await?;
         let (admin, principal, id, after) = (
             self.admin.clone(),

@@ -201,7 +201,14 @@ impl Front {
         let is_undecided = has_failed || matches!(head.parts.method, Method::GET | Method::HEAD);
         match &self.gate {
             Some(gate) if head.session.is_none() && is_undecided && !gate.is_open()? => {
-                Err(self.refusal(AccessError::LoginRequired, &head.parts, need))
+                // Its credentials were never checked and may be good, as on a node that has just joined.
+                let error = match credentials(&head.parts) {
+                    Ok(credentials) if gate.is_presented(&credentials) => AccessError::Unavailable(
+                        "authentication was enabled during the request".to_owned(),
+                    ),
+                    _ => AccessError::LoginRequired,
+                };
+                Err(self.refusal(error, &head.parts, need))
             }
             _ => Ok(()),
         }
