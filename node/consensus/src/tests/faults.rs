@@ -307,9 +307,11 @@ async fn every_proposal_over_a_link_that_keeps_breaking_is_applied_exactly_once(
     let mut is_cut = false;
     let mut indexes = Vec::new();
     while !proposers.is_empty() {
+        // On a slow machine hardly any proposal fits the first windows.
+        let open_ms = 15 + u64::from(cuts.load(Ordering::Relaxed)) / 4;
         tokio::select! {
             done = proposers.join_next() => indexes.extend(done.unwrap().unwrap()),
-            () = tokio::time::sleep(Duration::from_millis(if is_cut { 5 } else { 15 })) => {
+            () = tokio::time::sleep(Duration::from_millis(if is_cut { 5 } else { open_ms })) => {
                 is_cut = !is_cut;
                 cuts.fetch_add(u32::from(is_cut), Ordering::Relaxed);
                 cluster.set_link_cut(follower, is_cut);

@@ -454,7 +454,8 @@ pub(super) fn open_ticket(node: u64) -> Command {
         kind: TicketKind::Upload,
         node: NodeId(node),
         count: 1,
-        ttl_ms: 60_000,
+        // Longer than any test may run: an expired one would look like a lost proposal.
+        ttl_ms: 3_600_000,
     })
 }
 
