@@ -24,9 +24,7 @@ impl Admin {
         since: Option<u64>,
         limit: usize,
     ) -> Result<EventFeed> {
-        if let Some(session) = principal.session() {
-            session.catalog()?;
-        }
+        principal.require_catalog()?;
         let is_admin = principal.authorize().is_ok();
         let may_see = |event: &Event| {
             // The layers of a deleted image can be pulled by whoever learns their digests.

@@ -177,9 +177,7 @@ impl Governance {
         id: &str,
         after: &str,
     ) -> Result<AffectedImages> {
-        if let Some(session) = principal.session() {
-            session.catalog()?;
-        }
+        principal.require_catalog()?;
         self.admin.read_unchecked(|_| Ok(())).await?;
         let (admin, principal, id, after) = (
             self.admin.clone(),

@@ -55,6 +55,12 @@ impl Principal {
             .map_or(Ok(()), |session| session.require(repository, role))?)
     }
 
+    /// Refuses those who may not list repositories.
+    pub(crate) fn require_catalog(&self) -> Result<()> {
+        self.session().map(Session::catalog).transpose()?;
+        Ok(())
+    }
+
     /// Deleted images are out of reach under `/v2/`, and so stay out of reach without a login.
     pub fn require_restore(&self, repository: &RepositoryName) -> Result<()> {
         match self {

@@ -121,7 +121,6 @@ impl Rounds {
     async fn ask_as_leader(&mut self) -> ReadIndex {
         let begun = Instant::now();
         let known = self.nearest.take();
-        let round_trip = known.as_ref().map_or(Duration::ZERO, |one| one.round_trip);
         let known = known.filter(|one| one.measured.elapsed() < NEAREST_FOR);
         let mut voters = self.cluster.voters_besides(self.cluster.node);
         voters.retain(|voter| {
@@ -130,8 +129,8 @@ impl Rounds {
                 .is_none_or(|one| one.voters.contains(&voter.node))
         });
         // Until the round trip is known, the heartbeat must not win every race against it.
-        let wait = match known {
-            Some(_) => round_trip * 2 + NEAREST_SLACK,
+        let wait = match &known {
+            Some(known) => known.round_trip * 2 + NEAREST_SLACK,
             None => self.timeout / 8,
         };
         let heartbeat = async {
@@ -230,6 +229,9 @@ impl Rounds {
     async fn standing(&self, of: &Member) -> (NodeId, Result<Standing, Status>) {
         let call = {
             let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+            if !calls.contains_key(&of.node) {
+                calls.retain(|node, _| self.cluster.address_of_member(*node).is_some());
+            }
             Arc::clone(calls.entry(of.node).or_default())
         };
         let asked = async {

@@ -208,7 +208,7 @@ impl From<Digest> for String {
 #[derive(Clone)]
 pub struct Hasher {
     algorithm: Algorithm,
-    /// AWS-LC's assembly is twice as fast as `sha2` on processors without SHA instructions.
+    /// Unlike `sha2`, AWS-LC has vector code for processors without SHA instructions.
     context: Context,
 }
 

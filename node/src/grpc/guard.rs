@@ -11,6 +11,7 @@ use metadata::ids::NodeId;
 use metadata::{log, query};
 use tokio::sync::Semaphore;
 use tonic::Status;
+use tonic::transport::CertificateDer;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use trust::{Bearer, LiveCredentials};
 
@@ -49,26 +50,41 @@ impl Guard {
     /// Who calls, by the certificate that was good when the connection began. A secret may have been replaced since because
     /// somebody had it who should not.
     fn bearer(&self, connection: Option<&Connection>) -> Result<Option<Bearer>, Status> {
-        let certificates = connection.and_then(Connection::peer_certs);
-        let Some((chain, own)) = certificates
+        let chain = connection.and_then(Connection::peer_certs);
+        let Some((chain, own)) = chain
             .as_ref()
             .and_then(|chain| Some((chain, chain.first()?)))
         else {
             return Ok(None);
         };
-        if !self.credentials.trusts(chain) {
-            return Err(Status::unauthenticated(
-                "the client certificate has expired, or its CA is no longer trusted",
-            ));
-        }
+        self.check_trusted(chain)?;
         Bearer::of_certificate(own)
             .map(Some)
             .map_err(|error| Status::permission_denied(error.to_string()))
     }
 
+    fn check_trusted(&self, chain: &[CertificateDer<'static>]) -> Result<(), Status> {
+        if self.credentials.trusts(chain) {
+            return Ok(());
+        }
+        Err(Status::unauthenticated(
+            "the client certificate has expired, or its CA is no longer trusted",
+        ))
+    }
+
     fn admit(&self, path: &str, connection: Option<&Connection>) -> Result<Option<Bearer>, Status> {
         let bearer = self.bearer(connection)?;
         self.check(path, bearer).map(|()| bearer)
+    }
+
+    /// Repeats the checks of `call`, for a service that keeps it open.
+    fn admission(self, call: &Request, bearer: Bearer) -> Admission {
+        let chain = call.extensions().get().and_then(Connection::peer_certs);
+        let (uri, chain) = (call.uri().clone(), chain.unwrap_or_default());
+        Admission(Arc::new(move || {
+            self.check_trusted(&chain)?;
+            self.check(uri.path(), Some(bearer))
+        }))
     }
 
     fn check(&self, path: &str, bearer: Option<Bearer>) -> Result<(), Status> {
@@ -123,15 +139,8 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
     match guard.admit(call.uri().path(), call.extensions().get()) {
         Ok(Some(bearer)) => {
             call.extensions_mut().insert(bearer);
-            if call.uri().path().ends_with("Stream") {
-                let (uri, connection) = (call.uri().clone(), call.extensions().get().cloned());
-                let again = move || {
-                    guard
-                        .admit(uri.path(), Option::as_ref(&connection))
-                        .map(drop)
-                };
-                call.extensions_mut().insert(Admission(Arc::new(again)));
-            }
+            let admission = guard.admission(&call, bearer);
+            call.extensions_mut().insert(admission);
             next.run(call).await
         }
         Ok(None) => match guard.strangers.try_acquire() {

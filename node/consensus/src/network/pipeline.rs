@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt as _};
 use openraft::RaftNetworkV2 as _;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use prost::Message as _;
 use proto::raft as wire;
 use tokio::sync::mpsc;
@@ -112,39 +112,46 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
 
     /// `None` when the response is yet to come.
     async fn send(&mut self, request: Append) -> Option<Outcome> {
-        let (message, sent) = self.connection.prepare(request.clone());
+        if self.connection.is_unary {
+            return Some(self.send_unary(request).await);
+        }
+        let route = self.connection.route();
+        if self.call.take_if(|call| call.route != route).is_some() && !self.in_flight.is_empty() {
+            let moved = Status::aborted("the peer's address or our certificate changed");
+            return Some(Err(failed(moved)));
+        }
+        // Only a new call can find that the peer has no `AppendStream`.
+        let fallback = self.call.is_none().then(|| request.clone());
+        let (message, sent) = self.connection.prepare(request);
         if sent.is_shortened {
             self.input = None;
         }
-        if !self.connection.is_unary {
-            let (bytes, at) = (message.encoded_len(), Instant::now());
-            match self.put(message).await {
-                Ok(()) => {
-                    self.in_flight.push_back(InFlight { sent, at, bytes });
-                    return None;
-                }
-                Err(status) if status.code() == Code::Unimplemented => {
-                    self.connection.is_unary = true
-                }
-                Err(status) => return Some(Err(failed(status))),
+        let (bytes, at) = (message.encoded_len(), Instant::now());
+        match (self.put(message, route).await, fallback) {
+            (Ok(()), _) => {
+                self.in_flight.push_back(InFlight { sent, at, bytes });
+                None
             }
+            (Err(status), Some(request)) if status.code() == Code::Unimplemented => {
+                Some(self.send_unary(request).await)
+            }
+            (Err(status), _) => Some(Err(failed(status))),
         }
+    }
+
+    async fn send_unary(&mut self, request: Append) -> Outcome {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id);
         let response = self.connection.append_entries(request, self.option.clone());
         let response = response.await;
         self.connection.is_unary = response.is_ok();
-        Some(response.map(|response| response.into_stream_result(sent.previous, sent.matched)))
+        if matches!(response, Ok(AppendEntriesResponse::PartialSuccess(_))) {
+            self.input = None;
+        }
+        response.map(|response| response.into_stream_result(previous, last.or(previous)))
     }
 
-    async fn put(&mut self, message: wire::AppendRequest) -> Result<(), Status> {
-        let route = self.connection.route();
-        if self.call.as_ref().is_some_and(|call| call.route != route) {
-            if !self.in_flight.is_empty() {
-                return Err(Status::aborted(
-                    "the peer's address or our certificate changed",
-                ));
-            }
-            self.call = None;
-        }
+    async fn put(&mut self, message: wire::AppendRequest, route: Route) -> Result<(), Status> {
         if let Some(call) = &self.call {
             // The responses say why a call is closed.
             let _ = call.requests.try_send(message);

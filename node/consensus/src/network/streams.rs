@@ -12,8 +12,8 @@ use super::server::{Service, stopped};
 
 pub(super) type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Whether a caller is still let in. The gRPC front adds it to calls that stay open, because a certificate may lose its
-/// trust, or a node be removed, meanwhile.
+/// Whether a caller is still let in. The gRPC front adds it to every call, because a certificate may lose its trust, or a
+/// node be removed, while a call stays open.
 #[derive(Clone)]
 pub struct Admission(pub Arc<dyn Fn() -> Result<(), Status> + Send + Sync>);
 

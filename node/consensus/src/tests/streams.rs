@@ -1,22 +1,90 @@
 //! The calls that carry many requests.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use metadata::ids::NodeId;
+use openraft::network::RPCOption;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{RaftNetworkFactory as _, RaftNetworkV2 as _};
 use proto::raft as wire;
 use proto::raft::raft_client::RaftClient;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::task::block_in_place;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Status};
+use trust::Dialer;
 
 use super::{TestCluster, put};
+use crate::network::client::Network;
+use crate::network::peers::Peers;
 use crate::network::standing_call::StandingCall;
-use crate::{Admission, service};
+use crate::types::{NodeAddress, Vote};
+use crate::{Admission, RaftNode, service};
+
+/// Serves `node` at another address, with `check` before each message.
+async fn front(
+    node: &Arc<RaftNode>,
+    check: impl Fn() -> Result<(), Status> + Send + Sync + 'static,
+) -> String {
+    let admission = Admission(Arc::new(check));
+    let front = InterceptedService::new(service(node.clone()), move |mut call: Request<()>| {
+        call.extensions_mut().insert(admission.clone());
+        Ok(call)
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let server = tonic::transport::Server::builder().add_service(front);
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    address
+}
+
+/// openraft would take the first of their responses as proof of leadership at the time the last was sent.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_in_flight_that_end_at_one_entry_are_acknowledged_once() {
+    let cluster = TestCluster::formed(1).await;
+    let node = cluster.node(1);
+    // The first response makes the link a long one; the others wait until all are sent.
+    let (all_sent, waiting) = std::sync::mpsc::channel::<()>();
+    let (is_first, waiting) = (AtomicBool::new(true), Mutex::new(waiting));
+    let grpc_address = front(node, move || {
+        let seconds = if is_first.swap(false, Ordering::SeqCst) {
+            0.01
+        } else {
+            60.0
+        };
+        let timeout = Duration::from_secs_f64(seconds);
+        let _ = block_in_place(|| waiting.lock().unwrap().recv_timeout(timeout));
+        Ok(())
+    });
+    let grpc_address = grpc_address.await;
+    let mut network = Network {
+        peers: Arc::new(Peers::new(Dialer::plain(), &[])),
+        outgoing: node.outgoing.clone(),
+        quorum: node.quorum.clone(),
+    };
+    let mut connection = network.new_client(1, &NodeAddress { grpc_address }).await;
+    let heartbeat = AppendEntriesRequest {
+        vote: Vote::new_committed(1000, 2),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let appends = stream::iter(vec![heartbeat; 5]).map(move |append| {
+        let _dropped_with_the_stream = &all_sent;
+        append
+    });
+    let outcomes = connection.stream_append(appends, RPCOption::new(Duration::from_secs(60)));
+    let outcomes: Vec<_> = outcomes.await.unwrap().collect().await;
+    assert!(
+        matches!(outcomes[..], [Ok(Ok(None)), Ok(Ok(None))]),
+        "{outcomes:?}"
+    );
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_response_to_a_cancelled_request_is_not_taken_for_the_next() {
@@ -40,20 +108,13 @@ async fn a_caller_that_is_no_longer_let_in_loses_its_open_calls() {
     let node = cluster.node(1);
     let is_revoked = Arc::new(AtomicBool::new(false));
     let seen = is_revoked.clone();
-    let admission = Admission(Arc::new(move || {
+    let address = front(node, move || {
         if seen.load(Ordering::SeqCst) {
             return Err(Status::unauthenticated("revoked"));
         }
         Ok(())
-    }));
-    let front = InterceptedService::new(service(node.clone()), move |mut call: Request<()>| {
-        call.extensions_mut().insert(admission.clone());
-        Ok(call)
     });
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    let server = tonic::transport::Server::builder().add_service(front);
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let address = format!("http://{}", address.await);
     let mut client = RaftClient::connect(address).await.unwrap();
     let peers = &node.cluster.peers;
 
