@@ -182,6 +182,7 @@ pub(crate) fn open_stores(config: &Config) -> Result<Stores, StartupError> {
     let options = BlobOptions {
         inline_limit_bytes: usize::try_from(raw.storage.inline_max_bytes).unwrap_or(usize::MAX),
         inline_memory_bytes: raw.storage.inline_memory_bytes,
+        direct_after_bytes: Some(raw.storage.direct_io_after_bytes).filter(|bytes| *bytes > 0),
         min_free_bytes: Some(raw.storage.min_free_bytes).filter(|bytes| *bytes > 0),
         trash_ttl: Duration::from_millis(if holds { raw.storage.trash_ttl_ms } else { 0 }),
         trash_max_bytes: raw.storage.trash_max_bytes,

@@ -141,6 +141,7 @@ impl Arguments {
             "[raft]\nheartbeat_ms = 200\nelection_min_ms = {}\nelection_max_ms = {election_ms}\n\
              snapshot_entries = 500\nkeep_entries = 100\ntick_ms = 500\n\n\
              [limits]\nstop_notice_ms = 200\nrequest_deadline_ms = 8000\n\n\
+             [storage]\ndirect_io_after_bytes = 1\n\n\
              [registry]\nread_level = \"{level}\"\n\n{}",
             election_ms / 2,
             pace.settings()

@@ -301,6 +301,9 @@ pub struct StorageSection {
     /// Bytes of unfinished small uploads in memory, all together; beyond it they go to files.
     #[serde(deserialize_with = "values::bytes")]
     pub inline_memory_bytes: u64,
+    /// Uploads bypass the page cache after this many bytes; 0: never.
+    #[serde(deserialize_with = "values::bytes")]
+    pub direct_io_after_bytes: u64,
     /// Uploads are refused when less space than this is free; 0: 256 MiB or 1 %, whichever is smaller.
     #[serde(deserialize_with = "values::bytes")]
     pub min_free_bytes: u64,
@@ -331,6 +334,7 @@ impl Default for StorageSection {
         StorageSection {
             inline_max_bytes: 128 * 1024,
             inline_memory_bytes: 32 << 20,
+            direct_io_after_bytes: 16 << 20,
             min_free_bytes: 0,
             reserve_bytes: 64 << 20,
             trash_ttl_ms: 24 * 3_600_000,

@@ -23,7 +23,7 @@ use super::verify::{Scan, Step};
 use super::walk::Walker;
 use super::{
     BlobHealth, BlobStat, BlobStore, Comparison, Damage, DiskUsage, Pace, QuarantineUsage,
-    Quarantined, ScrubProgress, TrashUsage, Unlink, Verified, Walk, WalkCursor, files,
+    Quarantined, ScrubProgress, TrashUsage, Unlink, Verified, Walk, WalkCursor, direct, files,
     shelf::Shelf, threads, unlink,
 };
 use crate::error::{BlobError, StorageError};
@@ -190,6 +190,7 @@ impl BlobStore for DirectoryBlobs {
             path: self.shelf.files.upload(name)?,
             disk: Arc::clone(&self.shelf.disk),
             write_back_bytes: self.options.write_back_bytes,
+            direct_after_bytes: self.options.direct_after_bytes,
             _claim: self.names.claim(name)?,
         });
         let feed = Arc::new(Feed::new());
@@ -204,7 +205,8 @@ impl BlobStore for DirectoryBlobs {
             target,
             feed,
             memory,
-            self.batches.share(self.options.batch_bytes as u64),
+            self.batches
+                .share(self.options.batch_bytes as u64 * direct::BATCHES),
             resumed,
         ))
     }

@@ -1,10 +1,12 @@
 //! Reading bytes while they arrive.
 
 use std::fs::File;
+use std::io::IoSliceMut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use rustix::io::ReadWriteFlags;
 use tokio::sync::watch;
 
 use super::threads;
@@ -38,6 +40,10 @@ impl Feed {
     /// How many bytes followers may read.
     pub(super) fn readable_bytes(&self) -> u64 {
         *self.readable.borrow()
+    }
+
+    pub(super) fn has_readers(&self) -> bool {
+        self.readable.receiver_count() > 0
     }
 
     /// The bytes, while they are in memory.
@@ -155,19 +161,28 @@ impl StagedReader {
                 Ok(bytes.slice(start..bytes.len().min(start + len)))
             }
             Content::File(file) => {
-                let read = threads::run(move || read_exact(&file, offset, len));
+                let mut buffer = vec![0; len];
+                if is_read_from_cache(&file, offset, &mut buffer) {
+                    return Ok(buffer.into());
+                }
+                let read = threads::run(move || read_exact(&file, offset, buffer));
                 read.await.map_err(|_| BlobError::Gone)?
             }
         }
     }
 }
 
+/// Never waits for the disk, and so needs no thread.
+fn is_read_from_cache(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
+    let (len, slices) = (buffer.len(), &mut [IoSliceMut::new(buffer)]);
+    rustix::io::preadv2(file, slices, offset, ReadWriteFlags::NOWAIT) == Ok(len)
+}
+
 /// Reads bytes that are known to be in the file.
-fn read_exact(file: &File, offset: u64, len: usize) -> Result<Bytes, BlobError> {
-    let mut buffer = vec![0; len];
+fn read_exact(file: &File, offset: u64, mut buffer: Vec<u8>) -> Result<Bytes, BlobError> {
     let read = super::reader::read_full(file, offset, &mut buffer);
     match read.map_err(BlobError::io("read", "staged bytes".as_ref()))? {
-        read if read == len => Ok(buffer.into()),
+        read if read == buffer.len() => Ok(buffer.into()),
         _ => Err(BlobError::Gone),
     }
 }

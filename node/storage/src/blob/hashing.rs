@@ -6,14 +6,40 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use oci::{Algorithm, Digest, Hasher};
+use oci::{Algorithm, Hasher};
 
+use super::CHUNK_BYTES;
 use super::budget::Share;
+use super::checksum::RunningChecksums;
 
 /// Written bytes, and the memory that they count against until they are hashed.
 pub(super) struct Batch {
     pub(super) pieces: Vec<Bytes>,
     pub(super) _memory: Share,
+}
+
+/// The digest and the chunk checksums of some bytes.
+#[derive(Clone)]
+pub(super) struct Sums {
+    pub(super) hasher: Hasher,
+    pub(super) checksums: RunningChecksums,
+}
+
+impl Sums {
+    pub(super) fn new(algorithm: Algorithm) -> Sums {
+        Sums {
+            hasher: Hasher::new(algorithm),
+            checksums: RunningChecksums::default(),
+        }
+    }
+
+    /// By chunks, so that the checksum finds the bytes in the CPU cache.
+    pub(super) fn update(&mut self, bytes: &[u8]) {
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            self.hasher.update(chunk);
+            self.checksums.update(chunk);
+        }
+    }
 }
 
 /// The running hash of one upload. Its methods block.
@@ -29,17 +55,17 @@ struct Shared {
 
 struct State {
     /// `None` while a thread hashes.
-    hasher: Option<Hasher>,
+    sums: Option<Sums>,
     waiting: VecDeque<Batch>,
 }
 
 impl Hashing {
-    pub(super) fn new(hasher: Hasher) -> Hashing {
+    pub(super) fn new(sums: Sums) -> Hashing {
         Hashing {
-            algorithm: hasher.algorithm(),
+            algorithm: sums.hasher.algorithm(),
             shared: Arc::new(Shared {
                 state: Mutex::new(State {
-                    hasher: Some(hasher),
+                    sums: Some(sums),
                     waiting: VecDeque::new(),
                 }),
                 changed: Condvar::new(),
@@ -55,17 +81,17 @@ impl Hashing {
     pub(super) fn push(&self, batch: Batch) {
         let mut state = self.shared.wait(|state| state.waiting.is_empty());
         state.waiting.push_back(batch);
-        if state.hasher.is_some() {
+        if state.sums.is_some() {
             let shared = Arc::clone(&self.shared);
             drop(state);
             tokio::task::spawn_blocking(move || drop(shared.drain(shared.lock())));
         }
     }
 
-    /// The digest of all batches.
-    pub(super) fn digest(&self) -> Option<Digest> {
-        let is_done = |state: &State| state.waiting.is_empty() && state.hasher.is_some();
-        self.shared.wait(is_done).hasher.clone().map(Hasher::finish)
+    /// Waits for all batches.
+    pub(super) fn sums(&self) -> Option<Sums> {
+        let is_done = |state: &State| state.waiting.is_empty() && state.sums.is_some();
+        self.shared.wait(is_done).sums.clone()
     }
 }
 
@@ -78,7 +104,7 @@ impl Shared {
     fn wait(&self, is_done: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         while !is_done(&state) {
-            state = if state.hasher.is_some() {
+            state = if state.sums.is_some() {
                 self.drain(state)
             } else {
                 self.changed
@@ -90,17 +116,17 @@ impl Shared {
     }
 
     fn drain<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        let Some(mut hasher) = state.hasher.take() else {
+        let Some(mut sums) = state.sums.take() else {
             return state;
         };
         while let Some(batch) = state.waiting.pop_front() {
             drop(state);
             self.changed.notify_all();
-            batch.pieces.iter().for_each(|piece| hasher.update(piece));
+            batch.pieces.iter().for_each(|piece| sums.update(piece));
             drop(batch);
             state = self.lock();
         }
-        state.hasher = Some(hasher);
+        state.sums = Some(sums);
         self.changed.notify_all();
         state
     }
@@ -108,8 +134,11 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use oci::Digest;
+
     use super::*;
     use crate::blob::budget::Budget;
+    use crate::blob::checksum::checksums;
 
     #[test]
     fn batches_are_hashed_in_order_with_or_without_a_free_thread() {
@@ -119,7 +148,7 @@ mod tests {
                 .build()
                 .unwrap();
             let job = runtime.spawn_blocking(|| {
-                let hashing = Hashing::new(Hasher::new(Algorithm::Sha256));
+                let hashing = Hashing::new(Sums::new(Algorithm::Sha256));
                 let (budget, mut all) = (Budget::new(3), Vec::new());
                 for number in 0..=255 {
                     let mut memory = budget.share(1);
@@ -131,7 +160,9 @@ mod tests {
                         _memory: memory,
                     });
                     if number % 51 == 0 {
-                        assert_eq!(hashing.digest(), Some(Digest::of(Algorithm::Sha256, &all)));
+                        let sums = hashing.sums().unwrap();
+                        assert_eq!(sums.hasher.finish(), Digest::of(Algorithm::Sha256, &all));
+                        assert_eq!(sums.checksums.finish(), checksums(&all));
                     }
                 }
             });

@@ -7,6 +7,7 @@
 mod budget;
 mod care;
 mod checksum;
+mod direct;
 mod directory;
 mod files;
 mod follow;

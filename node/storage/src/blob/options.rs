@@ -16,11 +16,13 @@ pub struct BlobOptions {
     /// Default 32 MiB.
     pub inline_memory_bytes: u64,
     /// Bytes that are hashed and written in one go on a blocking thread. An upload holds at most four such
-    /// batches, of 64 KiB when there is no memory for larger ones. Default 512 KiB.
+    /// batches, of 64 KiB when there is no memory for larger ones. Direct writes take four times as much. Default 512 KiB.
     pub batch_bytes: usize,
     /// Dirty bytes of one upload after which the kernel is told to start writing them out, so that the sync
     /// at the end finds little left to do. Default 8 MiB.
     pub write_back_bytes: u64,
+    /// An upload that nobody is reading bypasses the page cache from this offset on; `None`: never. Default 16 MiB.
+    pub direct_after_bytes: Option<u64>,
     /// Free space that uploads must leave. Below it nothing new is staged (`BlobError::NoSpace`), so that the
     /// logs and the index, which share the disk, can still be written. `None`: 256 MiB or 1 % of the file
     /// system, whichever is smaller.
@@ -56,6 +58,7 @@ impl Default for BlobOptions {
             inline_memory_bytes: 32 << 20,
             batch_bytes: 512 << 10,
             write_back_bytes: 8 << 20,
+            direct_after_bytes: Some(16 << 20),
             min_free_bytes: None,
             trash_ttl: Duration::from_secs(24 * 3600),
             trash_max_bytes: 16 << 30,

@@ -1,11 +1,12 @@
-//! Lets concurrent pulls of one file share the check of its chunks.
+//! Lets concurrent pulls of one file share the check of its chunks, and a pin that of the commit just before it.
 //!
 //! `sendfile` sends the page cache, so a check has always vouched for the cache a moment later. A shared check vouches
 //! for at most [`VALID_FOR`], and only while the file's inode, size and change time are the same.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -16,6 +17,9 @@ const VALID_FOR: Duration = Duration::from_secs(1);
 
 /// A second change within one tick of the file system's clock would not show, so younger files share nothing.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// A smaller file is cheap to read again.
+const COMMIT_MIN_BYTES: u64 = 8 << 20;
 
 /// Ranges are up to 1 MiB long: more than a node checks within [`VALID_FOR`].
 const RANGES: usize = 8192;
@@ -35,13 +39,28 @@ pub(super) struct Check {
 impl Check {
     /// `None` when the check must not be shared. Taken before the bytes are read.
     pub(super) fn of(digest: Digest, file: &File, range: Range<u64>) -> Option<Check> {
-        let stat = file.metadata().ok()?;
+        let is_settled = |check: &Check| {
+            check
+                .changed
+                .elapsed()
+                .is_ok_and(|age| age >= SETTLED_AFTER)
+        };
+        Check::new(digest, &file.metadata().ok()?, range).filter(is_settled)
+    }
+
+    /// The digest that a commit verified while it wrote the file at `path`. No pull shares it: its range is empty.
+    pub(super) fn of_commit(digest: Digest, path: &Path) -> Option<Check> {
+        Check::new(digest, &path.symlink_metadata().ok()?, 0..0)
+            .filter(|check| check.size_bytes >= COMMIT_MIN_BYTES)
+    }
+
+    fn new(digest: Digest, stat: &Metadata, range: Range<u64>) -> Option<Check> {
         let since_epoch = Duration::new(
             stat.ctime().try_into().ok()?,
             stat.ctime_nsec().try_into().ok()?,
         );
         let changed = SystemTime::UNIX_EPOCH.checked_add(since_epoch)?;
-        (changed.elapsed().ok()? >= SETTLED_AFTER).then(|| Check {
+        Some(Check {
             digest,
             range,
             inode: (stat.dev(), stat.ino()),
@@ -87,6 +106,9 @@ mod tests {
         reader.verify(0..5).await.unwrap();
 
         file.write_all_at(b"L", 0).unwrap();
+        assert!(check().is_none(), "it has just changed");
+        tokio::time::sleep(SETTLED_AFTER).await;
+        assert!(!check().unwrap().has_passed(), "it is another version");
         assert!(reader.verify(0..5).await.is_err());
     }
 }

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use metadata::ids::TicketId;
@@ -20,6 +20,7 @@ use super::locks::DigestLocks;
 use super::options::BlobOptions;
 use super::quarantine::Quarantine;
 use super::reader::BlobReader;
+use super::recent_checks::Check;
 use super::space::Disk;
 use super::spool::Spool;
 use super::trash::Trash;
@@ -193,7 +194,7 @@ impl Shelf {
         let record = Record {
             size_bytes: spool.written_bytes(),
             place: Place::File,
-            checksums: spool.checksums(),
+            checksums: spool.checksums()?,
         };
         let mut edit = Edit::default()
             .put_record(digest, &record)
@@ -206,7 +207,12 @@ impl Shelf {
         {
             edit = edit.remove_body(digest, size_bytes);
         }
-        self.index.write_blocking(edit)
+        let check = Check::of_commit(*digest, &self.files.blob(digest));
+        self.index.write_blocking(edit)?;
+        if let Some(check) = check {
+            check.pass(Instant::now());
+        }
+        Ok(())
     }
 
     /// Pins a blob that is here, every chunk of it: whoever asks counts this copy, and may have found it here from
@@ -217,6 +223,11 @@ impl Shelf {
         ticket: TicketId,
     ) -> Result<Option<BlobStat>, BlobError> {
         self.disk.check_writable()?;
+        // A copy that just missed the commit in the log is as good as those that it counted.
+        let check = Check::of_commit(*digest, &self.files.blob(digest));
+        if check.is_some_and(|check| check.has_passed()) {
+            return self.pin_found(digest, ticket);
+        }
         match self.look(digest)? {
             Found::Whole => self.pin_found(digest, ticket),
             Found::Damaged(_) | Found::Nothing => Ok(None),

@@ -11,10 +11,10 @@ use oci::{Algorithm, Digest, Hasher};
 use rustix::fs::Advice;
 use rustix::io::Errno;
 
-use super::checksum::RunningChecksums;
+use super::direct::DirectWrite;
 use super::files;
 use super::follow::Feed;
-use super::hashing::{Batch, Hashing};
+use super::hashing::{Batch, Hashing, Sums};
 use super::names::NameClaim;
 use super::reader::read_full;
 use super::space::Disk;
@@ -29,8 +29,16 @@ pub(super) struct SpoolTarget {
     pub path: PathBuf,
     pub disk: Arc<Disk>,
     pub write_back_bytes: u64,
+    pub direct_after_bytes: Option<u64>,
     /// Held until the last job is done.
     pub _claim: NameClaim,
+}
+
+impl SpoolTarget {
+    /// Whether the bytes at `offset` should bypass the page cache. Readers would then have to wait for the disk.
+    pub(super) fn is_direct(&self, offset: u64, feed: &Feed) -> bool {
+        self.direct_after_bytes.is_some_and(|after| offset >= after) && !feed.has_readers()
+    }
 }
 
 /// The file, and everything computed over its bytes so far.
@@ -42,9 +50,10 @@ pub(super) struct Spool {
     written_bytes: u64,
     synced_bytes: u64,
     written_back_bytes: u64,
+    /// Every write since the last sync was direct.
+    is_cache_clean: bool,
     entry_is_synced: bool,
     hashing: Hashing,
-    checksums: RunningChecksums,
     /// The digest of all bytes, once computed.
     known: Option<Digest>,
     is_lost: bool,
@@ -60,9 +69,9 @@ impl Spool {
             written_bytes: 0,
             synced_bytes: 0,
             written_back_bytes: 0,
+            is_cache_clean: false,
             entry_is_synced: false,
-            hashing: Hashing::new(Hasher::new(algorithm)),
-            checksums: RunningChecksums::default(),
+            hashing: Hashing::new(Sums::new(algorithm)),
             known: None,
             is_lost: false,
         }
@@ -81,13 +90,9 @@ impl Spool {
         // is durable.
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
         let mut spool = Spool::new(target, feed, Algorithm::Sha256);
-        let (mut hasher, mut checksums) =
-            (Hasher::new(Algorithm::Sha256), RunningChecksums::default());
-        spool.written_bytes = spool.read_back(&file, u64::MAX, |bytes| {
-            hasher.update(bytes);
-            checksums.update(bytes);
-        })?;
-        (spool.hashing, spool.checksums) = (Hashing::new(hasher), checksums);
+        let mut sums = Sums::new(Algorithm::Sha256);
+        spool.written_bytes = spool.read_back(&file, u64::MAX, |bytes| sums.update(bytes))?;
+        spool.hashing = Hashing::new(sums);
         spool.feed.publish(&file, spool.written_bytes);
         spool.file = Some(file);
         Ok(Some(spool))
@@ -112,8 +117,9 @@ impl Spool {
     }
 
     /// One CRC-32C per chunk.
-    pub(super) fn checksums(&self) -> Arc<[u32]> {
-        self.checksums.finish().into()
+    pub(super) fn checksums(&self) -> Result<Arc<[u32]>, BlobError> {
+        let sums = self.hashing.sums().ok_or(BlobError::Gone)?;
+        Ok(sums.checksums.finish().into())
     }
 
     /// The digest of all bytes, after [`Spool::compute`].
@@ -124,7 +130,7 @@ impl Spool {
     /// Waits for the running hash, or reads the file back for another algorithm.
     pub(super) fn compute(&mut self, algorithm: Algorithm) -> Result<(), BlobError> {
         if self.hashing.algorithm() == algorithm {
-            self.known = self.hashing.digest();
+            self.known = self.hashing.sums().map(|sums| sums.hasher.finish());
             return Ok(());
         }
         let mut hasher = Hasher::new(algorithm);
@@ -143,8 +149,14 @@ impl Spool {
             Some(file) => file,
             None => Arc::new(files::create_upload(self.path(), &self.target.disk)?),
         };
-        let written = failpoints::hit("tmp_write")
-            .and_then(|()| write_all(&file, pieces, self.written_bytes));
+        let direct = self.prepare_direct(&file, pieces)?;
+        let written = failpoints::hit("tmp_write").and_then(|()| {
+            if direct.map_or(Ok(false), DirectWrite::run)? {
+                return Ok(());
+            }
+            self.is_cache_clean = false;
+            write_all(&file, pieces, self.written_bytes)
+        });
         if let Err(error) = written {
             self.undo(&file);
             return Err(self.target.disk.write_failed("write", self.path(), error));
@@ -152,10 +164,25 @@ impl Spool {
         self.known = None;
         self.written_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.feed.publish(&file, self.written_bytes);
-        pieces.iter().for_each(|piece| self.checksums.update(piece));
         self.hashing.push(batch);
         self.file = Some(Arc::clone(&file));
         self.start_write_back(&file)
+    }
+
+    fn prepare_direct<'a>(
+        &mut self,
+        file: &File,
+        pieces: &'a [Bytes],
+    ) -> Result<Option<DirectWrite<'a>>, BlobError> {
+        if !self.target.is_direct(self.written_bytes, &self.feed) {
+            return Ok(None);
+        }
+        let direct = DirectWrite::prepare(file, self.path(), pieces, self.written_bytes);
+        // It would overtake dirty pages, and a power loss could leave a hole that a resumed upload takes for data.
+        if direct.is_some() && !self.is_cache_clean {
+            self.sync_data()?;
+        }
+        Ok(direct)
     }
 
     /// Makes the bytes durable, and the file's name too, for an upload that is to survive a restart.
@@ -189,6 +216,7 @@ impl Spool {
             }
             self.synced_bytes = self.written_bytes;
         }
+        self.is_cache_clean = true;
         Ok(())
     }
 

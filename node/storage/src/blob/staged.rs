@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 pub use super::follow::{ReadMark, StagedReader};
 
 use super::budget::{Budget, Share};
+use super::direct;
 use super::follow::Feed;
 use super::hashing::Batch;
 use super::spool::{Spool, SpoolTarget};
@@ -131,13 +132,28 @@ impl StagedBlob {
         self.pending.push(bytes);
         if self.is_batch_full(is_granted) {
             self.idle().await?;
-            self.dispatch().await?;
+            self.dispatch(self.unaligned_bytes()).await?;
         }
         Ok(())
     }
 
+    /// What a large batch leaves to the next, so that the next can be written directly.
+    fn unaligned_bytes(&self) -> usize {
+        if self.pending.len_bytes <= SMALL_BATCH_BYTES {
+            return 0;
+        }
+        // Bytes that were readable in memory must stay readable.
+        let unread_bytes = self.len_bytes - self.feed.readable_bytes();
+        usize::try_from(unread_bytes.min(self.len_bytes % direct::ALIGNMENT as u64)).unwrap_or(0)
+    }
+
     fn is_batch_full(&self, is_granted: bool) -> bool {
-        let most_bytes = usize::try_from(self.batch.most_bytes()).unwrap_or(usize::MAX);
+        let offset = self.len_bytes - self.pending.len_bytes as u64;
+        let most_bytes = match &self.target {
+            Some(target) if target.is_direct(offset, &self.feed) => self.batch.most_bytes(),
+            _ => self.batch.most_bytes() / direct::BATCHES,
+        };
+        let most_bytes = usize::try_from(most_bytes).unwrap_or(usize::MAX);
         let full_bytes = if is_granted {
             most_bytes
         } else {
@@ -149,7 +165,7 @@ impl StagedBlob {
     /// Hands what is pending to the file, and waits: nothing is left in memory then, unless all of it is.
     pub async fn flush(&mut self) -> Result<(), BlobError> {
         self.idle().await?;
-        self.dispatch().await?;
+        self.dispatch(0).await?;
         self.idle().await
     }
 
@@ -222,14 +238,15 @@ impl StagedBlob {
         self.target.take().filter(|_| owns_file)
     }
 
-    /// Starts writing what is pending. Cancellation-safe: nothing is taken before there is a thread for it.
-    async fn dispatch(&mut self) -> Result<(), BlobError> {
+    /// Starts writing what is pending, but for the last `kept_bytes`. Cancellation-safe: nothing is taken before there is a
+    /// thread for it.
+    async fn dispatch(&mut self, kept_bytes: usize) -> Result<(), BlobError> {
         if self.pending.len_bytes == 0 {
             return Ok(());
         }
         let turn = threads::turn().await;
         let batch = Batch {
-            pieces: self.pending.take(),
+            pieces: self.pending.take_all_but(kept_bytes),
             _memory: self.batch.hand_over(),
         };
         self.start(turn, move |spool| spool.write(batch))
@@ -300,6 +317,21 @@ impl Pending {
         self.close_tail();
         self.len_bytes = 0;
         std::mem::take(&mut self.pieces)
+    }
+
+    fn take_all_but(&mut self, kept_bytes: usize) -> Vec<Bytes> {
+        let mut pieces = self.take();
+        let (mut kept, mut missing) = (Vec::new(), kept_bytes);
+        while missing > 0
+            && let Some(mut last) = pieces.pop()
+        {
+            let end = last.split_off(last.len().saturating_sub(missing));
+            missing -= end.len();
+            kept.push(end);
+            pieces.extend(Some(last).filter(|rest| !rest.is_empty()));
+        }
+        kept.into_iter().rev().for_each(|end| self.push(end));
+        pieces
     }
 
     fn close_tail(&mut self) {

@@ -46,6 +46,13 @@ fn hard_state_key(name: &str) -> Vec<u8> {
     [b"raft.", name.as_bytes()].concat()
 }
 
+fn load_hard_state(database: &Database, name: &str) -> Result<Option<Bytes>, StorageError> {
+    let value = database
+        .get_cf(&family(database, STATE), hard_state_key(name))
+        .map_err(StorageError::database("read the hard state"))?;
+    Ok(value.map(Bytes::from))
+}
+
 /// A log on disk. Appends are written by their callers, one after the other, and synced by one thread.
 pub struct RocksLog {
     /// Dropped first: it joins the thread that syncs the database.
@@ -58,6 +65,8 @@ pub struct RocksLog {
     owner: Owner,
     /// Held while a vote is written and queued, so that their count grows in the order of the queue.
     votes: Mutex<u64>,
+    /// The stored vote, which every barrier reads. Set before its sync, and so before any candidate hears of it.
+    vote: Mutex<Option<Bytes>>,
 }
 
 /// Where the log ends, as the database has it.
@@ -89,6 +98,7 @@ impl RocksLog {
                 votes,
             },
         )?;
+        let vote = load_hard_state(&database, VOTE)?;
         let sync = LogSync::start(Arc::clone(&database), high_water)?;
         Ok(RocksLog {
             sync,
@@ -97,6 +107,7 @@ impl RocksLog {
             tail: Mutex::new(tail),
             owner,
             votes: Mutex::new(votes),
+            vote: Mutex::new(vote),
         })
     }
 
@@ -108,6 +119,10 @@ impl RocksLog {
     fn tail(&self) -> MutexGuard<'_, Tail> {
         // The tail changes only after its write succeeded, in one step: a panic elsewhere cannot tear it.
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn vote(&self) -> MutexGuard<'_, Option<Bytes>> {
+        self.vote.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn corrupt(&self, what: &'static str) -> StorageError {
@@ -262,11 +277,10 @@ impl LogStore for RocksLog {
     }
 
     fn hard_state(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
-        let value = self
-            .database
-            .get_cf(&family(&self.database, STATE), hard_state_key(name))
-            .map_err(StorageError::database("read the hard state"))?;
-        Ok(value.map(Bytes::from))
+        if name == VOTE {
+            return Ok(self.vote().clone());
+        }
+        load_hard_state(&self.database, name)
     }
 
     fn sync_age(&self) -> Duration {
@@ -279,9 +293,12 @@ impl LogStore for RocksLog {
         batch.put_cf(&state, hard_state_key(name), &value);
         self.owner.sign(&self.database, &mut batch);
         let write = |batch| {
-            self.database
-                .write(batch)
-                .map_err(StorageError::database("write the hard state"))
+            let written = self.database.write(batch);
+            written.map_err(StorageError::database("write the hard state"))?;
+            if name == VOTE {
+                *self.vote() = Some(value.clone());
+            }
+            Ok(())
         };
         if !sync {
             return write(batch);

@@ -101,6 +101,8 @@ fn table(which: Family, options: &BlobOptions, cache: &Cache) -> Options {
     table.set_compression_type(DBCompressionType::None);
     table.set_max_write_buffer_number(2);
     table.set_write_buffer_size(SMALL_WRITE_BUFFER_BYTES);
+    table.set_memtable_whole_key_filtering(true);
+    table.set_memtable_prefix_bloom_ratio(0.01);
     if which == Family::Bodies {
         table.set_write_buffer_size(options.index_write_buffer_bytes);
         table.set_enable_blob_files(true);

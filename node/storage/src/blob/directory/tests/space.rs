@@ -74,6 +74,7 @@ async fn an_upload_stops_at_the_reserve_and_can_go_on() {
         path: full.shelf.files.upload("upload").expect("a name"),
         disk: Arc::clone(&full.shelf.disk),
         write_back_bytes: 1 << 20,
+        direct_after_bytes: None,
         _claim: full.names.claim("upload").expect("free"),
     });
     let memory = full.memory.share(1000);
