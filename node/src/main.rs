@@ -20,6 +20,10 @@ use node::fsck::FsckOptions;
 use node::{preflight, remedy};
 use tokio::signal::unix::{SignalKind, signal};
 
+/// See decision 15.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// How long threads that wait for a disk may hold up the end of the process.
 const EXIT_TIME: Duration = Duration::from_secs(30);
 

@@ -47,7 +47,8 @@ pub fn start(section: &TelemetrySection) -> Result<(), FilterError> {
     };
     // Only fails when a subscriber is set already, which tests of this process may have done.
     let _ = tracing_subscriber::registry()
-        .with(lines.with_filter(filter))
+        .with(lines)
+        .with(filter)
         .try_init();
     Ok(())
 }
