@@ -65,7 +65,7 @@ def start_edge(bench, server, network):
     members = ",".join(f'{{id={one.id},grpc="{network.link(far, one)}"}}' for one in near)
     config = os.path.join(server.home, "edge.toml")
     with open(config, "w") as file:
-        file.write(argosy_config(server.home, 4, http, grpc).replace("[node]\n", '[node]\nblobs = "cache"\n')
+        file.write(argosy_config(server.home, 4, http, grpc, "cache")
                    + f'[cluster]\nwait_for_init = true\nmembers = [{members},{{id=4,grpc="{grpc}"}}]\n')
     server.spawn([os.path.join(bench.options.binaries, "argosy"), "serve", "--config", config])
     time.sleep(1)

@@ -7,14 +7,12 @@ import statistics
 import subprocess
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from benches.large import QUIET, allocated_mib
-from benches.servers import argosy_config
+from benches.members import start_waiting
 from benches.table import ACCEPT
 from benches.tending import argosy, ask, say
-from harness.ports import free_ports
 
 # As `collect --fill` names them.
 IMAGES_PER_REPOSITORY = 1000
@@ -35,8 +33,8 @@ def latency(endpoint: str, path: Callable[[], str], count: int = 2000) -> str:
     return f"p50 {statistics.median(millis):.2f} ms, p99 {statistics.quantiles(millis, n=100)[98]:.2f} ms"
 
 
-def pushes(bench: Any, server: Any, **keys: object) -> str:
-    result = bench.load(server, "images", clients=8, count=400, **keys)
+def pushes(bench: Any, server: Any) -> str:
+    result = bench.load(server, "images", clients=8, count=400)
     return f"{result['ops']:.0f}/s, p50 {result['p50']:.0f} ms, p99 {result['p99']:.0f} ms"
 
 
@@ -67,15 +65,10 @@ def manifests(bench: Any) -> None:
 
 
 def add_edge(bench: Any, server: Any) -> str:
-    number = len(server.processes) + 1
-    http_address, grpc = (f"127.0.0.1:{port}" for port in free_ports(2))
-    text = argosy_config(server.home, number, http_address, grpc).replace("[node]\n", '[node]\nblobs = "cache"\n')
-    config = Path(server.home, f"node-{number}.toml")
-    config.write_text(f"{text}[cluster]\nwait_for_init = true\n")
-    server.spawn([f"{bench.options.binaries}/argosy", "serve", "--config", str(config)])
+    number = start_waiting(bench, server, blobs="cache")
     time.sleep(1)
-    ask(bench, server, "member", "add", f"{number}={grpc}", "--timeout", "60")
-    return http_address
+    ask(bench, server, "member", "add", f"{number}={server.waiting}", "--timeout", "60")
+    return str(server.waiting_http)
 
 
 def edges(bench: Any) -> None:

@@ -114,13 +114,13 @@ def paced(bench, server, repository):
                       rate=IMAGES_PER_SECOND, seconds=SECONDS)
 
 
-def start_waiting(bench, server, launcher=()):
+def start_waiting(bench, server, launcher=(), blobs=None):
     """Starts a node that waits to be added; its number."""
     number, (http_port, grpc_port) = len(server.processes) + 1, free_ports(2)
-    server.waiting = f"127.0.0.1:{grpc_port}"
+    server.waiting, server.waiting_http = f"127.0.0.1:{grpc_port}", f"127.0.0.1:{http_port}"
     config = os.path.join(server.home, f"node-{number}.toml")
     with open(config, "w") as file:
-        file.write(argosy_config(server.home, number, f"127.0.0.1:{http_port}", server.waiting)
+        file.write(argosy_config(server.home, number, server.waiting_http, server.waiting, blobs)
                    + "[cluster]\nwait_for_init = true\n")
     server.spawn([*launcher, os.path.join(bench.options.binaries, "argosy"), "serve", "--config", config])
     return number

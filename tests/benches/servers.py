@@ -110,9 +110,10 @@ class Place:
     grpc: str
 
 
-def argosy_config(home, number, http, grpc):
+def argosy_config(home, number, http, grpc, blobs=None):
     """The sections of a node that stand before those of its cluster."""
-    return (f'[node]\nid = {number}\ndata_dir = "{home}/data-{number}"\n'
+    duty = f'blobs = "{blobs}"\n' if blobs else ""
+    return (f'[node]\n{duty}id = {number}\ndata_dir = "{home}/data-{number}"\n'
             f'[http]\nlisten = "{http}"\n[grpc]\nlisten = "{grpc}"\n')
 
 

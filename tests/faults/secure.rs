@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::cluster::{Cluster, node};
+use crate::cluster::Cluster;
 use crate::http::{SECURITY, Security};
 
 const USER: &str = "chaos";
@@ -51,10 +51,8 @@ pub(crate) fn require_logins(cluster: &Cluster) -> Result<()> {
         &["grant", "add", &subject, "admin", "*"],
         &["auth", "enable"],
     ] {
-        let mut child = Command::new(node::program("clusterctl")?)
-            .args(["--endpoints", &cluster.node(1).grpc.to_string()])
-            .arg("--secret-file")
-            .arg(cluster.plan.secret_file())
+        let mut child = cluster
+            .clusterctl()?
             .args(arguments)
             .stdin(Stdio::piped())
             .spawn()?;

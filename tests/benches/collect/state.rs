@@ -53,12 +53,8 @@ pub(crate) struct State {
 }
 
 impl State {
-    fn open(directory: &Path, holders: &[NodeId]) -> Result<State> {
-        let options = StorageOptions {
-            block_cache_bytes: 16 << 20,
-            ..StorageOptions::default()
-        };
-        let rocks = RocksState::open(directory, &options)?;
+    fn open(directory: &Path, holders: &[NodeId], options: &StorageOptions) -> Result<State> {
+        let rocks = RocksState::open(directory, options)?;
         let applied = rocks.applied()?;
         Ok(State {
             rocks,
@@ -72,12 +68,22 @@ impl State {
     /// The state of node 1, which does not run and is the only one of its cluster. To the node it is as if it had got
     /// the state from another one: its log ends before.
     pub(crate) fn of_node(data: &Path) -> Result<State> {
-        State::open(&data.join("state"), &NODES[..1])
+        // Filling is not measured, and with a node's buffers it spends half its time on compaction.
+        let options = StorageOptions {
+            block_cache_bytes: 512 << 20,
+            state_write_buffer_bytes: 64 << 20,
+            ..StorageOptions::default()
+        };
+        State::open(&data.join("state"), &NODES[..1], &options)
     }
 
     pub(crate) fn create(directory: &Path) -> Result<State> {
         std::fs::create_dir_all(directory)?;
-        let mut state = State::open(directory, &NODES)?;
+        let options = StorageOptions {
+            block_cache_bytes: 16 << 20,
+            ..StorageOptions::default()
+        };
+        let mut state = State::open(directory, &NODES, &options)?;
         state.apply(vec![Command::InitializeCluster(InitializeCluster {
             cluster_id: "0123456789abcdef0123456789abcdef".into(),
             upload_key: Bytes::from_static(&[7; 32]),

@@ -7,6 +7,7 @@ pub(crate) mod node;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -167,6 +168,14 @@ impl Cluster {
             node.start()?;
         }
         Ok(cluster)
+    }
+
+    /// `clusterctl` as an operator of node 1.
+    pub(crate) fn clusterctl(&self) -> Result<Command> {
+        let mut command = Command::new(node::program("clusterctl")?);
+        command.args(["--endpoints", &self.node(1).grpc.to_string()]);
+        command.arg("--secret-file").arg(self.plan.secret_file());
+        Ok(command)
     }
 
     /// Makes everything that nodes need, and starts none.

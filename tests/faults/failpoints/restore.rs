@@ -1,7 +1,6 @@
 //! Cases in which a backup is made, and in which a node becomes a new cluster from one.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -11,7 +10,7 @@ use super::bench::{self, Bench};
 use super::case::{self, Outcome};
 use super::fresh::{Fresh, READY_TIME};
 use super::points::{Action, Point};
-use crate::cluster::{Cluster, Plan, node};
+use crate::cluster::{Cluster, Plan};
 
 impl Fresh<'_> {
     /// The only node is backed up with the point set, and once more without it: what was not interrupted is whole.
@@ -110,12 +109,9 @@ fn restore(
 
 /// Runs `clusterctl backup` and returns what it says.
 fn clusterctl(cluster: &Cluster, arguments: &[&str], place: &Path) -> Result<Value> {
-    let output = Command::new(node::program("clusterctl")?)
-        .args(["--output", "json", "--endpoints"])
-        .arg(cluster.node(1).grpc.to_string())
-        .arg("--secret-file")
-        .arg(cluster.plan.secret_file())
-        .arg("backup")
+    let output = cluster
+        .clusterctl()?
+        .args(["--output", "json", "backup"])
         .args(arguments)
         .arg(place)
         .output()?;
