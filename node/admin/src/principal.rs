@@ -1,6 +1,7 @@
 //! Who asks for an administrative operation.
 
 use access::{Person, Role, Session};
+use metadata::pattern::RepositoryPattern;
 use oci::RepositoryName;
 
 use crate::{AdminError, Result};
@@ -55,10 +56,9 @@ impl Principal {
             .map_or(Ok(()), |session| session.require(repository, role))?)
     }
 
-    /// Refuses those who may not list repositories.
-    pub(crate) fn require_catalog(&self) -> Result<()> {
-        self.session().map(Session::catalog).transpose()?;
-        Ok(())
+    /// Refuses those who may not list repositories. Returns the patterns that they may see; `None`: all.
+    pub(crate) fn require_catalog(&self) -> Result<Option<Vec<RepositoryPattern>>> {
+        Ok(self.session().map_or(Ok(None), Session::catalog)?)
     }
 
     /// Deleted images are out of reach under `/v2/`, and so stay out of reach without a login.

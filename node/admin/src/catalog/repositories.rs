@@ -49,11 +49,7 @@ impl Catalog {
         query: Query,
         all: bool,
     ) -> Result<RepositoryPage> {
-        let patterns = principal
-            .session()
-            .map(|session| session.catalog())
-            .transpose()?
-            .flatten();
+        let patterns = principal.require_catalog()?;
         let (catalog, matches) = (self.clone(), query.matcher());
         self.read(principal, move |view| {
             let is_visible = |name: &RepositoryName| {

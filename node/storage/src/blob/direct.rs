@@ -1,6 +1,6 @@
 //! Writes that bypass the page cache (decision 39).
 //!
-//! Filling the cache with a large upload costs more CPU time than hashing it, and evicts the blobs that are being pulled.
+//! Filling the cache with a large upload costs about as much CPU time as hashing it, and evicts the blobs that are being pulled.
 
 use std::fs::File;
 use std::io;
@@ -9,8 +9,10 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
+
+use super::files;
 
 /// Of the offset, the length and the address of a direct write.
 pub(super) const ALIGNMENT: usize = 4096;
@@ -73,8 +75,7 @@ impl<'a> DirectWrite<'a> {
 
 /// A descriptor of its own, because readers share the first. `None` on a file system without direct I/O.
 fn reopen(file: &File, path: &Path) -> Option<File> {
-    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    let direct = File::from(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty()).ok()?);
+    let direct = files::open_regular(path, OFlags::WRONLY | OFlags::DIRECT).ok()??;
     let inode = |file: &File| file.metadata().ok().map(|stat| (stat.dev(), stat.ino()));
     (inode(file)? == inode(&direct)?).then_some(direct)
 }

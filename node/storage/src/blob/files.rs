@@ -219,7 +219,7 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 }
 
 /// `O_NONBLOCK` keeps a named pipe in a file's place from holding the thread for ever.
-fn open_regular(path: &Path, access: OFlags) -> Result<Option<File>, BlobError> {
+pub(super) fn open_regular(path: &Path, access: OFlags) -> Result<Option<File>, BlobError> {
     let fail = |error: io::Error| BlobError::io("open", path)(error);
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     match rustix::fs::open(path, flags, Mode::empty()).map(File::from) {
