@@ -333,6 +333,7 @@ fn a_callback_may_hold_the_last_reference() {
     let (sender, receiver) = channel();
     let (let_go, gate) = channel::<()>();
     let held = Arc::clone(&log);
+    let database = Arc::clone(&log.database);
     let synced: Synced = Box::new(move |_| {
         gate.recv().expect("the test opens the gate");
         drop(held);
@@ -344,6 +345,12 @@ fn a_callback_may_hold_the_last_reference() {
     receiver
         .recv_timeout(Duration::from_secs(60))
         .expect("no deadlock");
+    // Nobody joins the sync thread here. Close the database on this one: RocksDB aborts if it closes during exit.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while Arc::strong_count(&database) > 1 {
+        assert!(Instant::now() < deadline, "the sync thread did not stop");
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 #[derive(Clone, Debug)]
