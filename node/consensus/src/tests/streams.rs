@@ -48,6 +48,8 @@ async fn front(
 async fn appends_in_flight_that_end_at_one_entry_are_acknowledged_once() {
     let cluster = TestCluster::formed(1).await;
     let node = cluster.node(1);
+    // A sole voter that the heartbeats depose would elect itself again at its next tick.
+    node.cluster.raft.runtime_config().elect(false);
     // The first response makes the link a long one; the others wait until all are sent.
     let (all_sent, waiting) = std::sync::mpsc::channel::<()>();
     let (is_first, waiting) = (AtomicBool::new(true), Mutex::new(waiting));
