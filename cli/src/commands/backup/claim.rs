@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
 
 use super::layout::BACKUPS;
 use super::lock;
@@ -28,7 +29,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Claim {
     place: Place,
     path: String,
-    renewing: AbortHandle,
+    /// Dropping it stops the renewals.
+    held: oneshot::Sender<()>,
+    renewing: JoinHandle<()>,
 }
 
 impl Claim {
@@ -37,9 +40,11 @@ impl Claim {
         let path = format!("{BACKUPS}/{id}/{NAME}{:016x}", rand::random::<u64>());
         write(place, &path, 0).await?;
         let (renewed, renewed_path) = (place.clone(), path.clone());
+        let (held, mut ended) = oneshot::channel();
         let renewing = tokio::spawn(async move {
-            for renewals in 1_u64.. {
-                tokio::time::sleep(RENEWAL).await;
+            let mut renewals = 0;
+            while timeout(RENEWAL, &mut ended).await.is_err() {
+                renewals += 1;
                 // What fails now may work the next time, in time.
                 let _ = write(&renewed, &renewed_path, renewals).await;
             }
@@ -47,7 +52,8 @@ impl Claim {
         let claim = Claim {
             place: place.clone(),
             path,
-            renewing: renewing.abort_handle(),
+            held,
+            renewing,
         };
         lock::wait_until_free(place).await?;
         Ok(claim)
@@ -55,14 +61,10 @@ impl Claim {
 
     /// Lets the backup go. One that is not let go is taken for dead after a while.
     pub(super) async fn end(self) {
-        self.renewing.abort();
+        drop(self.held);
+        // A write cannot be cancelled: one in flight would recreate the object after its removal.
+        let _ = self.renewing.await;
         let _ = self.place.remove(std::slice::from_ref(&self.path)).await;
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        self.renewing.abort();
     }
 }
 
@@ -136,5 +138,20 @@ mod tests {
         living.end().await;
         assert_eq!(paths(&place, "a").await.unwrap(), [""; 0]);
         assert_eq!(paths(&place, "b").await.unwrap().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_claim_ended_during_a_renewal_leaves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        for _ in 0..20 {
+            let claim = Claim::begin(&place, "a").await.unwrap();
+            tokio::time::sleep(RENEWAL).await;
+            tokio::task::yield_now().await;
+            claim.end().await;
+            // Paused time advances only after every file operation has ended.
+            tokio::time::sleep(PAUSE).await;
+            assert_eq!(paths(&place, "a").await.unwrap(), [""; 0]);
+        }
     }
 }

@@ -28,12 +28,9 @@ pub(super) async fn run(format: Format, arguments: DeleteArguments) -> Result<()
         true => delete(&place, &arguments, None).await?,
         false => {
             let lock = Lock::take(&place).await?;
-            let deleted = tokio::select! {
-                deleted = delete(&place, &arguments, Some(&lock)) => deleted,
-                lost = lock.keep() => Err(lost),
-            };
+            let deleted = lock.hold(delete(&place, &arguments, Some(&lock))).await;
             let released = lock.release().await;
-            let deleted = deleted?;
+            let deleted = deleted??;
             released?;
             deleted
         }

@@ -10,7 +10,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 
 use super::place::Place;
 use crate::client::CommandError;
@@ -55,22 +56,33 @@ impl Lock {
         }
     }
 
-    /// Keeps it; returns when it is lost.
-    pub(super) async fn keep(&self) -> CommandError {
+    /// Runs `work` and renews the lock meanwhile.
+    ///
+    /// # Errors
+    /// A renewal failed; `work` is cancelled then.
+    pub(super) async fn hold<T>(&self, work: impl Future<Output = T>) -> Result<T, CommandError> {
+        let (working, done) = oneshot::channel();
+        let work = async {
+            let output = work.await;
+            drop(working);
+            Ok(output)
+        };
+        // A write cannot be cancelled: one in flight would recreate the lock after its release.
+        let (output, ()) = tokio::try_join!(work, self.renew_until(done))?;
+        Ok(output)
+    }
+
+    async fn renew_until(&self, mut done: oneshot::Receiver<()>) -> Result<(), CommandError> {
         let mut renewals = 0;
-        loop {
-            tokio::time::sleep(RENEWAL).await;
+        while timeout(RENEWAL, &mut done).await.is_err() {
             renewals += 1;
             let began = Instant::now();
-            let renewed = match self.check().await {
-                Ok(()) => self.write(renewals).await,
-                lost => lost,
-            };
-            if let Err(error) = renewed.and_then(|()| self.check_time()) {
-                return error;
-            }
+            self.check().await?;
+            self.write(renewals).await?;
+            self.check_time()?;
             self.note(began);
         }
+        Ok(())
     }
 
     /// To be asked before anything is deleted.
@@ -149,8 +161,7 @@ mod tests {
         let lock = Lock::take(&place).await.unwrap();
         tokio::select! {
             _ = wait(&place, 2 * RENEWAL) => panic!("its owner lives"),
-            error = lock.keep() => panic!("{error}"),
-            () = tokio::time::sleep(3 * RENEWAL) => {}
+            held = lock.hold(tokio::time::sleep(3 * RENEWAL)) => held.unwrap(),
         }
         // Now nobody writes it any more.
         wait(&place, RENEWAL).await.unwrap();
@@ -159,5 +170,35 @@ mod tests {
         assert!(lock.release().await.is_err(), "it is that of the next one");
         next.release().await.unwrap();
         assert!(place.read("deleting").await.unwrap().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_released_during_a_renewal_stays_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        for _ in 0..20 {
+            let lock = Lock::take(&place).await.unwrap();
+            let work = async {
+                tokio::time::sleep(RENEWAL).await;
+                // A renewal starts with this read too, so the work ends near its write.
+                lock.check().await.unwrap();
+                lock.check().await.unwrap();
+            };
+            lock.hold(work).await.unwrap();
+            lock.release().await.unwrap();
+            // Paused time advances only after every file operation has ended.
+            tokio::time::sleep(PAUSE).await;
+            assert!(place.read(PATH).await.unwrap().is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn losing_the_lock_cancels_the_work() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        let lock = Lock::take(&place).await.unwrap();
+        place.remove(&[PATH.to_owned()]).await.unwrap();
+        let held = lock.hold(tokio::time::sleep(2 * RENEWAL)).await;
+        assert!(matches!(held, Err(CommandError::Refused(_))));
     }
 }
