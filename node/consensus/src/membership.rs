@@ -217,6 +217,8 @@ impl RaftNode {
         if self.is_edge(node, deadline).await? {
             return Err(MembershipError::Edge { node });
         }
+        // The lease may have expired during the writes above.
+        self.confirm_leads(deadline).await?;
         // It may have taken its time to say so, and lack more again.
         self.wait_until_caught_up(node, deadline).await?;
         log_hit("member_before_vote")?;
@@ -299,8 +301,13 @@ impl RaftNode {
     pub(crate) async fn confirm_leads(&self, deadline: Instant) -> Result<(), MembershipError> {
         self.check_leads()?;
         // Not longer: whoever asked may have left, and what he asked for should not happen much later.
-        let soon = Instant::now() + CONFIRM_TIME;
-        self.barrier(deadline.min(soon)).await?;
+        let until = deadline.min(Instant::now() + CONFIRM_TIME);
+        self.barrier(until).await?;
+        // A barrier needs no heartbeat, so it also passes while Raft refuses writes.
+        let renewed = self.quorum.renew_lease(&self.cluster.raft);
+        tokio::time::timeout_at(until.into(), renewed)
+            .await
+            .map_err(|_| LogError::QuorumLost)?;
         self.check_leads()
     }
 

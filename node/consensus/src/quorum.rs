@@ -56,6 +56,21 @@ impl QuorumContact {
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
+    /// Completes once a quorum has acknowledged a message sent after this call, or this node no longer leads. openraft
+    /// refuses writes when the last such message is an election timeout old.
+    pub(crate) async fn renew_lease(&self, raft: &Raft) {
+        let asked = Instant::now();
+        let is_fresh = |age| age <= asked.elapsed().min(self.election_timeout);
+        let mut metrics = raft.metrics();
+        // It fails when Raft has stopped, which also ends the wait.
+        let _ = raft.trigger().heartbeat().await;
+        while metrics.borrow_and_update().state.is_leader() {
+            if self.acknowledged().is_some_and(is_fresh) || metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     fn last(&self) -> Option<Instant> {
         self.note(self.acknowledged())
     }

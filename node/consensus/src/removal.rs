@@ -130,6 +130,8 @@ impl RaftNode {
         if !facts::is_removed(&*self.state, node)? {
             self.check_removable(node, options)?;
             given_up = self.forget(node, options, deadline).await?;
+            // The lease may have expired during those writes.
+            self.confirm_leads(deadline).await?;
         }
         self.take_vote(node, deadline).await?;
         Ok(given_up)

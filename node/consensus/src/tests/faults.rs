@@ -337,7 +337,10 @@ async fn every_proposal_over_a_link_that_keeps_breaking_is_applied_exactly_once(
 /// What a stopping node has sent may still be committed by the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_that_raft_took_before_it_stopped_has_an_unknown_outcome() {
-    let cluster = TestCluster::formed(3).await;
+    let mut cluster = TestCluster::seats(3).await;
+    // An isolated leader takes proposals only while its lease lasts.
+    cluster.adjust = |options| options.election_timeout_max = super::PATIENCE / 4;
+    cluster.form().await;
     let leader = cluster.node(cluster.leader().await).clone();
     let last = leader.status().last_log_index;
     cluster.set_isolated(leader.node_id().0, true);

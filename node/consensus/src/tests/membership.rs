@@ -114,6 +114,23 @@ async fn a_vote_is_taken_and_given_back() {
     put(leader, "goes-on").await.unwrap();
 }
 
+/// Barriers pass again at once, while the leader withholds its heartbeats and refuses writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_waits_for_an_expired_lease_to_be_renewed() {
+    // Any quorum of four that renews the lease includes a quorum of the three that stay.
+    let cluster = TestCluster::formed(4).await;
+    let first = cluster.leader().await;
+    let (leader, other) = (cluster.node(first), NodeId(first % 4 + 1));
+    cluster.set_link_cut(first, true);
+    eventually("the lease has expired", || {
+        leader.quorum.acknowledged() > Some(leader.options.election_timeout_max)
+    })
+    .await;
+    cluster.set_link_cut(first, false);
+    leader.demote(other, false, soon()).await.unwrap();
+    assert!(!leader.is_voter(other));
+}
+
 /// With its vote nothing could be decided any more, not even to take it back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_died_gets_no_vote() {
@@ -222,9 +239,8 @@ async fn a_new_leader_finishes_the_change_that_was_left_halfway() {
     let leader = cluster.node(old).clone();
     leader.tasks.close_and_wait(super::PATIENCE).await.unwrap();
     leave_halfway(&leader).await;
-    leader.hand_over(soon()).await;
-    let new = cluster.leader().await;
-    assert_ne!(new, old);
+    let new = old % 2 + 1;
+    cluster.lead(new).await;
     eventually("one set of voters", || {
         voters(cluster.node(new)) == [BTreeSet::from([1, 2, 3])]
     })
