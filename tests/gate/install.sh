@@ -51,6 +51,31 @@ install_conda() {
     cp "$1" "$prefix/packages.txt"
 }
 
+# Unpacks notation from Debian sid, the only suite that has it. An apt state of its own keeps sid out of the machine's.
+install_notation() {
+    local prefix=$tools/notation mirror
+    export PATH=$prefix/usr/bin:$PATH
+    if [ -x "$prefix/usr/bin/notation" ]; then return; fi
+    deploy/build/packages debian-archive-keyring
+    # shellcheck disable=SC2016 # apt expands the field.
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
+    if [ -z "$mirror" ]; then
+        echo "run: apt knows no Debian mirror to fetch notation from; run apt-get update" >&2
+        return 1
+    fi
+    echo "installing notation from Debian sid"
+    local state=$prefix.apt
+    local apt=(apt-get -qq -o "Dir::Etc::SourceList=$state/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$state/lists" -o "Dir::Cache=$state/cache" -o "APT::Sandbox::User=$(id -un)")
+    rm -rf "$prefix" "$state"
+    mkdir -p "$state/lists/partial" "$state/cache"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$state/sources.list"
+    (cd "$state" && "${apt[@]}" update --error-on=any && "${apt[@]}" download notation/sid &&
+        dpkg-deb -x notation_*.deb root && root/usr/bin/notation version >/dev/null) || return 1
+    mv "$state/root" "$prefix"
+    rm -rf "$state"
+}
+
 # Uses the running docker daemon, or starts one that stop_docker ends.
 start_docker() {
     if docker version >/dev/null 2>&1; then return; fi
