@@ -5,7 +5,8 @@ import random
 from typing import Any
 
 from harness.cluster import Cluster, Node, wait_for
-from harness.registry import ALL_MANIFESTS, OCI_INDEX, OCI_MANIFEST, descriptor, expect, sha256, sha512
+from harness.registry import ALL_MANIFESTS, OCI_INDEX, OCI_MANIFEST, Registry, descriptor, expect, sha256, sha512
+from harness.remotes import Store
 from harness.repeatable import STABLE_LEADER
 from operating import clusterctl, complete
 
@@ -26,10 +27,16 @@ RULES = '[[rule]]\nrepositories = "team/*"\nregions = ["eu"]\ncopies = 3\n'
 UPLOAD = b"an unfinished upload " * 100
 
 
-def stopped_cluster(nodes: int = 3, members: bool = True) -> Cluster:
-    cluster = Cluster(nodes, SETTINGS, members=members, start=False)
+def stopped_cluster(nodes: int = 3, members: bool = True, settings: str = "") -> Cluster:
+    cluster = Cluster(nodes, SETTINGS + settings, members=members, start=False)
     for node in cluster.nodes:
         node.environment = {**STABLE_LEADER, "ARGOSY__NODE__REGION": "eu", "ARGOSY__NODE__ZONE": f"eu-{node.id}"}
+    return cluster
+
+
+def bucket_cluster(store: Store) -> Cluster:
+    cluster = stopped_cluster(1, settings=store.settings(prefix="site/a"))
+    cluster.nodes[0].environment["ARGOSY__STORAGE__CACHE_MAX_BYTES"] = "0"
     return cluster
 
 
@@ -63,11 +70,11 @@ def populate(node: Node) -> list[str]:
     ]
 
 
-def responses(node: Node, paths: list[str]) -> dict[str, str]:
+def responses(registry: Registry, paths: list[str]) -> dict[str, str]:
     """The status of each path, with the media type and digest of a body or the code of an error."""
     seen = {}
     for path in paths:
-        response = node.registry().request("GET", path, {"Accept": ALL_MANIFESTS})
+        response = registry.request("GET", path, {"Accept": ALL_MANIFESTS})
         facts = [response.header("Content-Type"), sha256(response.body)] if response.status == 200 else response.codes()
         seen[path] = " ".join([str(response.status), *facts])
     return seen
@@ -77,5 +84,5 @@ def records(node: Node) -> dict[str, object]:
     """What is stored and no pull shows."""
     return {
         "history": [entry["digest"] for entry in admin(node, "tag", "history", "team/app", "latest")],
-        "deleted": [[entry["digest"], entry["tags"]] for entry in admin(node, "manifest", "list-deleted")],
+        "deleted": [[entry["digest"], entry["tags"]] for entry in admin(node, "manifest", "list-deleted", "team/app")],
     }

@@ -1,4 +1,4 @@
-"""The names that programs depend on, one a line: commands, flags, variables, config keys, JSON keys and metrics."""
+"""Names that programs depend on, one a line: commands, flags, variables, config keys, JSON keys, metrics, routes."""
 
 import json
 import re
@@ -6,15 +6,24 @@ import tempfile
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from typing import Any
 
+from compat import governed
 from compat.content import UPLOAD, admin, populate, stopped_cluster
+from compat.peer import peer
 from harness import interface, pki
 from harness.cluster import Cluster, Node, binary, wait_for
+from harness.images import tar_of, write_layout
+from harness.logins import PASSWORD
+from harness.probes import samples
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.shell import run
 from healing import blob_files
 from operating import clusterctl
 from trusting import Authority, own_certificates
+
+# Labels whose values depend on the build, on ports, on timing or on the content.
+VOLATILE_LABEL = re.compile(r'\b(version|registry|status|code|le|repository|tag)="[^"]*"')
 
 
 def key_paths(value: object, path: str = "") -> Iterator[str]:
@@ -25,6 +34,43 @@ def key_paths(value: object, path: str = "") -> Iterator[str]:
     elif isinstance(value, list):
         for inner in value:
             yield from key_paths(inner, f"{path}[]")
+
+
+def schema_paths(schema: Any, schemas: dict[str, Any], path: str = "", within: tuple[str, ...] = ()) -> Iterator[str]:
+    """`key_paths` of everything that an OpenAPI schema allows. The names of schemas are not part of the interface."""
+    name = schema.get("$ref", "").rpartition("/")[2]
+    if name and name not in within:
+        yield from schema_paths(schemas[name], schemas, path, (*within, name))
+    for key, inner in schema.get("properties", {}).items():
+        yield f"{path}.{key}"
+        yield from schema_paths(inner, schemas, f"{path}.{key}", within)
+    for keyword, step in (("items", "[]"), ("additionalProperties", ".*")):
+        if isinstance(schema.get(keyword), dict):
+            yield from schema_paths(schema[keyword], schemas, path + step, within)
+    for keyword in ("allOf", "anyOf", "oneOf"):
+        for inner in schema.get(keyword, []):
+            yield from schema_paths(inner, schemas, path, within)
+
+
+def rest_api(node: Node) -> Iterator[str]:
+    document = expect(node.registry().request("GET", "/api/v1/openapi.json"), 200).json()
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            route = f"rest {method.upper()} {path}"
+            yield route
+            yield from (f"{route} {one['in']} {one['name']}" for one in operation.get("parameters", []))
+            bodies = {"request": operation["requestBody"]} if "requestBody" in operation else {}
+            for part, body in (bodies | operation["responses"]).items():
+                yield f"{route} {part}"
+                for content in body.get("content", {}).values():
+                    keys = schema_paths(content.get("schema", {}), document["components"]["schemas"])
+                    yield from (f"{route} {part} {key}" for key in keys)
+
+
+def metrics(node: Node) -> set[str]:
+    # A request is counted when it ends, which can be after its client has the last byte.
+    wait_for(lambda: samples(node)["argosy_http_requests_in_flight"] == 1, "only the scrape is in flight", 20)
+    return {"metric " + VOLATILE_LABEL.sub(r"\1", name) for name in interface.metrics(node)}
 
 
 def command_line() -> Iterator[str]:
@@ -73,7 +119,7 @@ class Tour:
             self.node.registry().manifest(f"own/none{number}", sha256(b""))
         self.call("upstream list")
         self.call("upstream remove", "own")
-        self.names.update(f"metric {name}" for node in (self.node, edge) for name in interface.metrics(node))
+        self.names.update(metrics(self.node), metrics(edge), rest_api(self.node))
 
     def inspect(self) -> None:
         digests = sorted({path.rpartition("/")[2] for path in populate(self.node) if ":" in path})
@@ -90,6 +136,7 @@ class Tour:
             *("status", "check", "member list", "certs status", "placement rules", "placement status"),
             *("gc dry-run", "gc run", "gc pause", "gc status", "gc resume"),
             *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
+            *("health", "bucket status", "rebalance start", "rebalance status", "rebalance stop"),
         ):
             self.call(command)
         self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
@@ -101,6 +148,7 @@ class Tour:
         created = admin(self.node, "backup", "create", "--to", store)
         self.note("backup create", created)
         self.call("backup list", "--from", store)
+        self.call("backup fill", "--from", store)
         self.note("backup restore", admin(self.cluster.nodes[5], "backup", "restore", created["id"], "--from", store))
         for command in ("backup verify", "backup rules", "backup delete"):
             self.call(command, created["id"], "--from", store)
@@ -130,7 +178,7 @@ class Tour:
             for path in blob_files(node):
                 path.unlink()
             wait_for(lambda: registry.blob("team/app", digest).status == 404, "the blob is lost", 20)
-            self.names.update(f"metric {name}" for name in interface.metrics(node))
+            self.names.update(metrics(node))
 
     def use_certificates(self) -> None:
         with Cluster(1, start=False) as cluster:
@@ -142,15 +190,67 @@ class Tour:
         with Cluster(1, start=False) as cluster:
             own_certificates(cluster, Authority(cluster.directory, "ca"))
             cluster.start()
-            self.names.update(f"metric {name}" for name in interface.metrics(cluster.nodes[0]))
+            self.names.update(metrics(cluster.nodes[0]))
         with tempfile.TemporaryDirectory() as home, Cluster(1, pki.tls_settings(pki.issue(Path(home), "a"))) as cluster:
             page = run("curl", "--silent", "--insecure", f"https://{cluster.nodes[0].host}/metrics")
             self.names.update(f"metric {name}" for name in re.findall(r"^# TYPE (.*)$", page, re.M))
 
+    def govern(self) -> None:
+        with peer(), stopped_cluster(1) as cluster:
+            governed.install_scanner(cluster.nodes)
+            cluster.start()
+            population = governed.Population(cluster.nodes[0], self.note)
+            population.add_all()
+            call, home = population.call, population.snapshots
+            call("sync run", "base")
+            call("snapshot import", home / "delta.tar", "--map", "air=far", "--prune")
+            call("snapshot inspect", home / "delta.tar")
+            call("snapshot verify", home / "full.tar", "--key", home / "hq.pub")
+            call("snapshot verify", home / "sealed.tar.001", "--key", home / "hq.pub")
+            write_layout(home / "layout", [tar_of({"a": b"b"})])
+            call("import", home / "layout", "--repository", "imported")
+            call("apply", "-f", "-", stdin='[[quota]]\nrepositories = "other/*"\nlimit = "1GiB"\n')
+            call("get", *governed.DOCUMENTS, "user", "token", "webhook")
+            call("user passwd", "ann", "--password-stdin", stdin=PASSWORD)
+            call("user import", "-", stdin=run("htpasswd", "-Bbn", "bob", "secret"))
+            for command in (
+                *governed.LISTS,
+                *(f"{kind} list" for kind in (*governed.RULES, "webhook", "upstream", "snapshot", "snapshot trust")),
+                *("auth status", "audit list", "audit verify", "sync status", "repo list"),
+            ):
+                call(command)
+            for command, arguments in {
+                "auth can-i": "user:ann pull team/app",
+                "auth rotate-key": "",
+                "repo show": "air/app",
+                "tag list": "air/app",
+                "scan show": "scanned/app:bad",
+                "scan find": governed.CVE,
+                "signature verify": "signed/app:good",
+                "retention run": "ci/*",
+                "release rollback": "shop-1",
+                "tag delete": "air/app:moved",
+                "repo delete": "air/app",
+                "immutable remove": "fixed/* v*",
+                "quota remove": "small/*",
+                "retention remove": "ci/* pr-*",
+                "scan remove": "scanned/*",
+                "signature remove": "signed/*",
+                "snapshot trust remove": "hq",
+                "sync remove": "base",
+                "webhook remove": "hook",
+                "grant remove": "robot:ci create team/*",
+                "group remove": "devs",
+                "robot remove": "ci",
+                "user remove": "ann",
+                "auth disable": "",
+            }.items():
+                call(command, *arguments.split())
+            for line in clusterctl(cluster.nodes[0], "--output", "json", "events").splitlines():
+                self.note("events", json.loads(line))
 
-@cache
-def names() -> set[str]:
-    """Those of the binaries under test."""
+
+def collect() -> set[str]:
     with stopped_cluster(6, members=False) as cluster:
         tour = Tour(cluster)
         tour.form()
@@ -160,4 +260,11 @@ def names() -> set[str]:
         tour.lose_quorum()
         tour.lose_blob()
         tour.use_certificates()
+        tour.govern()
     return {*tour.names, *command_line(), *(f"config {key}" for key in interface.config_keys())}
+
+
+@cache
+def names() -> set[str]:
+    """Those of the binaries under test."""
+    return collect()

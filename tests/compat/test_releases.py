@@ -1,37 +1,97 @@
-"""What a release stored still opens, and the names it offered still exist."""
+"""What a release stored still opens and acts, and the names it offered still exist."""
 
 import json
 import tomllib
 from pathlib import Path
 
 import pytest
+from standardwebhooks import Webhook
 
 from backups import fresh
-from compat import content, surface
+from compat import content, governed, peer, surface
+from compat.content import admin
 from faults import whole
-from harness.cluster import binary
+from harness import secret
+from harness.cluster import Cluster, binary, wait_for
+from harness.governance import denied, digest_of, refused
+from harness.logins import basic, bearer, caller, ping
 from harness.registry import expect, sha256
+from harness.remotes import BUCKET, object_store
 from harness.shell import run
 from operating import clusterctl
 
 RELEASES = sorted(Path(__file__).with_name("releases").iterdir())
-pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+# It has no logins, rules, secrets, snapshots, bucket or REST API.
+FIRST = "8d152b1"
+every_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+later_releases = pytest.mark.parametrize(
+    "release", [release for release in RELEASES if release.name != FIRST], ids=lambda release: release.name
+)
 
 
 @pytest.fixture
-def expected(release):
-    return json.loads((release / "expected.json").read_text())
+def expected(release, tmp_path, monkeypatch):
+    """Also gives the nodes and clusterctl the recorded cluster secret."""
+    expected = json.loads((release / "expected.json").read_text())
+    if release.name != FIRST:
+        file = tmp_path / "secret"
+        file.touch(0o600)
+        file.write_text(expected["secret"])
+        for variable in secret.VARIABLES:
+            monkeypatch.setenv(variable, str(file))
+    return expected
+
+
+@pytest.fixture
+def snapshots(release, tmp_path):
+    if release.name != FIRST:
+        run("tar", "-xf", release / "snapshots.tar.gz", "-C", tmp_path)
+    return tmp_path / "snapshots"
+
+
+@pytest.fixture
+def remote():
+    with peer.peer() as remote:
+        yield remote
+
+
+def client(node, expected):
+    return caller(governed.ROOT if "governed" in expected else None, node)
+
+
+def unpack(archive, cluster):
+    run("tar", "-xf", archive, "-C", cluster.directory)
+    directories = [node.directory / "data" for node in cluster.nodes]
+    for directory in directories:
+        run(binary(), "accept-copy", "--data", directory)
+    # Before the start, after which repair would hide a copy that cannot be read.
+    run(binary(), "fsck", "--data", *directories)
+
+
+def assert_contains(now, recorded, path):
+    """Equal, except that objects may have gained keys."""
+    if isinstance(recorded, dict):
+        for key, value in recorded.items():
+            assert key in now, f"{path}.{key}"
+            assert_contains(now[key], value, f"{path}.{key}")
+    elif isinstance(recorded, list):
+        assert len(now) == len(recorded), path
+        for pair in zip(now, recorded, strict=True):
+            assert_contains(*pair, f"{path}[]")
+    else:
+        assert now == recorded, path
 
 
 def assert_intact_and_writable(nodes, expected):
     for node in nodes:
-        assert content.responses(node, expected["responses"]) == expected["responses"]
+        assert content.responses(client(node, expected), expected["responses"]) == expected["responses"]
         assert content.records(node) == expected["records"]
+    first, last = client(nodes[0], expected), client(nodes[-1], expected)
     clusterctl(nodes[0], "tag", "restore", "team/app", "deleted")
-    restored = expect(nodes[-1].registry().manifest("team/app", "deleted"), 200).json()
+    restored = expect(last.manifest("team/app", "deleted"), 200).json()
     for blob in (restored["config"], *restored["layers"]):
-        assert sha256(nodes[-1].registry().blob("team/app", blob["digest"]).body) == blob["digest"]
-    whole(nodes[-1].registry(), "team/new", nodes[0].registry().image("team/new", "v1"), "v1")
+        assert sha256(last.blob("team/app", blob["digest"]).body) == blob["digest"]
+    whole(last, "team/new", first.image("team/new", "v1"), "v1")
     clusterctl(nodes[0], "check")
 
 
@@ -40,23 +100,92 @@ def assert_same_rules(text):
     assert tomllib.loads(content.RULES)["rule"][0].items() <= rule.items()
 
 
-def test_data_directories_open(release, expected):
+def assert_logins_work(node, facts):
+    tokens = facts["tokens"]
+    robot, scope = basic("ci", tokens["robot"]), "repository:team/app:pull"
+    for login in (None, basic("ann", "wrong"), basic("ann", tokens["revoked"])):
+        assert ping(login, node) == 401
+    expect(caller(None, node).manifest("fixed/app", "v1"), 200)
+    for login in (basic("ann"), basic("ann", tokens["personal"]), bearer(basic("ann"), node, scope), robot):
+        expect(caller(login, node).manifest("team/app", "latest"), 200)
+        expect(caller(login, node).manifest("shop/prod", "live"), 401, 403)
+    expect(caller(basic("ann"), node).request("POST", "/v2/team/app/blobs/uploads/"), 403)
+    image = caller(robot, node).image("team/app", "by-robot")
+    expect(caller(robot, node).put_manifest("team/app", "latest", image.body), 403)
+
+
+def assert_rules_act(node, facts):
+    root = caller(governed.ROOT, node)
+    assert "immutable" in denied(root.put_manifest("fixed/app", "v1", root.image("fixed/app", push=False).body))
+    # It would fit if the recorded image were not counted.
+    data = bytes(governed.QUOTA_BYTES - 1000)
+    assert "quota" in denied(root.finish(root.start("small/app"), sha256(data), data))
+    assert "not signed" in denied(root.manifest("signed/app", "bad"))
+    assert admin(node, "signature", "verify", "signed/app:good")[0]["format"] == "cosign"
+    # No scanner is configured: these are the recorded results.
+    assert governed.CVE in denied(root.manifest("scanned/app", "bad"))
+    assert [one["tags"] for one in admin(node, "scan", "find", governed.CVE)] == [["bad"]]
+    admin(node, "retention", "run")
+    assert root.tag_names("ci/app") == ["pr-1", "pr-3"]
+    admin(node, "release", "rollback", "shop-1")
+    assert digest_of(root, "shop/prod", "live") == facts["before_release"]
+
+
+def assert_secrets_decrypt(node, facts, remote):
+    root = caller(governed.ROOT, node)
+    assert governed.token_key_writes(node) == facts["token_key_writes"]
+    wait_for(lambda: remote.posts, "the event in the webhook's backlog", 60)
+    post = remote.posts[0]
+    assert (post.path, post.headers["authorization"]) == (governed.HOOK_PATH, governed.HOOK_HEADER)
+    (event,) = Webhook(facts["webhook_secret"]).verify(post.body, post.headers)["events"]
+    assert event["target"]["tag"] == "pending"
+    assert [path for path in remote.served if "/cached/" in path] == []
+    # The peer serves only those who have its password.
+    assert digest_of(root, "hub/uncached", "v1") == sha256(peer.MANIFEST)
+    admin(node, "sync", "run", "base")
+    assert digest_of(root, "synced", "v1") == sha256(peer.MANIFEST)
+
+
+def tags_of(registry, name):
+    return {tag: digest_of(registry, name, tag) for tag in registry.tag_names(name)}
+
+
+def assert_transfers_continue(node, facts, snapshots):
+    """The recorded export and import are still bases for a delta."""
+    assert "may only write to" in refused(node, "snapshot", "import", snapshots / "full.tar")
+    admin(node, "snapshot", "import", snapshots / "delta.tar", "--map", "air=far", "--prune")
+    assert tags_of(caller(governed.ROOT, node), "far/app") == facts["snapshots"]["delta.tar"]["tags"]
+    options = ("--key", snapshots / "hq", "--repos", "air/*", "--since", snapshots / "receipt.json")
+    delta = admin(node, "snapshot", "export", *options, "--to", snapshots / "again.tar")
+    assert (delta["tags"], delta["deletions"]) == (2, 1)
+
+
+def assert_governed(nodes, facts, remote, snapshots):
+    assert_contains(governed.listings(nodes[0]), facts["listings"], "listings")
+    assert_logins_work(nodes[-1], facts)
+    assert_rules_act(nodes[-1], facts)
+    assert_secrets_decrypt(nodes[-1], facts, remote)
+    assert_transfers_continue(nodes[-1], facts, snapshots)
+    admin(nodes[0], "audit", "verify", "--anchor", facts["audit_head"])
+    clusterctl(nodes[0], "check")
+
+
+@every_release
+def test_data_directories_open(release, expected, remote, snapshots):
     with content.stopped_cluster() as cluster:
         first = cluster.nodes[0]
-        run("tar", "-xf", release / "data.tar.gz", "-C", cluster.directory)
-        directories = [node.directory / "data" for node in cluster.nodes]
-        for directory in directories:
-            run(binary(), "accept-copy", "--data", directory)
-        # Before the start, after which repair would hide a copy that cannot be read.
-        run(binary(), "fsck", "--data", *directories)
+        unpack(release / "data.tar.gz", cluster)
         cluster.start()
-        assert content.admin(first, "status")["cluster_id"] == expected["cluster_id"]
+        assert admin(first, "status")["cluster_id"] == expected["cluster_id"]
         assert_same_rules(clusterctl(first, "placement", "rules"))
         assert_intact_and_writable(cluster.nodes, expected)
-        expect(first.registry().finish(expected["upload"], sha256(content.UPLOAD + b"end"), b"end"), 201)
+        expect(client(first, expected).finish(expected["upload"], sha256(content.UPLOAD + b"end"), b"end"), 201)
+        if release.name != FIRST:
+            assert_governed(cluster.nodes, expected["governed"], remote, snapshots)
 
 
-def test_backup_restores(release, expected, tmp_path):
+@every_release
+def test_backup_restores(release, expected, remote, snapshots, tmp_path):
     run("tar", "-xf", release / "backup.tar.gz", "-C", tmp_path)
     backup = (expected["backup"], "--from", tmp_path / "backups")
     with fresh() as cluster:
@@ -66,10 +195,68 @@ def test_backup_restores(release, expected, tmp_path):
         clusterctl(node, "backup", "restore", *backup)
         node.wait_ready()
         assert_intact_and_writable([node], expected)
+        if release.name != FIRST:
+            assert_governed([node], expected["governed"], remote, snapshots)
 
 
-@pytest.mark.parametrize("kind", ["cli", "config", "json", "metric"])
-def test_names_still_exist(release, kind):
+@later_releases
+def test_snapshots_verify_and_import(expected, snapshots):
+    recorded, key = expected["governed"]["snapshots"], snapshots / "hq.pub"
+    with Cluster(1) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        admin(node, "snapshot", "trust", "add", "hq", key)
+        assert admin(node, "snapshot", "verify", snapshots / "sealed.tar.002", "--key", key)["part"] == 2
+        for name, prefix, options in (
+            ("full.tar", "plain", ()),
+            ("delta.tar", "plain", ()),
+            ("sealed.tar", "sealed", ("--decrypt-with", snapshots / "site")),
+        ):
+            assert (
+                admin(node, "snapshot", "verify", snapshots / name, "--key", key, *options)["id"]
+                == recorded[name]["id"]
+            )
+            admin(node, "snapshot", "import", snapshots / name, "--map", f"air={prefix}", "--prune", *options)
+            repository, tags = f"{prefix}/app", recorded[name]["tags"]
+            assert tags_of(registry, repository) == tags
+            attached = registry.referrer_list(repository, tags["index"])
+            assert [one["artifactType"] for one in attached] == ["text/sbom"]
+            platforms = registry.manifest(repository, "index").json()["manifests"]
+            for digest in {*tags.values(), *(one["digest"] for one in platforms + attached)} - {tags["index"]}:
+                manifest = expect(registry.manifest(repository, digest), 200).json()
+                for blob in (manifest["config"], *manifest["layers"]):
+                    assert sha256(registry.blob(repository, blob["digest"]).body) == blob["digest"]
+
+
+@later_releases
+def test_bucket_opens(release, expected, tmp_path):
+    with object_store(tmp_path, "moto") as store, content.bucket_cluster(store) as cluster:
+        (node,) = cluster.nodes
+        unpack(release / "bucket.tar.gz", cluster)
+        objects = cluster.directory / "objects"
+        for path in objects.rglob("*"):
+            if path.is_file():
+                store.api.put_object(Bucket=BUCKET, Key=str(path.relative_to(objects)), Body=path.read_bytes())
+        recorded = set(store.names())
+        cluster.start()
+        wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        assert content.responses(node.registry(), expected["bucket"]) == expected["bucket"]
+        whole(node.registry(), "team/new", node.registry().image("team/new", "v1"), "v1")
+        assert recorded < set(store.names())
+        clusterctl(node, "check")
+
+
+def assert_names_exist(release, kind):
     released = {line for line in (release / "names.txt").read_text().splitlines() if line.startswith(kind)}
     assert released
     assert sorted(released - surface.names()) == []
+
+
+@every_release
+@pytest.mark.parametrize("kind", ["cli", "config", "json", "metric"])
+def test_names_still_exist(release, kind):
+    assert_names_exist(release, kind)
+
+
+@later_releases
+def test_routes_still_exist(release):
+    assert_names_exist(release, "rest")
