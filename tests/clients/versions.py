@@ -13,6 +13,9 @@ from rolling import Load, restart
 from scenarios import scenario
 
 PREVIOUS = Path(__file__).resolve().parents[1] / "previous"
+# Feature levels. The last release is the default of tests/previous.
+LAST_RELEASE_LEVEL = 3
+FIRST_RELEASE, FIRST_RELEASE_LEVEL = "8d152b1", 2
 # The program under test knows no more than the first one did.
 OLD = {"FAILPOINTS_FEATURE_LEVEL": "1"}
 
@@ -66,12 +69,13 @@ def versions():
         clusterctl(first, "check")
 
 
-def upgrade(previous, leader_last):
+def upgrade(previous, old_level, leader_last):
     """One after the other, and the first of them back and forth: an upgrade may be given up while it is under way."""
     with Cluster(start=False) as cluster:
         for node in cluster.nodes:
             node.program = previous
         cluster.start()
+        wait_for(lambda: level(cluster.nodes[0]) == old_level, f"the old release reaches level {old_level}", 20)
         with balancer(cluster) as front:
             with Load(front) as load:
                 leader = status(cluster.nodes[0])["leader"]
@@ -79,7 +83,7 @@ def upgrade(previous, leader_last):
                 for node, program in ((order[0], None), (order[0], previous), *((node, None) for node in order)):
                     node.program = program
                     restart(node, load)
-                wait_for(lambda: level(order[0]) > 1, "the new features are in force", 20)
+                wait_for(lambda: level(order[0]) > old_level, "the new features are in force", 20)
             load.check(cluster, 5)
         clusterctl(order[0], "check")
         run(Path(previous).with_name("clusterctl"), "--endpoints", order[0].grpc, "check")
@@ -90,4 +94,9 @@ def upgrade(previous, leader_last):
 def previous_version():
     previous = run(PREVIOUS, seconds=3600)
     for leader_last in (True, False):
-        upgrade(previous, leader_last)
+        upgrade(previous, LAST_RELEASE_LEVEL, leader_last)
+
+
+@scenario("first-version", "from the first release to this one, skipping those between, the leader last", slow=True)
+def first_version():
+    upgrade(run(PREVIOUS, FIRST_RELEASE, seconds=3600), FIRST_RELEASE_LEVEL, leader_last=True)
