@@ -64,6 +64,8 @@ impl RulesFile {
             ))
         };
         let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
+        let checked = input::Limits::SMALL.check_toml(&text);
+        checked.map_err(|error| unusable(&error))?;
         toml::from_str(&text).map_err(|error: toml::de::Error| unusable(&error.message()))
     }
 

@@ -36,6 +36,10 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("proto", &[])
     },
     Room {
+        libraries: Some(&["serde", "serde_json", "thiserror", "toml_parser", "url"]),
+        ..room("input", &[])
+    },
+    Room {
         libraries: Some(&[
             "aws-lc-rs",
             "base64",
@@ -67,6 +71,7 @@ pub(crate) const ROOMS: &[Room] = &[
         libraries: Some(&[
             "aws-lc-rs",
             "base64",
+            "ed25519-dalek",
             "hmac",
             "hyper-util",
             "rand",
@@ -105,7 +110,10 @@ pub(crate) const ROOMS: &[Room] = &[
         "registry",
         &["oci", "metadata", "storage", "replication", "runtime"],
     ),
-    room("access", &["oci", "metadata", "runtime", "trust", "proto"]),
+    room(
+        "access",
+        &["input", "oci", "metadata", "runtime", "trust", "proto"],
+    ),
     room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
     room(
         "webhook",
@@ -114,12 +122,13 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "mirror",
         &[
-            "oci", "metadata", "runtime", "trust", "proto", "registry", "access",
+            "input", "oci", "metadata", "runtime", "trust", "proto", "registry", "access",
         ],
     ),
     room(
         "bucket",
         &[
+            "input",
             "oci",
             "metadata",
             "runtime",
@@ -132,15 +141,15 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "policy",
         &[
-            "oci", "metadata", "runtime", "trust", "proto", "registry", "mirror",
+            "input", "oci", "metadata", "runtime", "trust", "proto", "registry", "mirror",
         ],
     ),
     room("airgap", &["oci", "trust"]),
     room(
         "admin",
         &[
-            "oci", "metadata", "runtime", "trust", "proto", "storage", "registry", "access",
-            "airgap", "webhook", "mirror", "policy",
+            "input", "oci", "metadata", "runtime", "trust", "proto", "storage", "registry",
+            "access", "airgap", "webhook", "mirror", "policy",
         ],
     ),
     room("archive", &["oci", "trust", "airgap"]),
@@ -150,7 +159,10 @@ pub(crate) const ROOMS: &[Room] = &[
     },
     Room {
         grpc: true,
-        ..room("cli", &["oci", "trust", "proto", "airgap", "archive"])
+        ..room(
+            "cli",
+            &["input", "oci", "trust", "proto", "airgap", "archive"],
+        )
     },
     Room {
         grpc: true,
@@ -165,7 +177,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 17] = [
+const ALL_OF_THE_NODE: [&str; 18] = [
+    "input",
     "policy",
     "bucket",
     "webhook",
@@ -184,7 +197,9 @@ const ALL_OF_THE_NODE: [&str; 17] = [
     "admin",
     "mirror",
 ];
-const ALL: [&str; 17] = [
+const ALL: [&str; 19] = [
+    "input",
+    "policy",
     "airgap",
     "archive",
     "oci",

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
+use ldap3::asn1::StructureTag;
+use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, ResultEntry, Scope, ldap_escape};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::error::{AccessError, SourceError};
@@ -105,8 +106,7 @@ impl Ldap {
         if let Some(base) = &self.options.group_base {
             let filter = fill(&self.options.group_filter, name, &user.dn);
             for group in search(ldap, base, &filter).await? {
-                let names = group.attrs.into_values().flatten();
-                groups.extend(names.flat_map(|name| Name::group(&name)));
+                groups.extend(group.names.iter().flat_map(|name| Name::group(name)));
             }
         }
         let bound = ldap.simple_bind(&user.dn, password).await?;
@@ -121,16 +121,36 @@ impl Ldap {
 /// The groups, or why the login is refused.
 type Outcome = Result<Vec<Name>, &'static str>;
 
-async fn search(
-    ldap: &mut ldap3::Ldap,
-    base: &str,
-    filter: &str,
-) -> Result<Vec<SearchEntry>, LdapError> {
+async fn search(ldap: &mut ldap3::Ldap, base: &str, filter: &str) -> Result<Vec<Entry>, LdapError> {
     let (entries, _) = ldap
         .search(base, Scope::Subtree, filter, ["cn"])
         .await?
         .success()?;
-    Ok(entries.into_iter().map(SearchEntry::construct).collect())
+    let entries: Option<_> = entries.into_iter().map(Entry::read).collect();
+    entries.ok_or(LdapError::DecodingUTF8)
+}
+
+struct Entry {
+    dn: String,
+    /// The values of `cn`.
+    names: Vec<String>,
+}
+
+impl Entry {
+    /// `SearchEntry::construct` panics on a DN that is not UTF-8, which old directories have.
+    fn read(entry: ResultEntry) -> Option<Entry> {
+        let text = |tag: StructureTag| String::from_utf8(tag.expect_primitive()?).ok();
+        let mut parts = entry.0.expect_constructed()?.into_iter();
+        let (dn, mut names) = (text(parts.next()?)?, Vec::new());
+        for attribute in parts.next()?.expect_constructed()? {
+            let values = attribute
+                .expect_constructed()?
+                .pop()?
+                .expect_constructed()?;
+            names.extend(values.into_iter().filter_map(text));
+        }
+        Some(Entry { dn, names })
+    }
 }
 
 /// The name goes first: it has no braces, while a DN may contain `{user}`.
@@ -143,5 +163,23 @@ impl LdapOptions {
     /// Whether `filter` is an LDAP filter once its placeholders are filled.
     pub fn is_filter(filter: &str) -> bool {
         ldap3::parse_filter(filter.replace("{user}", "x").replace("{dn}", "x")).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_that_is_not_utf8_is_an_error() {
+        let read = |dn: u8| {
+            let bytes = [
+                0x64, 18, 4, 1, dn, 0x30, 13, 0x30, 11, 4, 2, b'c', b'n', 0x31, 5, 4, 3, b'd',
+                b'e', b'v',
+            ];
+            Entry::read(ResultEntry::new(ldap3::asn1::parse_tag(&bytes).unwrap().1))
+        };
+        assert_eq!(read(b'a').unwrap().names, ["dev"]);
+        assert!(read(0xe9).is_none());
     }
 }

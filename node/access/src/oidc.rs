@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use input::{InputError, Limits};
 use metadata::resource::Invalid;
 use oci::glob_matches;
 use proto::resource::{Claim, OidcTrust};
@@ -202,8 +203,12 @@ pub(crate) fn endpoint(metadata: &Value, name: &str) -> Result<Url, String> {
 }
 
 pub(crate) async fn json(request: RequestBuilder) -> Result<Value, String> {
-    serde_json::from_slice(&body(request).await?)
-        .map_err(|_| "the issuer's response is not JSON".to_owned())
+    Limits::SMALL
+        .json(&body(request).await?)
+        .map_err(|error| match error {
+            InputError::Json(_) => "the issuer's response is not JSON".to_owned(),
+            error => format!("the issuer's response is refused: {error}"),
+        })
 }
 
 async fn body(request: RequestBuilder) -> Result<Vec<u8>, String> {
@@ -219,7 +224,8 @@ async fn body(request: RequestBuilder) -> Result<Vec<u8>, String> {
         return Ok(body);
     }
     // OAuth names the cause, such as invalid_client.
-    let cause = serde_json::from_slice::<Value>(&body)
+    let cause = Limits::SMALL
+        .json::<Value>(&body)
         .ok()
         .and_then(|mut reply| Some(format!(" ({})", reply.get_mut("error")?)));
     Err(format!(

@@ -114,6 +114,18 @@ impl Session {
         }
     }
 
+    /// Whether the caller has `role` on any repository.
+    pub fn has_somewhere(&self, role: Role) -> bool {
+        match &self.permissions {
+            Some(held) => held.rules().any(|rule| rule.role >= role),
+            None => self.identity.scopes.iter().flatten().any(|scope| {
+                scope
+                    .repository()
+                    .is_some_and(|name| scope.covers(&name, role))
+            }),
+        }
+    }
+
     /// Whether the caller has `role` on every repository. No bearer token does.
     pub fn has_global(&self, role: Role) -> bool {
         let held = self

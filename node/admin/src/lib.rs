@@ -39,6 +39,7 @@ pub use accounts::CreatedToken;
 pub use audit::{EventFilter, EventPage, Verified};
 pub use auth::{AuthStatus, Decision};
 pub use change::Change;
+pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
 pub use principal::Principal;

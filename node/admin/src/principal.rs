@@ -56,6 +56,21 @@ impl Principal {
             .map_or(Ok(()), |session| session.require(repository, role))?)
     }
 
+    /// Refuses those who have `role` on no repository, before their request is parsed.
+    pub fn require_somewhere(&self, role: Role) -> Result<()> {
+        match self
+            .session()
+            .filter(|session| !session.has_somewhere(role))
+        {
+            None => Ok(()),
+            Some(session) if session.is_anonymous() => Err(AdminError::LoginRequired),
+            Some(_) => Err(AdminError::Forbidden(format!(
+                "{} needs the role {role} on a repository",
+                self.name()
+            ))),
+        }
+    }
+
     /// Refuses those who may not list repositories. Returns the patterns that they may see; `None`: all.
     pub(crate) fn require_catalog(&self) -> Result<Option<Vec<RepositoryPattern>>> {
         Ok(self.session().map_or(Ok(None), Session::catalog)?)

@@ -27,7 +27,7 @@ const RELEASES_MAX: usize = 1000;
 const LISTED: usize = 100;
 const ATTEMPTS: usize = 5;
 
-struct Move {
+pub(crate) struct Move {
     place: String,
     source: (RepositoryName, Reference),
     target: (RepositoryName, Tag),
@@ -49,7 +49,7 @@ fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Referenc
     })
 }
 
-fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
+pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
     let Document {
         mut lists,
         mut rest,
@@ -258,6 +258,7 @@ impl Governance {
         principal: &Principal,
         request: &ApplyRequest,
     ) -> Result<NamedRelease> {
+        principal.require_somewhere(Role::Push)?;
         let (name, moves) = parse(&request.document)?;
         for one in &moves {
             principal.require(&one.source.0, Role::Pull)?;

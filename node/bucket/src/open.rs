@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use input::cloud;
 use metadata::resource::Invalid;
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -54,13 +55,23 @@ pub struct Store {
 
 /// The three builders have the same methods and no common trait.
 macro_rules! build {
-    ($builder:ty, $bucket:expr, $options:expr, $client:expr) => {{
-        let mut builder = <$builder>::from_env()
+    ($builder:ty, $key:ty, $scheme:expr, $bucket:expr, $options:expr, $client:expr) => {{
+        for (key, _) in &$options.settings {
+            key.parse::<$key>()?;
+        }
+        type Key = $key;
+        // The variables of the HTTP client must not undo its timeouts and CAs.
+        let variables = cloud::variables($scheme)
+            .into_iter()
+            .filter(|(name, _)| !name.parse().is_ok_and(|key| matches!(key, Key::Client(_))));
+        let settings = cloud::settings(variables.chain($options.settings.clone()))
+            .map_err(|error| Invalid(error.to_string()))?;
+        let mut builder = <$builder>::new()
             .with_url($bucket)
             .with_client_options($client)
             .with_retry(RETRY);
-        for (key, value) in &$options.settings {
-            builder = builder.with_config(key.parse()?, value);
+        for (key, value) in settings {
+            builder = builder.with_config(key, value);
         }
         Store::of(builder.build()?, $options)
     }};
@@ -75,9 +86,30 @@ impl Store {
             client(options)?,
         );
         Ok(match scheme {
-            "s3" => build!(AmazonS3Builder, bucket, options, client),
-            "gs" => build!(GoogleCloudStorageBuilder, bucket, options, client),
-            "az" => build!(MicrosoftAzureBuilder, bucket, options, client),
+            "s3" => build!(
+                AmazonS3Builder,
+                AmazonS3ConfigKey,
+                scheme,
+                bucket,
+                options,
+                client
+            ),
+            "gs" => build!(
+                GoogleCloudStorageBuilder,
+                GoogleConfigKey,
+                scheme,
+                bucket,
+                options,
+                client
+            ),
+            "az" => build!(
+                MicrosoftAzureBuilder,
+                AzureConfigKey,
+                scheme,
+                bucket,
+                options,
+                client
+            ),
             _ => {
                 return Err(Invalid(
                     "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
@@ -135,4 +167,38 @@ fn client(options: &BucketOptions) -> Result<ClientOptions> {
         client.with_no_system_certificates(true),
         ClientOptions::with_root_certificate,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_key_with_a_trailing_newline_signs_and_one_with_two_lines_is_refused() {
+        let open = |key: &str| {
+            let settings = [
+                ("endpoint", "http://127.0.0.1:1"),
+                ("region", "eu-1\n"),
+                ("access_key_id", key),
+                ("secret_access_key", "secret\n"),
+            ];
+            Store::open(&BucketOptions {
+                url: "s3://images".to_owned(),
+                settings: settings
+                    .map(|(key, value)| (key.into(), value.into()))
+                    .into(),
+                redirects: true,
+                ..BucketOptions::default()
+            })
+        };
+        let (store, lifetime) = (open("key\n").unwrap(), Duration::from_secs(1));
+        let (signer, path) = (store.signer.clone().unwrap(), store.path("a"));
+        let url = signer
+            .signed_url(http::Method::GET, &path, lifetime)
+            .await
+            .unwrap();
+        assert!(url.as_str().contains("Credential=key%2F"), "{url}");
+        let error = open("k\ney").err().unwrap().to_string();
+        assert!(error.contains("aws_access_key_id"), "{error}");
+    }
 }

@@ -17,7 +17,7 @@ pub mod sync;
 
 pub use error::{MirrorError, optional};
 pub use local::Local;
-pub use remote::{Connector, normalize_endpoint};
+pub use remote::{Challenge, Connector, normalize_endpoint};
 pub use store::{ByteStream, Destination, Document, Source};
 
 /// The outcome of an operation.

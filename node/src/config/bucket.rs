@@ -49,7 +49,7 @@ impl BucketSection {
                 );
             }
         };
-        if !self.endpoint.is_empty() && !values::is_url(&self.endpoint, &["http", "https"]) {
+        if !self.endpoint.is_empty() && !values::is_url(self.endpoint.trim(), &["http", "https"]) {
             return invalid(
                 "bucket",
                 "endpoint",
@@ -93,7 +93,7 @@ impl BucketSection {
             settings.push((key.trim().to_lowercase(), value.trim().to_owned()));
         }
         Ok(Some(BucketOptions {
-            url: self.url.clone(),
+            url: self.url.trim().to_owned(),
             settings,
             ca_file: values::file(&self.ca_file),
             redirects: self.redirect,

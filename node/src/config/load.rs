@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use input::Limits;
 use serde::Deserialize;
 use toml::{Table, Value};
 
@@ -194,6 +195,12 @@ fn read_file(path: &Path) -> Result<Table, ConfigError> {
         path: path.to_owned(),
         message: explained(error.to_string()),
     };
+    Limits::SMALL
+        .check_toml(text)
+        .map_err(|error| ConfigError::Syntax {
+            path: path.to_owned(),
+            message: error.to_string(),
+        })?;
     toml::from_str::<RawConfig>(text).map_err(syntax)?;
     toml::from_str::<Table>(text).map_err(syntax)
 }
@@ -214,8 +221,9 @@ fn set(table: &mut Table, path: &str, text: &str, origin: &str) -> Result<(), Co
         .as_table_mut()
         .ok_or_else(|| refused(format!("{section} is not a section")))?;
     // A value is TOML when it reads as TOML (numbers, booleans, lists); anything else is a string.
-    let typed = toml::from_str::<Table>(&format!("value = {text}"))
-        .ok()
+    let typed = Some(format!("value = {text}"))
+        .filter(|line| Limits::SMALL.check_toml(line).is_ok())
+        .and_then(|line| toml::from_str::<Table>(&line).ok())
         .and_then(|mut parsed| parsed.remove("value"));
     let before = keys.clone();
     let mut failure = None;

@@ -2,14 +2,37 @@
 
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
+use sha2::{Digest as _, Sha512};
 use webpki::RawPublicKeyEntity;
 use webpki::aws_lc_rs as algorithms;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
+use x509_parser::public_key::PublicKey;
 
 use crate::pem::{self, PemError};
 use crate::x509::{self, Certificate};
 
 const CHAIN_MAX: usize = 8;
+const ED25519_OID: &str = "1.3.101.112";
+/// Ed25519, and the curves P-256, P-384 and P-521.
+const SUPPORTED: [&str; 4] = [
+    ED25519_OID,
+    "1.2.840.10045.3.1.7",
+    "1.3.132.0.34",
+    "1.3.132.0.35",
+];
+/// By the start of their object identifiers.
+const UNSUPPORTED: [(&str, &str); 10] = [
+    ("1.3.132.0.10", "secp256k1"),
+    ("1.3.132.0.33", "P-224"),
+    ("1.3.36.3.3.2.8.", "Brainpool"),
+    ("1.2.156.10197.1.301", "SM2"),
+    ("1.3.101.113", "Ed448"),
+    ("1.3.101.110", "X25519"),
+    ("1.2.840.10040.4.1", "DSA"),
+    ("1.2.840.113549.1.1.10", "RSASSA-PSS"),
+    ("2.16.840.1.101.3.4.3.1", "ML-DSA"),
+    ("2.16.840.1.101.3.4.3.2", "SLH-DSA"),
+];
 
 /// Public keys, and certificates that sign or issue those that do.
 pub struct TrustedKeys {
@@ -42,21 +65,55 @@ impl TrustedKeys {
         Ok(TrustedKeys { keys, certificates })
     }
 
-    /// Whether one of the public keys made the signature, in a way that cosign does.
+    /// [`TrustedKeys::parse`] for a new rule: it also refuses, by name, a key whose signatures would never verify.
+    pub fn check(text: &str) -> Result<(), String> {
+        if text.contains("BEGIN RSA PUBLIC KEY") {
+            return Err("PKCS #1 keys are not supported; convert it with `openssl rsa -RSAPublicKey_in -pubout`".to_owned());
+        }
+        let trusted = TrustedKeys::parse(text)?;
+        let keys = trusted
+            .keys
+            .iter()
+            .map(|der| Some(SubjectPublicKeyInfo::from_der(der).ok()?.1));
+        let certified = trusted
+            .certificates
+            .iter()
+            .map(|der| Some(x509::parse(der)?.tbs_certificate.subject_pki));
+        for key in keys.chain(certified) {
+            if let Some(name) = unsupported(&key.ok_or("a key or certificate is damaged")?) {
+                return Err(format!(
+                    "{name} keys are not supported; use ECDSA with P-256, P-384 or P-521, RSA with 2048 to 8192 bits, or Ed25519"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether one of the public keys made the signature, in a way that cosign or a key service does.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         let ways = [
             algorithms::ECDSA_P256_SHA256,
+            algorithms::ECDSA_P256_SHA384,
+            algorithms::ECDSA_P256_SHA512,
             algorithms::ECDSA_P384_SHA256,
             algorithms::ECDSA_P384_SHA384,
+            algorithms::ECDSA_P384_SHA512,
             algorithms::ECDSA_P521_SHA256,
+            algorithms::ECDSA_P521_SHA384,
             algorithms::ECDSA_P521_SHA512,
             algorithms::RSA_PKCS1_2048_8192_SHA256,
+            algorithms::RSA_PKCS1_2048_8192_SHA384,
+            algorithms::RSA_PKCS1_2048_8192_SHA512,
+            algorithms::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
+            algorithms::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
+            algorithms::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
             algorithms::ED25519,
         ];
-        let mut keys = self.keys.iter().flat_map(RawPublicKeyEntity::try_from);
-        keys.any(|key| {
-            ways.iter()
-                .any(|way| key.verify_signature(*way, message, signature).is_ok())
+        self.keys.iter().any(|der| {
+            RawPublicKeyEntity::try_from(der).is_ok_and(|key| {
+                ways.iter()
+                    .any(|way| key.verify_signature(*way, message, signature).is_ok())
+            }) || verify_ed25519ph(der, message, signature).is_some()
         })
     }
 
@@ -83,7 +140,7 @@ impl TrustedKeys {
         let der = chain
             .first()
             .filter(|_| x509::chains_to(&chain, &self.certificates))?;
-        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let parsed = x509::parse(der)?;
         let may_sign = parsed
             .extended_key_usage()
             .ok()?
@@ -93,5 +150,53 @@ impl TrustedKeys {
             .verify(message, signature)
             .ok()
             .map(|()| leaf.not_after_ms)
+    }
+}
+
+/// The name of a key's type, unless it is supported.
+fn unsupported(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
+    if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
+        let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+        return (!(2048..=8192).contains(&bits)).then(|| format!("{bits}-bit RSA"));
+    }
+    let curve = key
+        .algorithm
+        .parameters
+        .as_ref()
+        .and_then(|parameters| parameters.as_oid().ok());
+    let id = curve
+        .as_ref()
+        .unwrap_or(&key.algorithm.algorithm)
+        .to_id_string();
+    let named = UNSUPPORTED.iter().find(|(start, _)| id.starts_with(start));
+    (!SUPPORTED.contains(&id.as_str()))
+        .then(|| named.map_or(format!("OID {id}"), |(_, name)| (*name).to_owned()))
+}
+
+/// The prehashed variant of RFC 8032, which cosign 3 uses with a transparency log.
+fn verify_ed25519ph(key: &[u8], message: &[u8], signature: &[u8]) -> Option<()> {
+    let (_, key) = SubjectPublicKeyInfo::from_der(key).ok()?;
+    let key = Some(key).filter(|key| key.algorithm.algorithm.to_id_string() == ED25519_OID)?;
+    let key = ed25519_dalek::VerifyingKey::try_from(&*key.subject_public_key.data).ok()?;
+    let signature = ed25519_dalek::Signature::from_slice(signature).ok()?;
+    key.verify_prehashed_strict(Sha512::new_with_prefix(message), None, &signature)
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
+    use super::*;
+
+    /// The test vector of RFC 8032, section 7.3.
+    #[test]
+    fn a_prehashed_ed25519_signature_verifies() {
+        let key = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA7Bcrk61eVjv0kyxw4SRQNMNUZ+8u/U1k6/gZaDRn4r8=\n-----END PUBLIC KEY-----\n";
+        let signature = STANDARD.decode("mKcCIvC4Ehqp0w+BPWg/gJ5GK0acf/h2OUmbuU5trkEx+FBCRjwqNVogA9BirfWqoQuMYeY2Biqq0RwqJgg0Bg==").unwrap();
+        TrustedKeys::check(key).unwrap();
+        let keys = TrustedKeys::parse(key).unwrap();
+        assert!(keys.verify(b"abc", &signature) && !keys.verify(b"abd", &signature));
     }
 }

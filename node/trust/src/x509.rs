@@ -6,6 +6,9 @@ use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
+/// As much as a TLS handshake can carry.
+const MAX_BYTES: usize = 64 << 10;
+
 /// A parsed certificate. Parsing verifies nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
@@ -24,7 +27,7 @@ pub struct Certificate {
 impl Certificate {
     /// `None` if `der` is no certificate.
     pub fn parse(der: &[u8]) -> Option<Certificate> {
-        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let parsed = parse(der)?;
         let unix_ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000;
         let common_name = parsed.subject().iter_common_name().next();
         Some(Certificate {
@@ -35,6 +38,11 @@ impl Certificate {
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
         })
     }
+}
+
+pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let der = Some(der).filter(|der| der.len() <= MAX_BYTES)?;
+    Some(X509Certificate::from_der(der).ok()?.1)
 }
 
 pub(crate) fn not_after_ms(der: &[u8]) -> Option<u64> {

@@ -1,8 +1,11 @@
 //! Fuzz targets for the parsers that we wrote. Each panics if an invariant of its parser is broken.
 
+use std::sync::LazyLock;
+
 use access::Scope;
 use access::htpasswd::Htpasswd;
 use oci::{ContentRange, Manifest, RangeSet, RepositoryName, Route};
+use trust::verify::TrustedKeys;
 
 /// Checks one input.
 pub type Target = fn(&[u8]);
@@ -16,6 +19,10 @@ pub fn target(name: &str) -> Option<Target> {
         "scope" => scope,
         "archive" => archive,
         "inventory" => inventory,
+        "document" => document,
+        "distribution" => distribution,
+        "signature" => signature,
+        "challenge" => challenge,
         "htpasswd" => |data| drop(Htpasswd::parse(data)),
         "pem" => |data| {
             drop((
@@ -120,6 +127,62 @@ fn scope(data: &[u8]) {
             Scope::parse_all(printed.iter().map(String::as_str)),
             Ok(scopes)
         );
+    }
+}
+
+/// A file for `clusterctl apply`, or a release. What `get` prints of it applies again, and means the same.
+fn document(data: &[u8]) {
+    let Ok(resources) = admin::read_offline(&String::from_utf8_lossy(data)) else {
+        return;
+    };
+    for one in resources {
+        let printed = format!("{{{:?}: [{}]}}", one.kind, one.json);
+        let again = admin::read_offline(&printed).expect(&printed);
+        assert_eq!(again, [one]);
+    }
+}
+
+/// Lines of `NAME=VALUE` for variables, and a `config.yml` in the others. Whatever loads can be shown and converted.
+fn distribution(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (variables, yaml): (Vec<&str>, Vec<&str>) = text
+        .lines()
+        .partition(|line| line.starts_with("REGISTRY_") || line.starts_with("ARGOSY__"));
+    let variables = variables.iter().filter_map(|line| line.split_once('='));
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.replace("\\n", "\n")));
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(file.path(), yaml.join("\n")).expect("room for it");
+    if let Ok(loaded) =
+        node::config::load_with_distribution(None, Some(file.path()), variables, &[])
+    {
+        assert!(loaded.describe().contains("[http]"));
+        drop(loaded.converted());
+    }
+}
+
+/// An envelope, with cosign's annotation after a NUL; or the keys of a rule. The trusted keys have signed nothing.
+fn signature(data: &[u8]) {
+    static KEYS: LazyLock<TrustedKeys> = LazyLock::new(|| {
+        TrustedKeys::parse(include_str!("../seeds/signature/keys")).expect("keys")
+    });
+    let text = String::from_utf8_lossy(data);
+    drop(TrustedKeys::check(&text));
+    let (envelope, annotation) = text.split_once('\0').unwrap_or((&text, ""));
+    let digest = oci::Digest::of(oci::Algorithm::Sha256, b"image");
+    assert!(!policy::signature::check_any(
+        envelope.as_bytes(),
+        annotation,
+        &digest,
+        &KEYS
+    ));
+}
+
+/// `WWW-Authenticate` headers, one a line. A login is never sent without TLS.
+fn challenge(data: &[u8]) {
+    let base = url::Url::parse("https://registry.example").expect("a URL");
+    let chosen = mirror::Challenge::choose(&base, String::from_utf8_lossy(data).lines());
+    if let Ok(Some(mirror::Challenge::Bearer { realm, .. })) = chosen {
+        assert_eq!(realm.scheme(), "https");
     }
 }
 

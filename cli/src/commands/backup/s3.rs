@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use input::cloud;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{
@@ -42,14 +43,14 @@ pub(super) fn bucket(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
     let connector = Connector { silence: SILENCE };
     Ok(if url.starts_with("gs://") {
         Arc::new(
-            GoogleCloudStorageBuilder::from_env()
+            settings("gs", GoogleCloudStorageBuilder::with_config)?
                 .with_url(url)
                 .with_http_connector(connector)
                 .with_retry(RETRY)
                 .build()?,
         )
     } else if url.starts_with("az://") {
-        let builder = MicrosoftAzureBuilder::from_env()
+        let builder = settings("az", MicrosoftAzureBuilder::with_config)?
             .with_allow_http(is_plain(&["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]));
         Arc::new(
             builder
@@ -59,7 +60,7 @@ pub(super) fn bucket(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
                 .build()?,
         )
     } else {
-        let builder = AmazonS3Builder::from_env().with_allow_http(is_plain(&[
+        let builder = settings("s3", AmazonS3Builder::with_config)?.with_allow_http(is_plain(&[
             "AWS_ENDPOINT_URL_S3",
             "AWS_ENDPOINT_URL",
             "AWS_ENDPOINT",
@@ -72,6 +73,19 @@ pub(super) fn bucket(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
                 .build()?,
         )
     })
+}
+
+/// A builder with the provider's variables.
+fn settings<B: Default, K: std::str::FromStr + AsRef<str>>(
+    scheme: &'static str,
+    set: fn(B, K, String) -> B,
+) -> Result<B, Error> {
+    let settings = cloud::settings(cloud::variables(scheme)).map_err(|error| Error::Generic {
+        store: scheme,
+        source: error.into(),
+    })?;
+    let apply = |builder, (key, value)| set(builder, key, value);
+    Ok(settings.into_iter().fold(B::default(), apply))
 }
 
 #[derive(Debug)]

@@ -140,7 +140,7 @@ impl Catalog {
             .try_collect()
             .await
             .ok()?;
-        serde_json::from_slice(&pieces.concat()).ok()
+        input::Limits::SMALL.json(&pieces.concat()).ok()
     }
 }
 

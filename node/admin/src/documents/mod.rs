@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
 use metadata::command::{ChangeResources, DeleteResource, PutResource};
+use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
 use metadata::resource::{self, ABSENT, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -254,6 +255,26 @@ pub(crate) fn changes(view: &dyn MetadataView, text: &str, prunes: bool) -> Resu
         (codec.plan)(view, entries, prunes, &mut changes)?;
     }
     Ok(changes)
+}
+
+/// Reads a document of resources and a release from `text`, as if for an empty cluster. Returns the resources as
+/// `get` would print them. For fuzzing.
+#[doc(hidden)]
+pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
+    drop(crate::releases::parse(text));
+    let mut view = MemoryView::new();
+    for put in changes(&view, text, false)?.command.puts {
+        let record = proto::record::Resource {
+            body: put.body,
+            ..Default::default()
+        };
+        let key = metadata::key::resource(&put.kind, &put.name);
+        view.commit(
+            [(key, Some(prost::Message::encode_to_vec(&record)))].into(),
+            ABSENT,
+        );
+    }
+    get(&view, &[])
 }
 
 /// The command that removes one resource.

@@ -2,13 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use input::{InputError, Limits};
 use metadata::resource::Invalid;
 use serde_json::{Map, Value};
 use toml::de::{DeTable, DeValue};
 
 use super::fields::{Fields, Parsed};
 
-const DOCUMENT_MAX_BYTES: usize = 2 << 20;
+/// An entry's list is three levels deep, and the shortest useful entries fill the bytes with about 45,000 tables.
+const LIMITS: Limits = Limits {
+    bytes: 2 << 20,
+    depth: 8,
+    key_bytes: 128,
+    values: 500_000,
+    tables: 50_000,
+};
 
 pub(crate) struct Entry {
     /// Such as `line 7`.
@@ -31,19 +39,16 @@ impl Entry {
 
 impl Document {
     pub(crate) fn parse(text: &str) -> Parsed<Document> {
-        if text.len() > DOCUMENT_MAX_BYTES {
-            return Err(Invalid(format!(
-                "a document has at most {DOCUMENT_MAX_BYTES} bytes"
-            )));
-        }
+        let refused = |error: InputError| Invalid(error.to_string());
         let text = text.trim_start_matches('\u{feff}');
         let (mut lists, mut rest) = (BTreeMap::new(), Map::new());
         let (top, lines): (Map<String, Value>, _) = if text.trim_start().starts_with('{') {
             (
-                serde_json::from_str(text).map_err(|error| Invalid(error.to_string()))?,
+                LIMITS.json(text.as_bytes()).map_err(refused)?,
                 BTreeMap::new(),
             )
         } else {
+            LIMITS.check_toml(text).map_err(refused)?;
             (
                 toml::from_str(text).map_err(|error| Invalid(error.to_string()))?,
                 lines(text),
@@ -108,6 +113,21 @@ mod tests {
     use proptest::test_runner::{Config, RngSeed};
 
     use super::*;
+
+    #[test]
+    fn what_would_overflow_the_stack_or_multiply_is_refused() {
+        let nested = format!("{}={{", ["a"; 78].join(".")).repeat(78) + "x=1" + &"}".repeat(78);
+        let (key, items) = ("k".repeat(19_000), "{},".repeat(6000));
+        for (text, message) in [
+            (nested, "nested"),
+            (format!("{key}=[{items}]"), "key"),
+            (format!("{{\"{key}\":[{items}{{}}]}}"), "key"),
+            (format!("a=[{}]", items.repeat(9)), "tables"),
+        ] {
+            let error = Document::parse(&text).err().unwrap();
+            assert!(error.0.contains(message), "{error}");
+        }
+    }
 
     proptest::proptest! {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(22), ..Config::default() })]

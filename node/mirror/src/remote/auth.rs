@@ -15,6 +15,7 @@ use super::helper::{self, Credentials};
 use super::http;
 use crate::{MirrorError, Result};
 
+const CHALLENGE_MAX_BYTES: usize = 16 << 10;
 const TOKENS_MAX: usize = 256;
 const TOKEN_MAX_BYTES: usize = 64 << 10;
 /// What the token specification assumes, and how long a helper's password is used.
@@ -28,10 +29,51 @@ pub(super) enum Login {
     Helper(PathBuf),
 }
 
-#[derive(Clone)]
-enum Challenge {
+/// How a registry wants its clients to log in.
+#[derive(Clone, Debug)]
+pub enum Challenge {
+    /// With the password itself.
     Basic,
-    Bearer { realm: Url, service: String },
+    /// With a token.
+    Bearer {
+        /// Where tokens are issued.
+        realm: Url,
+        /// Their audience.
+        service: String,
+    },
+}
+
+impl Challenge {
+    /// The best offer in the `WWW-Authenticate` headers of the registry at `base`.
+    pub fn choose<'h>(
+        base: &Url,
+        headers: impl Iterator<Item = &'h str>,
+    ) -> Result<Option<Challenge>> {
+        let offered = headers
+            .filter(|header| header.len() <= CHALLENGE_MAX_BYTES)
+            .filter_map(|header| http_auth::parse_challenges(header).ok());
+        let mut chosen = None;
+        for offer in offered.flatten() {
+            let parameter = |name: &str| {
+                let found = offer
+                    .params
+                    .iter()
+                    .find(|(key, _)| key.eq_ignore_ascii_case(name));
+                found
+                    .map(|(_, value)| value.to_unescaped())
+                    .unwrap_or_default()
+            };
+            if offer.scheme.eq_ignore_ascii_case("bearer") {
+                chosen = Some(Challenge::Bearer {
+                    realm: http::follow(base, &parameter("realm"))?,
+                    service: parameter("service"),
+                });
+            } else if offer.scheme.eq_ignore_ascii_case("basic") {
+                chosen.get_or_insert(Challenge::Basic);
+            }
+        }
+        Ok(chosen)
+    }
 }
 
 #[derive(Deserialize)]
@@ -63,31 +105,10 @@ impl Authenticator {
     /// Learns from a 401. False if it names nothing that another attempt could offer.
     pub(super) fn challenged(&self, response: &Response, scopes: &str) -> Result<bool> {
         let values = response.headers().get_all(WWW_AUTHENTICATE).iter();
-        let offered =
-            values.filter_map(|value| http_auth::parse_challenges(value.to_str().ok()?).ok());
-        let mut chosen = None;
-        for offer in offered.flatten() {
-            let parameter = |name: &str| {
-                let found = offer
-                    .params
-                    .iter()
-                    .find(|(key, _)| key.eq_ignore_ascii_case(name));
-                found
-                    .map(|(_, value)| value.to_unescaped())
-                    .unwrap_or_default()
-            };
-            if offer.scheme.eq_ignore_ascii_case("bearer") {
-                let realm = http::follow(&self.base, &parameter("realm"))?;
-                chosen = Some(Challenge::Bearer {
-                    realm,
-                    service: parameter("service"),
-                });
-            } else if offer.scheme.eq_ignore_ascii_case("basic")
-                && !matches!(self.login, Login::Anonymous)
-            {
-                chosen.get_or_insert(Challenge::Basic);
-            }
-        }
+        let chosen =
+            Challenge::choose(&self.base, values.flat_map(HeaderValue::to_str))?.filter(|chosen| {
+                !matches!((chosen, &self.login), (Challenge::Basic, Login::Anonymous))
+            });
         self.tokens.remove(scopes);
         self.challenge
             .lock()

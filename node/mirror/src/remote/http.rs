@@ -95,7 +95,7 @@ pub(super) async fn success(response: Response, what: &str) -> Result<Response> 
     }
     let wait = header(&response, RETRY_AFTER).and_then(|seconds| seconds.parse().ok());
     let body = read(response, ERROR_MAX_BYTES).await.unwrap_or_default();
-    let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body: serde_json::Value = input::Limits::SMALL.json(&body).unwrap_or_default();
     let reason = body["errors"][0]["message"]
         .as_str()
         .map(|reason| format!(": {:.200}", reason.replace(char::is_control, " ")));

@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use input::Limits;
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
@@ -20,6 +21,7 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+pub use auth::Challenge;
 pub use connect::{Connector, normalize_endpoint};
 
 use self::auth::{Authenticator, Login};
@@ -37,6 +39,18 @@ const PAGE_MAX_BYTES: usize = 16 << 20;
 const PAGES_MAX: usize = 10_000;
 const NAMES_MAX: usize = 1_000_000;
 const REFERRERS_MAX: usize = 1000;
+/// Artifact Registry adds a table for each manifest to a tag list.
+const NAMES_PAGE: Limits = Limits {
+    bytes: PAGE_MAX_BYTES,
+    values: NAMES_MAX,
+    tables: NAMES_MAX,
+    ..Limits::SMALL
+};
+const REFERRERS_PAGE: Limits = Limits {
+    bytes: PAGE_MAX_BYTES,
+    values: 100 * REFERRERS_MAX,
+    ..Limits::SMALL
+};
 const MANIFEST_TYPES: [&str; 4] = [
     media_type::OCI_INDEX,
     media_type::OCI_MANIFEST,
@@ -241,8 +255,9 @@ impl Remote {
     async fn names(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
         self.pages(self.url(path), scopes, what, |page| {
-            let page: Names = serde_json::from_slice(&page)
-                .map_err(|_| MirrorError::Invalid(format!("{what} is malformed")))?;
+            let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
+                MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
+            })?;
             // Longer ones are no names.
             names.extend(
                 page.tags
@@ -272,6 +287,10 @@ impl Remote {
             Vec::new(),
         );
         let mut take = |index: Bytes| {
+            // Not `Invalid`, which stands for a registry without this API.
+            REFERRERS_PAGE.check_json(&index).map_err(|error| {
+                MirrorError::Denied(format!("the referrers of {subject} are refused: {error}"))
+            })?;
             found.extend(
                 Manifest::parse(Some(&MediaType::oci_index()), &index)?
                     .manifests()

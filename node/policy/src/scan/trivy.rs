@@ -7,19 +7,28 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use input::{InputError, Limits};
 use mirror::{Document, Local, MirrorError, Source as _};
 use oci::{Descriptor, Digest, RepositoryName};
 use proto::resource::{Finding, ScanResult};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::fs;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::{SEVERITIES, ScannerOptions, parse_severity};
 
-const REPORT_MAX_BYTES: u64 = 32 << 20;
+/// Real reports have a value for every 30 bytes or more.
+const REPORT: Limits = Limits {
+    bytes: 32 << 20,
+    depth: 32,
+    key_bytes: 64 << 10,
+    values: 2_000_000,
+    tables: 400_000,
+};
+const MESSAGES_MAX_BYTES: u64 = 1 << 20;
 /// Leaves room for the rest of a resource.
 const FINDINGS_MAX_BYTES: usize = 200 << 10;
 const DATABASE_FILES: [&str; 2] = ["trivy.db", "metadata.json"];
@@ -273,38 +282,58 @@ fn unpack(archive: &Path, directory: &Path) -> std::io::Result<()> {
 }
 
 async fn run(command: &mut Command) -> Result<()> {
-    let output = command.output().await?;
-    if output.status.success() {
+    let mut child = command
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut said = Vec::new();
+    if let Some(mut stderr) = child.stderr.take() {
+        (&mut stderr)
+            .take(MESSAGES_MAX_BYTES)
+            .read_to_end(&mut said)
+            .await?;
+        tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+    }
+    let status = child.wait().await?;
+    if status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let said = String::from_utf8_lossy(&said);
     let said: Vec<&str> = said
         .split_whitespace()
         .skip_while(|word| *word != "FATAL")
         .take(120)
         .collect();
     Err(ScanError::Failed(format!(
-        "trivy ended with {}: {}",
-        output.status,
+        "trivy ended with {status}: {}",
         said.join(" ")
     )))
 }
 
 async fn read(path: &Path) -> Result<Bytes> {
-    if fs::metadata(path).await?.len() > REPORT_MAX_BYTES {
+    if fs::metadata(path).await?.len() > REPORT.bytes as u64 {
         return Err(ScanError::Failed(format!(
-            "a report is larger than {REPORT_MAX_BYTES} bytes"
+            "a report is larger than {} bytes",
+            REPORT.bytes
         )));
     }
     Ok(fs::read(path).await?.into())
 }
 
 fn findings(report: &[u8]) -> Result<ScanResult> {
-    let report = serde_json::from_slice::<Report>(report)
-        .ok()
-        .filter(|report| report.schema_version == 2);
-    let report = report
-        .ok_or_else(|| ScanError::Failed("trivy's report has an unknown format".to_owned()))?;
+    let report = match REPORT.json::<Report>(report) {
+        Ok(report) if report.schema_version == 2 => report,
+        Ok(_) | Err(InputError::Json(_)) => {
+            return Err(ScanError::Failed(
+                "trivy's report has an unknown format".to_owned(),
+            ));
+        }
+        Err(error) => {
+            return Err(ScanError::Failed(format!(
+                "trivy's report is refused: {error}"
+            )));
+        }
+    };
     let distinct: BTreeSet<Vulnerability> = report
         .results
         .into_iter()

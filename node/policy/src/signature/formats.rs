@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use input::Limits;
 use oci::{Descriptor, Digest};
 use serde_json::Value;
 use trust::verify::TrustedKeys;
@@ -9,6 +10,12 @@ use trust::verify::TrustedKeys;
 /// Returns until when the signature holds, in Unix milliseconds.
 type Check = fn(&Descriptor, &[u8], &Digest, &TrustedKeys) -> Option<u64>;
 
+const ENVELOPE: Limits = Limits {
+    values: 5000,
+    tables: 1000,
+    ..Limits::SMALL
+};
+const COSIGN_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 const IN_TOTO: &str = "application/vnd.in-toto+json";
 /// Any other predicate is an attestation, which says nothing about whether the image may run.
 const COSIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
@@ -27,8 +34,20 @@ pub(super) fn of(layer: &Descriptor) -> Option<(&'static str, Check)> {
     }
 }
 
+/// Whether `envelope` is a trusted signature of `digest` in any format; cosign's own is in `annotation`. For fuzzing.
+#[doc(hidden)]
+pub fn check_any(envelope: &[u8], annotation: &str, digest: &Digest, keys: &TrustedKeys) -> bool {
+    let mut layer = Descriptor::new(oci::MediaType::oci_manifest(), *digest, 0);
+    layer
+        .annotations
+        .insert(COSIGN_ANNOTATION.to_owned(), annotation.to_owned());
+    [simple_signing, bundle, jws]
+        .iter()
+        .any(|check| check(&layer, envelope, digest, keys).is_some())
+}
+
 fn json(bytes: &[u8]) -> Option<Value> {
-    serde_json::from_slice(bytes).ok()
+    ENVELOPE.json(bytes).ok()
 }
 
 fn simple_signing(
@@ -38,11 +57,7 @@ fn simple_signing(
     keys: &TrustedKeys,
 ) -> Option<u64> {
     let signature = STANDARD
-        .decode(
-            layer
-                .annotations
-                .get("dev.cosignproject.cosign/signature")?,
-        )
+        .decode(layer.annotations.get(COSIGN_ANNOTATION)?)
         .ok()?;
     let names_it =
         json(payload)?["critical"]["image"]["docker-manifest-digest"] == digest.to_string();

@@ -13,6 +13,8 @@ use trust::verify::TrustedKeys;
 
 use crate::{Policies, Pull};
 
+pub use formats::check_any;
+
 /// Bounds the work that one pull can cause.
 const CANDIDATES_MAX: usize = 1000;
 const UPSTREAM_CANDIDATES_MAX: usize = 64;
@@ -24,7 +26,7 @@ metadata::plain_kind! {
     /// Signature rules, by repository pattern.
     pub Signatures(SignatureRule) = "signature",
     fn validate(_: &str, rule: &SignatureRule) -> std::result::Result<(), Invalid> {
-        TrustedKeys::parse(&rule.keys_pem).map(drop).map_err(Invalid)
+        TrustedKeys::check(&rule.keys_pem).map_err(Invalid)
     }
     fn summary(rule: &SignatureRule) -> String {
         let keys = Digest::of(oci::Algorithm::Sha256, rule.keys_pem.as_bytes());

@@ -4,11 +4,20 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
+use input::Limits;
 use yaml_serde::Value;
 
 use crate::config::{ConfigError, Source};
 
-const FILE_MAX_BYTES: u64 = 1 << 20;
+/// The parser's time grows with the square of their nesting, before it reports any depth.
+const BRACKETS_MAX: usize = 1000;
+/// A flattened key repeats those above it.
+const LIMITS: Limits = Limits {
+    depth: 16,
+    key_bytes: 256,
+    values: 10_000,
+    ..Limits::SMALL
+};
 /// Variables outside these are somebody else's, such as `REGISTRY_USER`.
 const SECTIONS: [&str; 15] = [
     "log",
@@ -51,7 +60,7 @@ impl Settings {
     pub(super) fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let mut text = String::new();
         let read = std::fs::File::open(path)
-            .and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_string(&mut text));
+            .and_then(|file| file.take(LIMITS.bytes as u64 + 1).read_to_string(&mut text));
         read.map_err(|source| ConfigError::Unreadable {
             path: path.to_owned(),
             source,
@@ -64,11 +73,7 @@ impl Settings {
     }
 
     pub(super) fn parse(&mut self, text: &str, source: &Source) -> Result<(), String> {
-        if text.len() as u64 > FILE_MAX_BYTES {
-            return Err(format!("larger than {FILE_MAX_BYTES} bytes"));
-        }
-        let mut document: Value = yaml_serde::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| error.to_string())?;
+        let mut document = yaml(text.trim_start_matches('\u{feff}'))?;
         document.apply_merge().map_err(|error| error.to_string())?;
         if !document.is_mapping() {
             return Err(
@@ -128,7 +133,7 @@ impl Settings {
         let is_secret = ["password", "key", "secret"]
             .iter()
             .any(|end| key.ends_with(end));
-        match yaml_serde::from_str(text) {
+        match yaml(text) {
             Ok(value @ (Value::Mapping(_) | Value::Sequence(_)))
                 if !is_secret && !text.ends_with(':') =>
             {
@@ -173,6 +178,18 @@ fn is_login(key: &str, text: &str) -> bool {
             "auth.file" | "auth.user" | "auth.username" | "auth.password"
         ),
     }
+}
+
+fn yaml(text: &str) -> Result<Value, String> {
+    if text.len() > LIMITS.bytes || text.matches(['[', '{']).count() > BRACKETS_MAX {
+        return Err(format!(
+            "the document has more than {} bytes or {BRACKETS_MAX} opening brackets",
+            LIMITS.bytes
+        ));
+    }
+    let measured = LIMITS.measure(yaml_serde::Deserializer::from_str(text));
+    measured.map_err(|error| error.to_string())?;
+    yaml_serde::from_str(text).map_err(|error| error.to_string())
 }
 
 fn scalar(value: &Value) -> String {

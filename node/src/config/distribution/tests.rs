@@ -129,6 +129,26 @@ fn secrets_are_converted_but_never_shown() {
     );
 }
 
+#[test]
+fn aliases_nesting_and_long_keys_are_bounded() {
+    let aliases = format!(
+        "a: &x !t {}\nb:\n{}",
+        "x".repeat(100_000),
+        "- *x\n".repeat(5000)
+    );
+    for (yaml, message) in [
+        (aliases, "larger than"),
+        (format!("a: {}", "[".repeat(500_000)), "brackets"),
+        (format!("a:\n {}x", "- ".repeat(100)), "nested"),
+        (format!("{}: [1]", "k".repeat(1000)), "key"),
+    ] {
+        let error = load(Some(&yaml), &[]).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+    let nested = format!("{{{}=", ["a"; 78].join(".")).repeat(78) + "1" + &"}".repeat(78);
+    assert!(load(None, &[("ARGOSY__NODE__ID", &nested)]).is_err());
+}
+
 proptest::proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(21), ..Config::default() })]
 

@@ -101,6 +101,10 @@ impl Web {
         };
         call.identify(&head.parts, is_ui, needs_quorum).await?;
         head.session = call.who.session().cloned();
+        // Without a login, only the login form and those who may push reach a parser.
+        if needs_quorum && body.is_some() && !call.who.is_known() {
+            call.who.require_somewhere(access::Role::Push)?;
+        }
         let turn = tokio::time::timeout_at(head.caller.deadline.into(), pool.acquire()).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
         let mut request =

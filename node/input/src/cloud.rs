@@ -1,0 +1,112 @@
+//! Settings for `object_store`, which panics at its first request if one of them does not fit a header or a URL.
+
+use std::str::FromStr;
+
+use url::Url;
+
+/// A setting that cannot be used. The value is left out: it may be a secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the setting {name} {problem}")]
+pub struct SettingError {
+    name: String,
+    problem: &'static str,
+}
+
+/// The process's variables for the provider of a URL scheme, by the names of their settings.
+pub fn variables(scheme: &str) -> Vec<(String, String)> {
+    let (prefix, other) = match scheme {
+        "gs" => ("GOOGLE_", "SERVICE_ACCOUNT"),
+        "az" => ("AZURE_", "IDENTITY_ENDPOINT"),
+        _ => ("AWS_", ""),
+    };
+    let mut found: Vec<_> = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .filter(|(name, _)| name.starts_with(prefix) || name == other)
+        .map(|(name, value)| (name.to_ascii_lowercase(), value))
+        .collect();
+    // A later one wins: GOOGLE_SERVICE_ACCOUNT over SERVICE_ACCOUNT, and IDENTITY_ENDPOINT over AZURE_MSI_ENDPOINT.
+    found.sort_by_key(|(name, _)| (name != "service_account", name.clone()));
+    found
+}
+
+/// The last value of each known key, trimmed, since secrets that come from files often end in a newline.
+pub fn settings<K: FromStr + AsRef<str>>(
+    given: impl IntoIterator<Item = (String, String)>,
+) -> Result<Vec<(K, String)>, SettingError> {
+    let mut settings: Vec<(K, String)> = Vec::new();
+    for (name, value) in given {
+        if let Some(key) = name.parse::<K>().ok().filter(|_| !value.trim().is_empty()) {
+            settings.retain(|(earlier, _)| earlier.as_ref() != key.as_ref());
+            settings.push((key, value.trim().to_owned()));
+        }
+    }
+    for (key, value) in &settings {
+        if let Some(problem) = problem(key.as_ref(), value) {
+            let name = key.as_ref().to_owned();
+            return Err(SettingError { name, problem });
+        }
+    }
+    Ok(settings)
+}
+
+fn problem(key: &str, value: &str) -> Option<&'static str> {
+    let has = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
+    let consists_of = |punctuation: &str| {
+        value
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+    };
+    if has(&["_region", "account_name"]) {
+        (!consists_of("-_.")).then_some("may only have letters, digits and -_.")
+    } else if has(&["_endpoint", "base_url"]) && !has(&["_use_"]) {
+        let is_url = Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+        (!is_url || !value.contains("://") || !consists_of("-_.~:/[]%@+=?&"))
+            .then_some("must be an http or https URL")
+    } else if has(&["service_account_key", "certificate"]) {
+        None
+    } else {
+        value
+            .contains(char::is_control)
+            .then_some("must be one line")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(given: &[(&str, &str)]) -> Result<Vec<(String, String)>, SettingError> {
+        settings(
+            given
+                .iter()
+                .map(|(key, value)| ((*key).into(), (*value).into())),
+        )
+    }
+
+    #[test]
+    fn values_are_trimmed_and_the_last_one_counts() {
+        let given = [
+            ("aws_region", "no good"),
+            ("aws_region", "eu-1\r\n"),
+            ("aws_token", "\n"),
+        ];
+        assert_eq!(read(&given), Ok(vec![("aws_region".into(), "eu-1".into())]));
+    }
+
+    #[test]
+    fn what_fits_no_header_or_url_is_refused_by_name() {
+        for (key, value) in [
+            ("aws_access_key_id", "two\nlines"),
+            ("aws_default_region", "eu 1"),
+            ("aws_endpoint", "minio:9000"),
+            ("aws_endpoint", "http://minio:99999"),
+            ("google_base_url", "http://a/b c"),
+        ] {
+            let message = read(&[(key, value)]).unwrap_err().to_string();
+            assert!(
+                message.contains(key) && !message.contains(value),
+                "{message}"
+            );
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Guards for text from outside: limits before it is parsed, and escapes before it is printed.
+//!
+//! A release build aborts on a panic or a stack overflow, so these checks run before the library that would fail.
+//!
+//! This crate must not know tasks, clocks or anything about clusters.
+
+pub mod cloud;
+mod limits;
+mod measure;
+mod print;
+mod toml;
+
+pub use limits::{InputError, Limits};
+pub use print::{printable, printable_lines, without_password};
