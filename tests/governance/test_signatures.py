@@ -1,4 +1,4 @@
-"""Signature rules. Real cosign runs in --full; notation cannot be installed, so its envelopes are made here."""
+"""Signature rules. Real cosign runs in --full; the envelopes of the gate are made here."""
 
 import base64
 import datetime
@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from harness import artifacts, pki
 from harness.cluster import Cluster
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
+from harness.images import tar_of
 from harness.logins import PASSWORD, add_user, caller
 from harness.probes import admin, leader_of
 from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_MANIFEST, descriptor, encode, expect
@@ -76,7 +77,7 @@ def test_only_a_trusted_signature_of_this_very_image_counts(cluster, name, tmp_p
 
     Path("release.toml").write_text(f'name = "{name}"\n[[tag]]\nsource = "{name}:v1"\ntarget = "{name}-open:v1"')
     assert "not signed" in refused(node, "release", "apply", "release.toml")
-    layers = [("application/octet-stream", b"a file system")]
+    layers = [("application/octet-stream", tar_of({"app": b"a file system"}))]
     disguised = artifacts.push(registry, name, None, (OCI_CONFIG, {}), layers, subject=image)
     assert statuses(disguised["digest"]) == {403}
 

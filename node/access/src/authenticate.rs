@@ -99,7 +99,7 @@ impl Weighed for CachedPermissions {
             .permissions
             .rules()
             .map(|rule| 384 + 2 * rule.repositories.as_str().len());
-        512 + 160 * self.groups.len() + rules.sum::<usize>()
+        512 + 160 * (self.groups.len() + self.permissions.subjects.len()) + rules.sum::<usize>()
     }
 }
 

@@ -126,6 +126,8 @@ impl Rule {
 pub struct Permissions {
     by_prefix: HashMap<String, Vec<Rule>>,
     prefix_lengths: BTreeSet<usize>,
+    /// The caller, and all that they belong to.
+    pub(crate) subjects: BTreeSet<Subject>,
 }
 
 impl Permissions {
@@ -145,7 +147,7 @@ impl Permissions {
             .flat_map(|stored| Name::group(&stored.body.group));
         subjects.extend(groups.chain(more_groups.to_vec()).map(Subject::Group));
         let mut permissions = Permissions::default();
-        for subject in subjects {
+        for subject in &subjects {
             for stored in resource::list::<Grants>(view, &subject.prefix(), None, usize::MAX)? {
                 // A role of a later version allows nothing here.
                 if let Ok(rule) = Rule::of(&stored.body) {
@@ -153,7 +155,10 @@ impl Permissions {
                 }
             }
         }
-        Ok(permissions)
+        Ok(Permissions {
+            subjects,
+            ..permissions
+        })
     }
 
     pub(crate) fn add(&mut self, rule: Rule) {

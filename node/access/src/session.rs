@@ -62,6 +62,16 @@ impl Session {
         self.principal() == Subject::Anonymous.to_string()
     }
 
+    /// Whether the caller is this principal, or belongs to this subject of grants.
+    pub fn is(&self, subject: &str) -> bool {
+        match &self.permissions {
+            Some(held) => {
+                Subject::parse(subject).is_ok_and(|subject| held.subjects.contains(&subject))
+            }
+            None => self.principal() == subject,
+        }
+    }
+
     /// The ID of a browser's session, for a logout.
     pub fn id(&self) -> Option<&str> {
         self.identity.session_id()

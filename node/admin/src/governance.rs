@@ -59,7 +59,11 @@ impl Governance {
             remotes::complete(view, &self.cache, &mut changes.command.puts)?;
             Ok(changes)
         });
-        let documents::Changes { command, listed } = planned.await?;
+        let documents::Changes {
+            command,
+            listed,
+            warnings,
+        } = planned.await?;
         if request.dry_run {
             return Ok(ApplyReply {
                 resources: listed,
@@ -69,6 +73,7 @@ impl Governance {
         let changed = listed.iter().filter(|one| one.action != "keep").count();
         let plan = Plan {
             last: (changed > 0).then_some(Command::ChangeResources(command)),
+            warnings,
             ..Plan::default()
         };
         let mut change = Change {

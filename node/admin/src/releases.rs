@@ -1,5 +1,7 @@
 //! Releases: many tags of many repositories move in one log entry, and move back in one.
 
+mod file;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,85 +19,15 @@ use proto::admin::{ApplyRequest, NamedRelease};
 use proto::resource::{Release, ReleasedTag};
 use runtime::Clock;
 
-use crate::documents::parse::Document;
+use self::file::Move;
+pub(crate) use self::file::parse;
 use crate::{AdminError, Governance, Principal, Result, deadline};
 
-const TAGS_MAX: usize = 500;
 const MANIFESTS_MAX: usize = 5000;
 /// Older ones are forgotten, and can no longer be rolled back.
 const RELEASES_MAX: usize = 1000;
 const LISTED: usize = 100;
 const ATTEMPTS: usize = 5;
-
-pub(crate) struct Move {
-    place: String,
-    source: (RepositoryName, Reference),
-    target: (RepositoryName, Tag),
-    /// What the target must point to now; the inner `None`: it must not exist.
-    expected: Option<Option<Digest>>,
-}
-
-fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Reference), Invalid> {
-    let parts = text.split_once('@').or_else(|| text.split_once(':'));
-    let parsed = parts.and_then(|(name, reference)| {
-        RepositoryName::parse(name)
-            .ok()
-            .zip(Reference::parse(reference).ok())
-    });
-    parsed.ok_or_else(|| {
-        Invalid(format!(
-            "{key}: expected REPOSITORY:TAG or REPOSITORY@DIGEST, without the registry's host"
-        ))
-    })
-}
-
-pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
-    let Document {
-        mut lists,
-        mut rest,
-    } = Document::parse(text)?;
-    let (name, entries) = (
-        Name::account(&rest.required("name")?)?.to_string(),
-        lists.remove("tag").unwrap_or_default(),
-    );
-    rest.finish()?;
-    if !lists.is_empty() || !(1..=TAGS_MAX).contains(&entries.len()) {
-        return Err(Invalid(format!(
-            "a release has a name and 1 to {TAGS_MAX} [[tag]] entries"
-        )));
-    }
-    let (mut moves, mut targets) = (Vec::new(), BTreeSet::new());
-    for entry in entries {
-        let place = entry.place.clone();
-        moves.push(entry.read(|fields| {
-            let (source, (repository, reference)) = (
-                image("source", &fields.required("source")?)?,
-                image("target", &fields.required("target")?)?,
-            );
-            let tag = reference
-                .tag()
-                .cloned()
-                .filter(|tag| targets.insert((repository.clone(), tag.clone())));
-            let tag = tag.ok_or_else(|| {
-                Invalid("target: expected a tag that no other entry has".to_owned())
-            })?;
-            let expected = match fields.text("expect")?.to_lowercase().as_str() {
-                "" => None,
-                "absent" => Some(None),
-                digest => Some(Some(Digest::parse(digest).map_err(|_| {
-                    Invalid("expect: expected a digest, or absent".to_owned())
-                })?)),
-            };
-            Ok(Move {
-                place,
-                source,
-                target: (repository, tag),
-                expected,
-            })
-        })?);
-    }
-    Ok((name, moves))
-}
 
 /// A [`Publish`] in the making.
 struct Draft<'a> {
@@ -103,6 +35,8 @@ struct Draft<'a> {
     view: &'a dyn MetadataView,
     publish: Publish,
     copied: BTreeSet<(RepositoryName, Digest)>,
+    /// Every manifest that leaves its repository, and how a pull would name it there.
+    promoted: Vec<(RepositoryName, Reference, Digest)>,
     tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
 }
 
@@ -121,6 +55,11 @@ impl Draft<'_> {
         let digest = digest.ok_or_else(|| {
             AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
         })?;
+        if from != to {
+            // Under the target's tag it is no attachment, whatever it was.
+            self.promoted
+                .push((from.clone(), Reference::Tag(tag.clone()), digest));
+        }
         self.copy(from, to, digest)?;
         let before = self.set(to, tag.clone(), Some(digest))?;
         let shown = before.map(|before| before.to_string());
@@ -207,6 +146,8 @@ impl Draft<'_> {
                         .then_some(prepared.put),
                 );
             } else if self.copied.insert((to.clone(), digest)) {
+                self.promoted
+                    .push((from.clone(), Reference::Digest(digest), digest));
                 pending.extend(
                     query::manifest_digests(view, from, Some(&digest))?
                         .into_iter()
@@ -263,17 +204,6 @@ impl Governance {
         for one in &moves {
             principal.require(&one.source.0, Role::Pull)?;
             self.may_release_to(principal, &one.target.0)?;
-            let (from, reference) = &one.source;
-            if *from != one.target.0
-                && let Some(verdict) =
-                    mirror::optional(Box::pin(self.policies.inspect(from, reference)).await)?
-                && !verdict.refusal.is_empty()
-            {
-                return Err(AdminError::Forbidden(format!(
-                    "{}: {}",
-                    one.place, verdict.refusal
-                )));
-            }
         }
         let released = self.publish(principal, &name, request.dry_run, |draft| {
             if resource::get::<Releases>(draft.view, &name)?.is_some() {
@@ -369,6 +299,21 @@ impl Governance {
             .collect())
     }
 
+    /// By digest, after planning: a source tag may move, and a refused image may be attached to an accepted one.
+    async fn check_pull_rules(
+        &self,
+        promoted: Vec<(RepositoryName, Reference, Digest)>,
+    ) -> Result<()> {
+        for (from, reference, digest) in promoted {
+            if let Some(refusal) = self.policies.refusal_of(&from, &reference, digest).await? {
+                return Err(AdminError::Forbidden(format!(
+                    "cannot promote {from}@{digest}: {refusal}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// `plan` returns the record and the revision that it must have. A concurrent change makes it plan again.
     async fn publish(
         &self,
@@ -384,37 +329,36 @@ impl Governance {
                     view,
                     publish: Publish::default(),
                     copied: BTreeSet::new(),
+                    promoted: Vec::new(),
                     tags: BTreeMap::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
                 let record =
                     resource::put_command::<Releases>(name, release.clone(), Some(revision))?;
+                let promoted = std::mem::take(&mut draft.promoted);
                 let publish = draft.finish(record);
                 let trial = dry_run
-                    .then(|| metadata::apply::try_out(view, Command::Publish(publish.clone())))
-                    .transpose();
-                Ok((
-                    release,
-                    publish,
-                    trial.map_err(|error| AdminError::Internal(error.to_string()))?,
-                ))
+                    .then(|| metadata::apply::try_out(view, Command::Publish(publish.clone())));
+                let trial = trial
+                    .transpose()
+                    .map_err(|error| AdminError::Internal(error.to_string()))?;
+                Ok((release, (publish, promoted), trial))
             });
-            let ((release, publish, trial), log, subject) = (
+            let ((release, (publish, promoted), trial), log, subject) = (
                 planned.await?,
                 self.admin.log.clone(),
                 principal.name().to_owned(),
             );
+            self.check_pull_rules(promoted).await?;
             let response = match trial {
                 Some(response) => response,
                 None => {
-                    self.admin
-                        .tracked(async move {
-                            Ok(log
-                                .propose(Command::Publish(publish), &subject, deadline())
-                                .await?
-                                .response)
-                        })
-                        .await?
+                    let propose = async move {
+                        Ok(log
+                            .propose(Command::Publish(publish), &subject, deadline())
+                            .await?)
+                    };
+                    self.admin.tracked(propose).await?.response
                 }
             };
             match response {
@@ -422,10 +366,8 @@ impl Governance {
                     Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
                 ) => {}
                 Response::Rejected(Rejection::OutOfBounds) => {
-                    return Err(Invalid(
-                        "the release does not fit one log entry; split it".to_owned(),
-                    )
-                    .into());
+                    let message = "the release does not fit one log entry; split it";
+                    return Err(Invalid(message.to_owned()).into());
                 }
                 Response::Rejected(rejection) => return Err(rejection.into()),
                 _ => {

@@ -7,6 +7,8 @@
 use crate::command::{Command, Precondition};
 use crate::ids::NodeId;
 use crate::profile::NodeProfile;
+use crate::query;
+use crate::view::{MetadataView, ViewError};
 
 /// The level of the first programs, and of clusters that say nothing of one.
 pub const FIRST_LEVEL: u32 = 1;
@@ -19,6 +21,15 @@ pub const RESOURCES_LEVEL: u32 = 3;
 
 /// From this level on object storage can be a holder.
 pub const BUCKET_LEVEL: u32 = 3;
+
+/// From this level on every node enforces exemptions, removals of users and bound sign-on names, keeps the media type of
+/// protected manifests, and retains administrative events apart from those of pushes.
+pub const GUARDS_LEVEL: u32 = 4;
+
+/// Whether the cluster has activated `level`.
+pub fn is_active(view: &dyn MetadataView, level: u32) -> Result<bool, ViewError> {
+    Ok(query::cluster(view)?.is_some_and(|cluster| cluster.feature_level >= level))
+}
 
 impl Command {
     /// The level that has to be in force before it is proposed.
@@ -41,9 +52,12 @@ impl Command {
                 BUCKET_LEVEL
             }
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
+            Command::ChangeResources(change) => {
+                let levels = change.puts.iter().map(|put| put.feature_level);
+                levels.fold(RESOURCES_LEVEL, u32::max)
+            }
             Command::DeleteResource(_)
             | Command::RecordEvent(_)
-            | Command::ChangeResources(_)
             | Command::CountQuota(_)
             | Command::ExpireTags(_)
             | Command::StageBlob(_)

@@ -44,6 +44,11 @@ pub trait Kind {
     /// Progress that the cluster notes for itself: writing it makes no event and leaves [`revision`] as it is.
     const IS_BOOKKEEPING: bool = false;
 
+    /// The level that this body needs: a higher one if it sets a field that a released version would ignore.
+    fn feature_level(_body: &Self::Body) -> u32 {
+        Self::FEATURE_LEVEL
+    }
+
     /// Runs before a resource is proposed.
     fn validate(_name: &str, _body: &Self::Body) -> Result<(), Invalid> {
         Ok(())
@@ -107,9 +112,9 @@ pub fn put_command<K: Kind>(
         name: name.to_owned(),
         expected,
         body: body.encode_to_vec().into(),
+        feature_level: K::feature_level(&body),
         summary: K::summary(&K::redact(body)),
         in_backups: K::IN_BACKUPS,
-        feature_level: K::FEATURE_LEVEL,
         is_bookkeeping: K::IS_BOOKKEEPING,
     })
 }

@@ -192,6 +192,16 @@ impl World {
         }
     }
 
+    /// [`World::new`] with this feature level active.
+    pub(crate) fn at_level(level: u32) -> World {
+        let mut world = World::new();
+        (1..=3).for_each(|node| world.done(upgraded(node, level)));
+        world.done(Command::RaiseFeatureLevel(
+            crate::command::RaiseFeatureLevel { level },
+        ));
+        world
+    }
+
     /// Nodes 1 to 3, R = 3, W = 2.
     pub(crate) fn new() -> World {
         let mut world = World::empty();

@@ -80,6 +80,7 @@ pub(crate) struct Parsed {
     pub(crate) descriptor: Descriptor,
     /// See [`crate::Manifest::is_irregular`].
     pub(crate) is_irregular: bool,
+    pub(crate) has_data: bool,
 }
 
 impl<'de> Deserialize<'de> for Parsed {
@@ -111,7 +112,7 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Parsed, A::Error> {
         let (mut media_type, mut digest, mut size_bytes) = (None, None, None);
         let (mut urls, mut annotations, mut artifact_type, mut platform) = (None, None, None, None);
-        let mut fields = Fields::new(DESCRIPTOR_FIELDS);
+        let (mut fields, mut has_data) = (Fields::new(DESCRIPTOR_FIELDS), false);
         while let Some(name) = fields.next(&mut map)? {
             match name {
                 "mediaType" => media_type = map.next_value::<Option<String>>()?,
@@ -122,7 +123,11 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
                 "artifactType" => artifact_type = map.next_value::<Option<String>>()?,
                 "platform" => platform = map.next_value::<Option<Platform>>()?,
                 // Embedded content is a hint to clients; the registry never serves it in place of the blob.
-                _ => drop(map.next_value::<Option<String>>()?),
+                _ => {
+                    has_data = map
+                        .next_value::<Option<String>>()?
+                        .is_some_and(|data| !data.is_empty())
+                }
             }
         }
         let size_bytes = size_bytes.ok_or_else(|| A::Error::missing_field("size"))?;
@@ -153,6 +158,7 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
         Ok(Parsed {
             descriptor,
             is_irregular,
+            has_data,
         })
     }
 }

@@ -1,11 +1,12 @@
 //! Manifests: the one strict reading of a body that everything else in the registry relies on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 
 use crate::descriptor::{Descriptor, Parsed};
+use crate::digest::Digest;
 use crate::error::{EXCERPT_CHARS, ParseError, shorten};
 use crate::media_type::{
     DOCKER_MANIFEST, DOCKER_MANIFEST_LIST, MediaType, OCI_INDEX, OCI_MANIFEST,
@@ -33,6 +34,7 @@ pub struct Manifest {
     artifact_type: Option<MediaType>,
     annotations: BTreeMap<String, String>,
     is_irregular: bool,
+    embedded: BTreeSet<Digest>,
 }
 
 impl Manifest {
@@ -129,6 +131,11 @@ impl Manifest {
         self.is_irregular
     }
 
+    /// Whether a descriptor carries this content as `data`, so that a client need not request it.
+    pub fn embeds(&self, digest: &Digest) -> bool {
+        self.embedded.contains(digest)
+    }
+
     /// The annotations of the manifest itself.
     pub fn annotations(&self) -> &BTreeMap<String, String> {
         &self.annotations
@@ -197,6 +204,7 @@ struct Body {
     subject: Option<Descriptor>,
     annotations: BTreeMap<String, String>,
     is_irregular: bool,
+    embedded: BTreeSet<Digest>,
 }
 
 /// `layers` or `manifests`. Go writes an empty or unused list as `null`.
@@ -247,11 +255,14 @@ impl Body {
             artifact_type: artifact_type(self.artifact_type)?,
             annotations: self.annotations,
             is_irregular,
+            embedded: self.embedded,
         })
     }
 
     fn descriptor(&mut self, parsed: Parsed) -> Descriptor {
         self.is_irregular |= parsed.is_irregular;
+        self.embedded
+            .extend(parsed.has_data.then_some(parsed.descriptor.digest));
         parsed.descriptor
     }
 

@@ -2,40 +2,25 @@
 
 use std::sync::Arc;
 
+use metadata::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use metadata::ids::LogIndex;
-use metadata::policy;
 use metadata::resource::{self, Stored};
+use metadata::{policy, query};
 use mirror::cache::Target;
-use mirror::{Document, MirrorError, Result, Source as _};
-use oci::{Digest, Manifest, Reference, RepositoryName, media_type};
+use mirror::{MirrorError, Result, Source};
+use oci::{Digest, Manifest, MediaType, Reference, RepositoryName};
 use proto::admin::{ImageVerdict, SignatureCheck};
 use proto::resource::{ScanRule, SignatureRule};
 use quick_cache::sync::Cache;
 
 use crate::Policies;
+use crate::class::Class;
+use crate::platforms::LISTED_MAX;
 use crate::scan::{self, Scans};
 use crate::signature::{Signatures, Verified};
 
 const REMEMBERED: usize = 16_384;
-/// Docker also runs images whose config has one of the generic types.
-const RUNNABLE_CONFIGS: [&str; 6] = [
-    media_type::OCI_CONFIG,
-    media_type::DOCKER_CONFIG,
-    "application/octet-stream",
-    "application/json",
-    "text/html",
-    "application/vnd.docker.distribution.manifest.v1+prettyjws",
-];
-/// Layers that cosign and BuildKit store under an image config.
-const STATEMENTS: [&str; 7] = [
-    "application/vnd.dev.cosign.",
-    "application/vnd.dsse.",
-    "application/vnd.in-toto",
-    "application/vnd.cyclonedx",
-    "application/vnd.syft",
-    "application/spdx",
-    "text/spdx",
-];
+const PLATFORMS_SHOWN: usize = 32;
 
 /// A request for a manifest.
 pub struct Pull<'a> {
@@ -47,6 +32,61 @@ pub struct Pull<'a> {
     pub upstream: Option<&'a Target>,
 }
 
+/// Who makes a request, and how.
+#[derive(Clone, Copy)]
+pub struct Requester<'a> {
+    /// Whether they are, or belong to, a subject such as `group:signers`.
+    pub is: &'a (dyn Fn(&str) -> bool + Sync),
+    /// They may push, and their `User-Agent` is a signing tool's. Only a rule without exemptions believes it.
+    pub claims_to_sign: bool,
+    /// The tag or digest that they ask for.
+    pub reference: &'a Reference,
+}
+
+impl<'a> Requester<'a> {
+    /// One whom every rule binds.
+    pub fn anybody(reference: &'a Reference) -> Requester<'a> {
+        Requester {
+            is: &|_| false,
+            claims_to_sign: false,
+            reference,
+        }
+    }
+
+    fn is_bound_by(&self, exempt: &[String]) -> bool {
+        if exempt.is_empty() {
+            !self.claims_to_sign
+        } else {
+            !exempt.iter().any(|subject| (self.is)(subject))
+        }
+    }
+
+    /// Tools find attachments by digest, or under tags that are derived from one.
+    fn looks_for_attachment(&self) -> bool {
+        self.reference
+            .tag()
+            .is_none_or(|tag| policy::attachment(tag).is_some())
+    }
+}
+
+/// Older nodes would ignore exemptions, and go on believing the `User-Agent`.
+pub(crate) fn feature_level(exempt: &[String]) -> u32 {
+    if exempt.is_empty() {
+        RESOURCES_LEVEL
+    } else {
+        GUARDS_LEVEL
+    }
+}
+
+/// For the audit log.
+pub(crate) fn exempt_summary(exempt: &[String]) -> String {
+    if exempt.is_empty() {
+        String::new()
+    } else {
+        format!(", exempt {:.1000}", exempt.join(","))
+    }
+}
+
 /// The rules that cover one repository.
 pub(crate) struct Rules {
     revision: LogIndex,
@@ -54,51 +94,10 @@ pub(crate) struct Rules {
     pub(crate) signatures: Vec<Stored<SignatureRule>>,
 }
 
-/// What a manifest is to the rules.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Class {
-    Image,
-    /// A signature, attestation or report: nothing that can run, and needed to judge what can.
-    Attachment,
-    Other,
-}
-
-impl Class {
-    /// The pusher chooses the media types, so whatever a runtime would take is an image.
-    pub(crate) fn of(manifest: &Manifest) -> Class {
-        let mut layers = manifest
-            .layers()
-            .iter()
-            .map(|layer| layer.media_type.as_str());
-        let is_runnable = manifest.config().is_some_and(|config| {
-            RUNNABLE_CONFIGS.contains(
-                &config
-                    .media_type
-                    .as_str()
-                    .split(';')
-                    .next()
-                    .unwrap_or_default()
-                    .trim(),
-            )
-        });
-        let is_attached = if is_runnable || manifest.subject().is_none() {
-            layers.all(|name| STATEMENTS.iter().any(|prefix| name.starts_with(prefix)))
-        } else {
-            !layers.any(|name| name.contains("tar"))
-        };
-        if is_attached && !manifest.layers().is_empty() {
-            Class::Attachment
-        } else if is_runnable {
-            Class::Image
-        } else {
-            Class::Other
-        }
-    }
-}
-
 pub(crate) struct State {
     rules: Cache<RepositoryName, Arc<Rules>>,
-    classes: Cache<Digest, Class>,
+    /// With the stored media type, which the digest need not cover.
+    classes: Cache<(Digest, Option<MediaType>), Class>,
     pub(crate) verified: Cache<(RepositoryName, Digest, String, LogIndex), Verified>,
 }
 
@@ -134,55 +133,111 @@ impl Policies {
         })
     }
 
-    pub(crate) async fn document(&self, pull: &Pull<'_>) -> Result<Document> {
-        let reference = Reference::Digest(pull.digest);
-        match pull.upstream {
-            Some(target) => {
-                self.cache
-                    .view(target)
-                    .manifest(pull.repository, &reference)
-                    .await
-            }
-            None => self.local.manifest(pull.repository, &reference).await,
+    pub(crate) async fn manifest(&self, pull: &Pull<'_>) -> Result<Manifest> {
+        // The request has just waited for a fresh state, so what is stored needs no second barrier.
+        let stored = self.local.look(|view| {
+            let record = query::manifest(view, pull.repository, &pull.digest)?;
+            Ok(record.zip(query::manifest_body(view, pull.repository, &pull.digest)?))
+        })?;
+        if let Some((record, body)) = stored {
+            return Ok(Manifest::parse(Some(&record.media_type), &body)?);
         }
+        let view = pull.upstream.map(|target| self.cache.view(target));
+        let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+        source
+            .manifest(pull.repository, &Reference::Digest(pull.digest))
+            .await?
+            .parse()
     }
 
     pub(crate) async fn class(&self, pull: &Pull<'_>) -> Result<Class> {
-        let classify = async { Ok(Class::of(&self.document(pull).await?.parse()?)) };
+        let record = self
+            .local
+            .look(|view| query::manifest(view, pull.repository, &pull.digest))?;
+        let key = (pull.digest, record.map(|record| record.media_type));
+        let classify = async {
+            let view = pull.upstream.map(|target| self.cache.view(target));
+            let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+            Class::of(source, pull.repository, self.manifest(pull).await?).await
+        };
+        if key.1.is_none() {
+            return Box::pin(classify).await;
+        }
         self.gates
             .classes
-            .get_or_insert_async(&pull.digest, classify)
+            .get_or_insert_async(&key, Box::pin(classify))
+            .await
+    }
+
+    /// [`Policies::admit_for`] a requester whom every rule binds.
+    pub async fn admit(&self, pull: &Pull<'_>) -> Result<()> {
+        self.admit_for(pull, Requester::anybody(&Reference::Digest(pull.digest)))
             .await
     }
 
     /// Notes the pull, or fails with [`MirrorError::Denied`] and the reason.
-    pub async fn admit(&self, pull: &Pull<'_>) -> Result<()> {
-        if let Some(refusal) = Box::pin(self.refusal(pull, self.rules(pull.repository)?)).await? {
+    pub async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
+        if let Some(refusal) = Box::pin(self.refusal(pull, requester)).await? {
             return Err(MirrorError::Denied(refusal));
         }
         self.pulls.note(pull.repository, pull.digest);
         Ok(())
     }
 
-    async fn refusal(&self, pull: &Pull<'_>, rules: Arc<Rules>) -> Result<Option<String>> {
-        let required = || rules.signatures.iter().filter(|rule| rule.body.is_required);
-        if required().next().is_none() && rules.scans.iter().all(|rule| rule.body.block.is_none()) {
-            return Ok(None);
-        }
-        let class = self.class(pull).await?;
-        for rule in required().filter(|_| class != Class::Attachment) {
-            if self.verify(pull, rule).await?.is_none() {
+    /// Why a stored manifest may not be pulled by `reference`, if so.
+    pub async fn refusal_of(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        digest: Digest,
+    ) -> Result<Option<String>> {
+        let target = self.cache.cached_target(repository)?;
+        let pull = Pull {
+            repository,
+            digest,
+            upstream: target.as_ref(),
+        };
+        Box::pin(self.refusal(&pull, Requester::anybody(reference))).await
+    }
+
+    async fn refusal(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<Option<String>> {
+        let rules = self.rules(pull.repository)?;
+        for rule in &rules.signatures {
+            if !rule.body.is_required || !requester.is_bound_by(&rule.body.exempt) {
+                continue;
+            } else if requester.looks_for_attachment()
+                && self.class(pull).await? == Class::Attachment
+            {
+                return Ok(None);
+            } else if self.verify(pull, rule).await?.is_none() {
                 return Ok(Some(format!(
                     "the image is not signed by a key that the signature rule {} trusts",
                     rule.name
                 )));
             }
         }
-        if class != Class::Image {
+        let is_blocking = |rule: &&Stored<ScanRule>| {
+            rule.body.block.is_some() && requester.is_bound_by(&rule.body.exempt)
+        };
+        let blocking: Vec<_> = rules.scans.iter().filter(is_blocking).collect();
+        let Some(first) = blocking.first() else {
             return Ok(None);
+        };
+        let Some(platforms) = self.platforms(pull).await? else {
+            return Ok(Some(format!(
+                "the scan rule {} blocks the index: it lists more than {LISTED_MAX} manifests",
+                first.name
+            )));
+        };
+        for platform in &platforms {
+            let refusal = self
+                .local
+                .look(|view| scan::refusal(view, pull, platform, &blocking))?;
+            if refusal.is_some() {
+                return Ok(refusal);
+            }
         }
-        self.local
-            .look(|view| scan::refusal(view, pull.repository, &pull.digest, &rules.scans))
+        Ok(None)
     }
 
     /// What the rules know about an image, or about the platforms of an index.
@@ -201,13 +256,14 @@ impl Policies {
             digest,
             upstream: target.as_ref(),
         };
-        let (mut verdict, mut refusal) = (
-            ImageVerdict {
-                digest: digest.to_string(),
-                ..ImageVerdict::default()
-            },
-            self.refusal(&pull(digest), rules.clone()).await?,
-        );
+        let mut verdict = ImageVerdict {
+            digest: digest.to_string(),
+            refusal: self
+                .refusal_of(repository, reference, digest)
+                .await?
+                .unwrap_or_default(),
+            ..ImageVerdict::default()
+        };
         for rule in &rules.signatures {
             let verified = self.verify(&pull(digest), rule).await?;
             verdict.signatures.push(SignatureCheck {
@@ -222,18 +278,17 @@ impl Policies {
                     .unwrap_or_default(),
             });
         }
-        for image in self.images(repository, digest).await? {
+        for image in self
+            .images(repository, digest)
+            .await?
+            .iter()
+            .take(PLATFORMS_SHOWN)
+        {
             verdict.scans.push(
                 self.local
-                    .look(|view| scan::show(view, repository, &image))?,
+                    .look(|view| scan::show(view, repository, image))?,
             );
-            refusal = refusal.or(self
-                .local
-                .look(|view| scan::refusal(view, repository, &image, &rules.scans))?);
         }
-        Ok(ImageVerdict {
-            refusal: refusal.unwrap_or_default(),
-            ..verdict
-        })
+        Ok(verdict)
     }
 }

@@ -3,7 +3,9 @@
 //!
 //! This crate must not know HTTP servers, gRPC, Raft or who is logged in.
 
+mod class;
 mod gate;
+mod platforms;
 mod pulls;
 pub mod retention;
 pub mod scan;
@@ -19,7 +21,7 @@ use metadata::view::{MetadataView, ViewError};
 use mirror::{Local, Result};
 use runtime::Shutdown;
 
-pub use gate::Pull;
+pub use gate::{Pull, Requester};
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 

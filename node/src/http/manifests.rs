@@ -103,7 +103,8 @@ impl Front {
             .manifest(&head.caller, repository, reference)
             .await?;
         let (info, body) = found.value;
-        self.admit_pull(head, repository, info.digest, None).await?;
+        self.admit_pull(head, repository, (reference, info.digest), None)
+            .await?;
         let info = Seen {
             revision: found.revision,
             value: info,
@@ -121,7 +122,7 @@ impl Front {
             .registry
             .manifest_info(&head.caller, repository, reference)
             .await?;
-        self.admit_pull(head, repository, found.value.digest, None)
+        self.admit_pull(head, repository, (reference, found.value.digest), None)
             .await?;
         respond(head, &found, None)
     }

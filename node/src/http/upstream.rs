@@ -266,7 +266,7 @@ async fn manifest_through(
         value: (info, body),
     } = found.map_err(|error| refusal(error, ErrorCode::ManifestUnknown))?;
     front
-        .admit_pull(head, &target.local, info.digest, Some(target))
+        .admit_pull(head, &target.local, (reference, info.digest), Some(target))
         .await?;
     manifests::respond(
         head,

@@ -78,6 +78,14 @@ async fn save(client: &mut Client, format: Format, kind: &str, entry: Value) -> 
     Ok(())
 }
 
+/// A node of version 0.2.0 refuses the key even if it is empty.
+fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
+    if !exempt.is_empty() {
+        entry["exempt"] = exempt.into();
+    }
+    entry
+}
+
 async fn remove(client: &mut Client, format: Format, kind: &str, name: String) -> Outcome {
     let done = format!("removed the {kind} rule {name}");
     report(

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{Client, Outcome, image, list, remove, save};
+use super::{Client, Outcome, image, list, remove, save, with_exempt};
 use crate::client::{CommandError, request};
 use crate::commands::access::read_text;
 use crate::output::Format;
@@ -62,6 +62,9 @@ pub(crate) enum Signature {
         /// Refuse pulls of images that none of them has signed.
         #[arg(long)]
         require: bool,
+        /// Who may read refused images, such as robot:signer. Without it, any pusher may who claims to be cosign or notation.
+        #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
+        exempt: Vec<String>,
     },
     /// List the rules.
     List,
@@ -126,6 +129,7 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
             repositories,
             keys,
             require,
+            exempt,
         } => {
             let keys = keys
                 .iter()
@@ -136,7 +140,10 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 client,
                 format,
                 "signature",
-                json!({ "repositories": repositories, "keys": keys, "required": require }),
+                with_exempt(
+                    json!({ "repositories": repositories, "keys": keys, "required": require }),
+                    exempt,
+                ),
             )
             .await
         }
@@ -145,7 +152,7 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 client,
                 format,
                 "signature",
-                ["repositories", "keys", "required"],
+                ["repositories", "keys", "required", "exempt"],
             )
             .await
         }

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use proto::admin::{AffectedImage, FindVulnerabilityRequest, ImageVerdict, ShownFinding};
 use serde_json::json;
 
-use super::{Client, Outcome, image, list, remove, save};
+use super::{Client, Outcome, image, list, remove, save, with_exempt};
 use crate::client::{CommandError, request};
 use crate::output::{self, Format};
 
@@ -27,6 +27,9 @@ pub(crate) enum Command {
         /// A finding that does not block until a date, such as CVE-2026-1234=2027-03-01.
         #[arg(long, value_name = "ID=DATE", value_delimiter = ',')]
         allow: Vec<String>,
+        /// Who may read refused images, such as robot:signer. Without it, any pusher may who claims to be cosign or notation.
+        #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
+        exempt: Vec<String>,
     },
     /// List the rules.
     List,
@@ -59,11 +62,12 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             every,
             block,
             allow,
+            exempt,
         } => save(
             client,
             format,
             "scan",
-            json!({ "repositories": repositories, "every": every, "block": block, "allow": allow }),
+            with_exempt(json!({ "repositories": repositories, "every": every, "block": block, "allow": allow }), exempt),
         )
         .await,
         Command::List => {
@@ -71,7 +75,7 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 client,
                 format,
                 "scan",
-                ["repositories", "every", "block", "allow"],
+                ["repositories", "every", "block", "allow", "exempt"],
             )
             .await
         }

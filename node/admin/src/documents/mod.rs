@@ -50,6 +50,15 @@ trait Described: Kind {
 
     fn write(name: &str, body: &Self::Body) -> Value;
 
+    /// What whoever applies it should know; it follows "the KIND rule NAME".
+    fn warning(
+        _: &dyn MetadataView,
+        _name: &str,
+        _: &Self::Body,
+    ) -> std::result::Result<Option<String>, ViewError> {
+        Ok(None)
+    }
+
     fn status(
         _: &dyn MetadataView,
         _: &Stored<Self::Body>,
@@ -63,6 +72,7 @@ trait Described: Kind {
 pub(crate) struct Changes {
     pub(crate) command: ChangeResources,
     pub(crate) listed: Vec<AppliedResource>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// [`Described`] without its type.
@@ -163,14 +173,20 @@ fn plan<K: Described>(
         })
     };
     for entry in entries {
-        let (put, wanted): (PutResource, Value) = entry.read(|fields| {
+        let (put, wanted, warning) = entry.read(|fields| {
             let (name, body) = K::read(fields)?;
             if !named.insert(name.clone()) {
                 return Err(Invalid(format!("the {} {name} is listed twice", K::NAME)));
             }
-            let wanted = entry_of::<K>(&name, &body);
-            Ok((resource::put_command::<K>(&name, body, None)?, wanted))
+            let (wanted, warning) = (entry_of::<K>(&name, &body), K::warning(view, &name, &body));
+            Ok((
+                resource::put_command::<K>(&name, body, None)?,
+                wanted,
+                warning,
+            ))
         })?;
+        let warning = warning?.map(|text| format!("the {} rule {} {text}", K::NAME, put.name));
+        changes.warnings.extend(warning);
         let stored = resource::get::<K>(view, &put.name)?;
         if stored
             .as_ref()
@@ -204,10 +220,11 @@ fn plan<K: Described>(
             count += 1;
         }
     }
-    if count + named.len() > RESOURCES_MAX
-        && K::NAME != Grants::NAME
-        && K::NAME != Memberships::NAME
-    {
+    check_count::<K>(count + named.len())
+}
+
+fn check_count<K: Kind>(count: usize) -> Result<()> {
+    if count > RESOURCES_MAX && K::NAME != Grants::NAME && K::NAME != Memberships::NAME {
         return Err(AdminError::Precondition(format!(
             "a cluster has at most {RESOURCES_MAX} of the kind {}",
             K::NAME

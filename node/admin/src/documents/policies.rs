@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use ::policy::retention::Retentions;
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
+use access::Subject;
 use metadata::policy::{self, Immutables, QuotaUsages, Quotas};
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -114,6 +115,42 @@ fn allowed(text: &str) -> Option<AllowedFinding> {
     })
 }
 
+/// Subjects as in grants, or `external:NAME` for a client of the token server.
+fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
+    let read = |text: String| match Subject::parse(&text) {
+        _ if text.starts_with("external:") && !text.contains(char::is_control) => Ok(text),
+        Ok(Subject::Anonymous) => Err(Invalid(
+            "exempt: anonymous would exempt everybody".to_owned(),
+        )),
+        Ok(subject) => Ok(subject.to_string()),
+        Err(error) => Err(Invalid(format!("exempt: {error}"))),
+    };
+    fields.list("exempt")?.into_iter().map(read).collect()
+}
+
+fn exempt_warning(view: &dyn MetadataView, exempt: &[String]) -> Result<Option<String>, ViewError> {
+    let is_open = !resource::is_login_required(view)?;
+    if exempt.is_empty() {
+        let who = if is_open {
+            "anybody"
+        } else {
+            "whoever may push"
+        };
+        return Ok(Some(format!(
+            "has no exempt subjects, so {who} can read refused images by sending the User-Agent of cosign or notation; \
+             name your signers with --exempt"
+        )));
+    } else if is_open {
+        return Ok(Some("exempts nobody until authentication is on".to_owned()));
+    }
+    for subject in exempt.iter().flat_map(|text| Subject::parse(text)) {
+        if matches!(subject, Subject::Robot(_)) && subject.created(view)?.is_none() {
+            return Ok(Some(format!("exempts {subject}, which does not exist")));
+        }
+    }
+    Ok(None)
+}
+
 impl Described for Scans {
     fn read(fields: &mut Fields) -> Parsed<(String, ScanRule)> {
         let name = fields.repositories()?;
@@ -137,6 +174,7 @@ impl Described for Scans {
                         .to_owned(),
                 )
             })?,
+            exempt: exempt(fields)?,
         };
         Ok((name, rule))
     }
@@ -148,7 +186,16 @@ impl Described for Scans {
             );
             format!("{}={until}", one.id).replace("T00:00:00Z", "")
         });
-        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow) })
+        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "exempt": rule.exempt })
+    }
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        rule: &ScanRule,
+    ) -> Result<Option<String>, ViewError> {
+        rule.block
+            .map_or(Ok(None), |_| exempt_warning(view, &rule.exempt))
     }
 }
 
@@ -160,11 +207,24 @@ impl Described for Signatures {
             SignatureRule {
                 keys_pem: fields.required("keys")?.replace('\r', ""),
                 is_required: fields.flag("required")?.unwrap_or(false),
+                exempt: exempt(fields)?,
             },
         ))
     }
 
     fn write(name: &str, rule: &SignatureRule) -> Value {
-        json!({ "repositories": name, "keys": rule.keys_pem, "required": rule.is_required })
+        json!({ "repositories": name, "keys": rule.keys_pem, "required": rule.is_required, "exempt": rule.exempt })
+    }
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        rule: &SignatureRule,
+    ) -> Result<Option<String>, ViewError> {
+        if rule.is_required {
+            exempt_warning(view, &rule.exempt)
+        } else {
+            Ok(None)
+        }
     }
 }

@@ -28,16 +28,29 @@ pub(super) fn check_manifest(
     digest: Digest,
 ) -> Result<(), Refusal> {
     let rules = policy::matching::<Immutables>(scope.state, name)?;
-    let (mut pending, mut seen) = (
-        Vec::from_iter((!rules.is_empty()).then_some(digest)),
-        BTreeSet::new(),
-    );
+    if rules.is_empty() {
+        return Ok(());
+    }
+    each_tag_above(scope, name, repository, digest, |tag| {
+        policy::immutable_by(&rules, &tag).map_or(Ok(()), |rule| Err(refusal(&tag, rule)))
+    })
+}
+
+/// Checks the tags of a manifest and of the indexes that need it.
+pub(super) fn each_tag_above(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    repository: RepositoryId,
+    digest: Digest,
+    check: impl Fn(Tag) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let (mut pending, mut seen) = (vec![digest], BTreeSet::new());
     while let Some(digest) = pending.pop() {
         if !seen.insert(digest) {
             continue;
         }
         for tag in manifest::tags_of(scope, repository, &digest)? {
-            policy::immutable_by(&rules, &tag).map_or(Ok(()), |rule| Err(refusal(&tag, rule)))?;
+            check(tag)?;
         }
         pending.extend(query::referencing(scope.state, name, &digest, usize::MAX)?);
     }

@@ -6,6 +6,7 @@ use oci::{Digest, Tag};
 
 use super::{ApplyError, Refusal, Scope, immutable, index, quota, restore, review, rules, tag};
 use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifest};
+use crate::feature_level::{self, GUARDS_LEVEL};
 use crate::ids::RepositoryId;
 use crate::key::{self, Reader, Table};
 use crate::placement::{Tally, Topology};
@@ -22,6 +23,13 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Re
     let known = scope.repository(&command.repository)?;
     check_references(scope, known, command, &topology)?;
     let tags = check_tags(scope, known, command)?;
+    let old = known.map(|known| load_stored(scope, known, &command.digest));
+    let old = old.transpose()?.flatten();
+    if let Some((repository, old)) = known.zip(old.as_ref())
+        && old.record.media_type != command.media_type
+    {
+        check_new_media_type(scope, repository, command)?;
+    }
     let blobs = command.facts.blobs.iter();
     quota::check(
         scope,
@@ -34,7 +42,7 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Re
         None => scope.repository_or_new(&command.repository)?,
     };
     rules::count_blobs_of(scope, repository, command, &topology.rules)?;
-    store(scope, repository, command)?;
+    store(scope, repository, command, old)?;
     for (tag, before) in tags {
         index::put_tag(scope, repository, tag, before, Some(command.digest))?;
     }
@@ -147,6 +155,28 @@ fn check_tags<'c>(
     Ok(tags)
 }
 
+/// Another media type changes what the manifest's tags serve, and those of its indexes, so it counts as moving them.
+fn check_new_media_type(
+    scope: &Scope<'_, '_>,
+    repository: RepositoryId,
+    command: &PutManifest,
+) -> Result<(), Refusal> {
+    if !feature_level::is_active(scope.state, GUARDS_LEVEL)? {
+        return Ok(());
+    }
+    immutable::check_manifest(scope, &command.repository, repository, command.digest)?;
+    if !matches!(command.precondition, Precondition::CreateOnly(_)) {
+        return Ok(());
+    }
+    immutable::each_tag_above(
+        scope,
+        &command.repository,
+        repository,
+        command.digest,
+        |tag| Err(Rejection::OverwriteDenied(tag).into()),
+    )
+}
+
 /// Everything stored of a manifest but its body and tags.
 #[derive(PartialEq)]
 pub(super) struct Stored {
@@ -213,10 +243,11 @@ fn store(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
     command: &PutManifest,
+    old: Option<Stored>,
 ) -> Result<(), ApplyError> {
     let digest = &command.digest;
     let mut stored = describe(scope, command);
-    if let Some(old) = load_stored(scope, repository, digest)? {
+    if let Some(old) = old {
         stored.record.pushed_at = old.record.pushed_at;
         stored.record.unneeded_since = old.record.unneeded_since;
         stored.record.lost_subject = old.record.lost_subject;

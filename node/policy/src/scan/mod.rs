@@ -11,20 +11,19 @@ use metadata::policy::{ScanResults, image_name, parse_image_name};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
-use mirror::{MirrorError, Result, Source as _, optional};
+use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
 use proto::resource::{Finding, ScanRequest, ScanResult, ScanRule, Severity};
 use runtime::Clock;
 
-use crate::gate::Class;
-use crate::{Policies, Pull};
+use crate::platforms::Platform;
+use crate::{Policies, Pull, gate};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
 /// The names of [`Severity`], by its number.
 pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
-const PLATFORMS_MAX: usize = 32;
 const RESULTS_AT_ONCE: usize = 64;
 const AFFECTED_PAGE: usize = 500;
 
@@ -33,7 +32,11 @@ metadata::plain_kind! {
     pub Scans(ScanRule) = "scan",
     fn summary(rule: &ScanRule) -> String {
         let allowed: Vec<&str> = rule.allowed.iter().map(|one| one.id.as_str()).collect();
-        format!("block {}, allow {:.1000}", rule.block.map_or("nothing", severity_name), allowed.join(","))
+        let exempt = gate::exempt_summary(&rule.exempt);
+        format!("block {}, allow {:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
+    }
+    fn feature_level(rule: &ScanRule) -> u32 {
+        gate::feature_level(&rule.exempt)
     }
 }
 metadata::plain_kind! {
@@ -93,59 +96,61 @@ fn result(
 
 pub(crate) fn refusal(
     view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-    rules: &[Stored<ScanRule>],
+    pull: &Pull<'_>,
+    platform: &Platform,
+    rules: &[&Stored<ScanRule>],
 ) -> Read<Option<String>> {
-    let mut blocking = rules
-        .iter()
-        .filter_map(|rule| Some((rule, rule.body.block?)))
-        .peekable();
-    if blocking.peek().is_none() {
+    let result = result(view, pull.repository, &platform.digest)?.unwrap_or_default();
+    if result.scanned_unix_ms == 0 && !platform.needs_scan {
         return Ok(None);
     }
-    let (result, now_ms) = (
-        result(view, name, digest)?.unwrap_or_default(),
-        Clock::system().unix_ms(),
-    );
-    Ok(blocking.find_map(|(rule, least)| {
-        let is_allowed = |finding: &&Finding| {
-            rule.body
-                .allowed
-                .iter()
-                .any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
-        };
-        let reason = match result
-            .findings
-            .iter()
-            .take_while(|finding| finding.severity >= least)
-            .find(|finding| !is_allowed(finding))
-        {
-            Some(finding) => format!(
-                "it has {} ({}) in {}",
-                finding.id,
-                severity_name(finding.severity),
-                finding.package
-            ),
-            None if result.omitted.is_some_and(|severity| severity >= least) => {
-                "it has too many findings".to_owned()
-            }
-            // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
-            None if !result.error.is_empty()
-                && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
-                    .contains(&rule.body.interval_ms) =>
-            {
-                "its scan failed".to_owned()
-            }
-            None if result.scanned_unix_ms > 0 => return None,
-            None if result.error.is_empty() => "it has not been scanned yet".to_owned(),
-            None => "its scan failed".to_owned(),
+    let now_ms = Clock::system().unix_ms();
+    Ok(rules.iter().find_map(|rule| {
+        let reason = objection(&rule.body, &result, now_ms)?;
+        let what = if platform.digest == pull.digest {
+            "the image".to_owned()
+        } else {
+            format!("the platform {} of the index", platform.digest)
         };
         Some(format!(
-            "the scan rule {} blocks the image: {reason}",
+            "the scan rule {} blocks {what}: {reason}",
             rule.name
         ))
     }))
+}
+
+fn objection(rule: &ScanRule, result: &ScanResult, now_ms: u64) -> Option<String> {
+    let least = rule.block?;
+    let is_allowed = |finding: &&Finding| {
+        rule.allowed
+            .iter()
+            .any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
+    };
+    let mut severe = result
+        .findings
+        .iter()
+        .take_while(|finding| finding.severity >= least);
+    Some(match severe.find(|finding| !is_allowed(finding)) {
+        Some(finding) => format!(
+            "it has {} ({}) in {}",
+            finding.id,
+            severity_name(finding.severity),
+            finding.package
+        ),
+        None if result.omitted.is_some_and(|severity| severity >= least) => {
+            "it has too many findings".to_owned()
+        }
+        // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
+        None if !result.error.is_empty()
+            && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
+                .contains(&rule.interval_ms) =>
+        {
+            "its scan failed".to_owned()
+        }
+        None if result.scanned_unix_ms > 0 => return None,
+        None if result.error.is_empty() => "it has not been scanned yet".to_owned(),
+        None => "its scan failed".to_owned(),
+    })
 }
 
 fn shown(finding: Finding) -> ShownFinding {
@@ -256,34 +261,6 @@ pub fn affected(
 }
 
 impl Policies {
-    /// The manifest if it is an image, or the images that it lists.
-    pub(crate) async fn images(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-    ) -> Result<Vec<Digest>> {
-        let children = self
-            .local
-            .look(|view| query::references(view, repository, &digest))?
-            .unwrap_or_default()
-            .manifests;
-        let mut images = Vec::new();
-        for digest in children.into_iter().take(PLATFORMS_MAX).chain([digest]) {
-            if optional(
-                self.class(&Pull {
-                    repository,
-                    digest,
-                    upstream: None,
-                })
-                .await,
-            )? == Some(Class::Image)
-            {
-                images.push(digest);
-            }
-        }
-        Ok(images)
-    }
-
     /// Has the leader scan an image, or the platforms of an index, whether or not a rule covers it.
     pub async fn request_scan(
         &self,

@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::trivy::{Reports, ScanError, Trivy};
 use super::{Requests, Scans};
-use crate::gate::Class;
+use crate::class::Class;
 use crate::{Policies, Pull};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -202,14 +202,16 @@ impl Policies {
             .local
             .look(|view| resource::get::<ScanResults>(view, &image_name(repository, &digest)))?;
         let Some(result) = result.map(|stored| stored.body) else {
-            return Ok(optional(
-                self.class(&Pull {
-                    repository,
-                    digest,
-                    upstream: None,
-                })
-                .await,
-            )? == Some(Class::Image));
+            let pull = Pull {
+                repository,
+                digest,
+                upstream: None,
+            };
+            // One unreadable blob must not hold up the walk; the next one tries again.
+            let class = optional(self.class(&pull).await).inspect_err(|error| {
+                tracing::warn!(%repository, %digest, %error, "failed to classify a manifest");
+            });
+            return Ok(class == Ok(Some(Class::Image)));
         };
         let (rules, age_ms) = (
             self.rules(repository)?,

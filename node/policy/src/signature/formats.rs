@@ -18,7 +18,7 @@ const ENVELOPE: Limits = Limits {
 const COSIGN_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 const IN_TOTO: &str = "application/vnd.in-toto+json";
 /// Any other predicate is an attestation, which says nothing about whether the image may run.
-const COSIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
+pub(super) const COSIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const NOTARY_PAYLOAD: &str = "application/vnd.cncf.notary.payload.v1+json";
 const NOTARY_EXPIRY: &str = "io.cncf.notary.expiry";
 const NOTARY_SCHEME: &str = "io.cncf.notary.signingScheme";

@@ -1,26 +1,23 @@
 //! Verifies cosign and notation signatures against the keys of a rule, without any network service.
 
+mod candidates;
 mod formats;
 
-use bytes::{Bytes, BytesMut};
-use futures::TryStreamExt as _;
 use metadata::query;
 use metadata::resource::{Invalid, Stored};
 use mirror::{MirrorError, Result, Source, optional};
-use oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use oci::{Digest, Tag};
 use proto::resource::SignatureRule;
 use trust::verify::TrustedKeys;
 
-use crate::{Policies, Pull};
+use crate::{Policies, Pull, class, gate};
 
 pub use formats::check_any;
 
-/// Bounds the work that one pull can cause.
-const CANDIDATES_MAX: usize = 1000;
-const UPSTREAM_CANDIDATES_MAX: usize = 64;
-const ENVELOPES_MAX: usize = 64;
-const INDEXES_MAX: usize = 16;
-const ENVELOPE_MAX_BYTES: u64 = 256 << 10;
+/// Manifests and envelopes that one pull may read, here and at an upstream.
+const READS_MAX: usize = 1000;
+const UPSTREAM_READS_MAX: usize = 128;
+const ENVELOPE_MAX_BYTES: usize = 256 << 10;
 
 metadata::plain_kind! {
     /// Signature rules, by repository pattern.
@@ -30,7 +27,10 @@ metadata::plain_kind! {
     }
     fn summary(rule: &SignatureRule) -> String {
         let keys = Digest::of(oci::Algorithm::Sha256, rule.keys_pem.as_bytes());
-        format!("keys {keys}{}", if rule.is_required { ", required" } else { "" })
+        format!("keys {keys}{}{}", if rule.is_required { ", required" } else { "" }, gate::exempt_summary(&rule.exempt))
+    }
+    fn feature_level(rule: &SignatureRule) -> u32 {
+        gate::feature_level(&rule.exempt)
     }
 }
 
@@ -88,20 +88,15 @@ impl Policies {
             }
         }
         let keys = TrustedKeys::parse(&rule.body.keys_pem).map_err(MirrorError::Invalid)?;
-        let view = pull.upstream.map(|target| self.cache.view(target));
-        let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
-        let indexes = self
-            .local
-            .look(|view| query::referencing(view, pull.repository, &pull.digest, INDEXES_MAX))?;
-        for signed in [pull.digest].into_iter().chain(indexes) {
-            let Some(verified) = find(source, pull, signed, &keys).await? else {
+        let mut reads_left = pull.upstream.map_or(READS_MAX, |_| UPSTREAM_READS_MAX);
+        for signed in self.signable(pull)? {
+            let Some(verified) = self.find(pull, signed, &keys, &mut reads_left).await? else {
                 continue;
             };
             // A cached index may not be stored yet when its platform is pulled.
             let children: Vec<Digest> = self
-                .document(pull)
+                .manifest(pull)
                 .await?
-                .parse()?
                 .manifests()
                 .map(|child| child.digest)
                 .collect();
@@ -113,6 +108,59 @@ impl Policies {
         }
         Ok(None)
     }
+
+    async fn find(
+        &self,
+        pull: &Pull<'_>,
+        signed: Digest,
+        keys: &TrustedKeys,
+        reads_left: &mut usize,
+    ) -> Result<Option<Verified>> {
+        let view = pull.upstream.map(|target| self.cache.view(target));
+        let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+        let mut may_read = || {
+            reads_left
+                .checked_sub(1)
+                .map(|left| *reads_left = left)
+                .is_some()
+        };
+        for candidate in self.candidates(pull, signed, cosign_tag(&signed)?).await? {
+            if !may_read() {
+                break;
+            }
+            let Some(document) = optional(source.manifest(pull.repository, &candidate).await)?
+            else {
+                continue;
+            };
+            for layer in document.parse()?.layers() {
+                let is_small = layer.size_bytes <= ENVELOPE_MAX_BYTES as u64;
+                let Some((format, check)) = formats::of(layer).filter(|_| is_small && may_read())
+                else {
+                    continue;
+                };
+                let envelope = class::prefix(
+                    source,
+                    pull.repository,
+                    &layer.digest,
+                    ENVELOPE_MAX_BYTES + 1,
+                );
+                let envelope = optional(envelope.await)?
+                    .filter(|bytes| bytes.len() as u64 <= layer.size_bytes);
+                if let Some(until_unix_ms) =
+                    envelope.and_then(|envelope| check(layer, &envelope, &signed, keys))
+                {
+                    return Ok(Some(Verified {
+                        format,
+                        signature: document.digest,
+                        signed,
+                        is_tagged: candidate.tag().is_some(),
+                        until_unix_ms,
+                    }));
+                }
+            }
+        }
+        Ok(None)
+    }
 }
 
 fn cosign_tag(signed: &Digest) -> Result<Tag> {
@@ -121,67 +169,4 @@ fn cosign_tag(signed: &Digest) -> Result<Tag> {
         signed.algorithm(),
         signed.hex()
     ))?)
-}
-
-async fn find(
-    source: &dyn Source,
-    pull: &Pull<'_>,
-    signed: Digest,
-    keys: &TrustedKeys,
-) -> Result<Option<Verified>> {
-    let (name, tag) = (pull.repository, Reference::Tag(cosign_tag(&signed)?));
-    let limit = pull
-        .upstream
-        .map_or(CANDIDATES_MAX, |_| UPSTREAM_CANDIDATES_MAX);
-    let referrers = source
-        .referrers(name, &signed)
-        .await?
-        .into_iter()
-        .map(Reference::Digest);
-    let mut left = ENVELOPES_MAX;
-    for candidate in [tag].into_iter().chain(referrers).take(limit) {
-        let Some(document) = optional(source.manifest(name, &candidate).await)? else {
-            continue;
-        };
-        let manifest = document.parse()?;
-        for layer in manifest
-            .layers()
-            .iter()
-            .filter(|layer| layer.size_bytes <= ENVELOPE_MAX_BYTES)
-        {
-            let Some((format, check)) = formats::of(layer).filter(|_| left > 0) else {
-                continue;
-            };
-            left -= 1;
-            let envelope = optional(read(source, name, layer).await)?.flatten();
-            if let Some(until_unix_ms) =
-                envelope.and_then(|envelope| check(layer, &envelope, &signed, keys))
-            {
-                return Ok(Some(Verified {
-                    format,
-                    signature: document.digest,
-                    signed,
-                    is_tagged: candidate.tag().is_some(),
-                    until_unix_ms,
-                }));
-            }
-        }
-    }
-    Ok(None)
-}
-
-/// `None` if it is longer than its descriptor says.
-async fn read(
-    source: &dyn Source,
-    name: &RepositoryName,
-    layer: &Descriptor,
-) -> Result<Option<Bytes>> {
-    let (mut chunks, mut bytes) = (source.blob(name, &layer.digest).await?, BytesMut::new());
-    while let Some(chunk) = chunks.try_next().await? {
-        bytes.extend_from_slice(&chunk);
-        if bytes.len() as u64 > layer.size_bytes {
-            return Ok(None);
-        }
-    }
-    Ok(Some(bytes.freeze()))
 }

@@ -1,13 +1,13 @@
 use crate::backup::tests::carry_over;
-use crate::command::{Command, Precondition, PutManifest, RaiseFeatureLevel, RecordEvent};
+use crate::command::{Command, Precondition, PutManifest, RecordEvent};
 use crate::entry::Entry;
 use crate::event::{self, ChainFault, Event, EventRetention};
 use crate::ids::{LogIndex, Timestamp};
 use crate::resource::{self, ABSENT, Kind, LoginRequired, SINGLETON};
 use crate::response::{Rejection, Response};
-use crate::testing::{World, digest, manifest, tag, upgraded};
+use crate::testing::{World, digest, manifest, tag};
 use crate::view::MetadataView as _;
-use crate::{codec, key, query};
+use crate::{codec, key};
 
 struct Note<const KEPT: bool>;
 
@@ -30,12 +30,7 @@ fn note(name: &str, expected: Option<LogIndex>) -> Command {
 }
 
 fn world() -> World {
-    let mut world = World::new();
-    for node in query::nodes(&world.view).unwrap() {
-        world.done(upgraded(node.node.0, 3));
-    }
-    world.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 3 }));
-    world
+    World::at_level(3)
 }
 
 fn by(world: &mut World, subject: &str, command: Command) -> Response {
@@ -214,4 +209,41 @@ fn a_create_only_push_moves_no_tag() {
     let failed = Response::Rejected(Rejection::PreconditionFailed { current: None });
     assert_eq!(push("two", &["v2"], Precondition::Exists), failed);
     assert_eq!(world.tag_of("a", "v2"), None);
+}
+
+#[test]
+fn another_media_type_counts_as_moving_the_tags_from_level_4() {
+    let retyped = |precondition| {
+        Command::PutManifest(PutManifest {
+            media_type: oci::MediaType::parse(oci::media_type::DOCKER_MANIFEST).unwrap(),
+            precondition,
+            ..manifest("a", "chart", &[], &[])
+        })
+    };
+    let create_only = || retyped(Precondition::CreateOnly(Box::new(Precondition::None)));
+    let rule =
+        || resource::put::<crate::policy::Immutables>("a v*", Default::default(), None).unwrap();
+    let [mut old, mut new] = [3, 4].map(|level| {
+        let mut world = World::at_level(level);
+        world.push(manifest("a", "chart", &[], &["v1"]));
+        world
+    });
+    assert_eq!(
+        new.rejected(create_only()),
+        Rejection::OverwriteDenied(tag("v1"))
+    );
+    assert_eq!(
+        by(&mut new.clone(), "", retyped(Precondition::None)),
+        Response::ManifestPut
+    );
+    new.done(rule());
+    assert!(matches!(
+        new.rejected(retyped(Precondition::None)),
+        Rejection::Immutable { .. }
+    ));
+    new.push(manifest("a", "chart", &[], &["v1", "v2"]));
+
+    // A node of level 3 applies it, so all must.
+    old.done(rule());
+    assert_eq!(by(&mut old, "", create_only()), Response::ManifestPut);
 }

@@ -59,6 +59,7 @@ const TABS: [Tab; 5] = [
             ("every", "Again every", "24h"),
             ("block", "Block from", "high"),
             ("allow", "Allow until", "CVE-2026-1234=2027-03-01"),
+            ("exempt", "Exempt", "robot:signer"),
         ],
     },
     Tab {
@@ -68,6 +69,7 @@ const TABS: [Tab; 5] = [
         fields: &[
             ("keys", "Keys or certificates", "-----BEGIN PUBLIC KEY-----"),
             ("required", "Refuse unsigned images", ""),
+            ("exempt", "Exempt", "robot:signer"),
         ],
     },
 ];

@@ -1,0 +1,81 @@
+//! Reads a release file.
+
+use std::collections::BTreeSet;
+
+use access::Name;
+use metadata::resource::Invalid;
+use oci::{Digest, Reference, RepositoryName, Tag};
+
+use crate::documents::parse::Document;
+
+const TAGS_MAX: usize = 500;
+
+pub(crate) struct Move {
+    pub(super) place: String,
+    pub(super) source: (RepositoryName, Reference),
+    pub(super) target: (RepositoryName, Tag),
+    /// What the target must point to now; the inner `None`: it must not exist.
+    pub(super) expected: Option<Option<Digest>>,
+}
+
+fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Reference), Invalid> {
+    let parts = text.split_once('@').or_else(|| text.split_once(':'));
+    let parsed = parts.and_then(|(name, reference)| {
+        RepositoryName::parse(name)
+            .ok()
+            .zip(Reference::parse(reference).ok())
+    });
+    parsed.ok_or_else(|| {
+        Invalid(format!(
+            "{key}: expected REPOSITORY:TAG or REPOSITORY@DIGEST, without the registry's host"
+        ))
+    })
+}
+
+pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
+    let Document {
+        mut lists,
+        mut rest,
+    } = Document::parse(text)?;
+    let (name, entries) = (
+        Name::account(&rest.required("name")?)?.to_string(),
+        lists.remove("tag").unwrap_or_default(),
+    );
+    rest.finish()?;
+    if !lists.is_empty() || !(1..=TAGS_MAX).contains(&entries.len()) {
+        return Err(Invalid(format!(
+            "a release has a name and 1 to {TAGS_MAX} [[tag]] entries"
+        )));
+    }
+    let (mut moves, mut targets) = (Vec::new(), BTreeSet::new());
+    for entry in entries {
+        let place = entry.place.clone();
+        moves.push(entry.read(|fields| {
+            let (source, (repository, reference)) = (
+                image("source", &fields.required("source")?)?,
+                image("target", &fields.required("target")?)?,
+            );
+            let tag = reference
+                .tag()
+                .cloned()
+                .filter(|tag| targets.insert((repository.clone(), tag.clone())));
+            let tag = tag.ok_or_else(|| {
+                Invalid("target: expected a tag that no other entry has".to_owned())
+            })?;
+            let expected = match fields.text("expect")?.to_lowercase().as_str() {
+                "" => None,
+                "absent" => Some(None),
+                digest => Some(Some(Digest::parse(digest).map_err(|_| {
+                    Invalid("expect: expected a digest, or absent".to_owned())
+                })?)),
+            };
+            Ok(Move {
+                place,
+                source,
+                target: (repository, tag),
+                expected,
+            })
+        })?);
+    }
+    Ok((name, moves))
+}

@@ -1,0 +1,169 @@
+//! Classifies a manifest by its content. The pusher chooses the media types, so they can only make the rules stricter.
+
+mod sniff;
+#[cfg(test)]
+mod tests;
+
+use bytes::{Bytes, BytesMut};
+use futures::TryStreamExt as _;
+use mirror::{MirrorError, Result, Source};
+use oci::{Digest, Manifest, ManifestKind, RepositoryName, media_type};
+use tokio::sync::Semaphore;
+
+use self::sniff::Config;
+
+/// Containerd reads no larger one.
+const CONFIG_MAX_BYTES: usize = 4 << 20;
+const SMALL_CONFIG_BYTES: u64 = 64 << 10;
+const ATTACHED_LAYERS_MAX: usize = 1000;
+static LARGE_CONFIGS: Semaphore = Semaphore::const_new(4);
+
+/// Docker also runs images whose config has one of the generic types, or none.
+const RUNNABLE_CONFIGS: [&str; 5] = [
+    media_type::OCI_CONFIG,
+    "application/octet-stream",
+    "application/json",
+    "text/html",
+    "",
+];
+/// Layers that cosign and BuildKit attach without a subject.
+const STATEMENTS: [&str; 7] = [
+    "application/vnd.dev.cosign.",
+    "application/vnd.dsse.",
+    "application/vnd.in-toto",
+    "application/vnd.cyclonedx",
+    "application/vnd.syft",
+    "application/spdx",
+    "text/spdx",
+];
+
+/// What a manifest is to the rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// A runtime might run it. All rules apply.
+    Image,
+    /// Signature rules apply to it, and scan rules to what it lists.
+    Index,
+    /// Such as a Helm chart. Signature rules apply.
+    Artifact,
+    /// A signature, attestation or report, with no layer that can be unpacked. No rule applies.
+    Attachment,
+}
+
+impl Class {
+    pub(crate) async fn of(
+        source: &dyn Source,
+        name: &RepositoryName,
+        manifest: Manifest,
+    ) -> Result<Class> {
+        let Some(config) = manifest
+            .config()
+            .filter(|_| manifest.kind() == ManifestKind::Image)
+        else {
+            return Ok(Class::Index);
+        };
+        let (is_typed_as_image, attached) =
+            (is_typed_as_image(&manifest), attached_layers(&manifest));
+        if is_typed_as_image && attached.is_none() {
+            return Ok(Class::Image);
+        }
+        let (digest, is_large) = (config.digest, config.size_bytes > SMALL_CONFIG_BYTES);
+        drop(manifest);
+        let config = {
+            let _turn = if is_large {
+                LARGE_CONFIGS.acquire().await.ok()
+            } else {
+                None
+            };
+            Config::of(&content(source, name, &digest, CONFIG_MAX_BYTES).await?)
+        };
+        let is_image = is_typed_as_image || config != Config::Other;
+        let unattached = if is_image {
+            Class::Image
+        } else {
+            Class::Artifact
+        };
+        let Some(layers) = attached else {
+            return Ok(unattached);
+        };
+        // Runtimes reuse what they have unpacked under the config's diff IDs, without a look at the manifest's layers.
+        let names_only_its_layers = match config {
+            Config::Other => true,
+            Config::Image(diff_ids) => diff_ids.as_ref() == Some(&layers),
+        };
+        if is_image && (layers.is_empty() || !names_only_its_layers) {
+            return Ok(Class::Image);
+        }
+        for layer in &layers {
+            let start = content(source, name, layer, sniff::PREFIX_BYTES).await?;
+            if sniff::is_unpackable(&start) || (is_image && !sniff::is_text(&start)) {
+                return Ok(unattached);
+            }
+        }
+        Ok(Class::Attachment)
+    }
+}
+
+/// Podman does not check the config's type in a Docker manifest.
+fn is_typed_as_image(manifest: &Manifest) -> bool {
+    let config = manifest
+        .config()
+        .map_or("", |config| config.media_type.as_str());
+    let config = config
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_lowercase();
+    manifest.media_type().as_str() == media_type::DOCKER_MANIFEST
+        || RUNNABLE_CONFIGS.contains(&config.as_str())
+        || config.starts_with("application/vnd.docker.")
+}
+
+/// The layers of a manifest that claims to be an attachment.
+fn attached_layers(manifest: &Manifest) -> Option<Vec<Digest>> {
+    let layers = manifest.layers();
+    let types = || layers.iter().map(|layer| layer.media_type.as_str());
+    let is_statement = |name: &str| STATEMENTS.iter().any(|prefix| name.starts_with(prefix));
+    let claims = manifest.subject().is_some() || (!layers.is_empty() && types().all(is_statement));
+    // WebAssembly also runs from text, and a foreign layer cannot be inspected.
+    let is_opaque = types().any(|name| name.contains("wasm"))
+        || layers
+            .iter()
+            .any(|layer| layer.media_type.is_nondistributable());
+    (claims && !is_opaque && layers.len() <= ATTACHED_LAYERS_MAX)
+        .then(|| layers.iter().map(|layer| layer.digest).collect())
+}
+
+/// A blob that is lost must not pass for a manifest that does not exist.
+async fn content(
+    source: &dyn Source,
+    name: &RepositoryName,
+    digest: &Digest,
+    limit: usize,
+) -> Result<Bytes> {
+    prefix(source, name, digest, limit)
+        .await
+        .map_err(|error| match error {
+            MirrorError::NotFound(_) => {
+                MirrorError::Unavailable(format!("the pull rules cannot read the blob {digest}"))
+            }
+            error => error,
+        })
+}
+
+/// The first `limit` bytes of a blob.
+pub(crate) async fn prefix(
+    source: &dyn Source,
+    name: &RepositoryName,
+    digest: &Digest,
+    limit: usize,
+) -> Result<Bytes> {
+    let (mut chunks, mut bytes) = (source.blob(name, digest).await?, BytesMut::new());
+    while bytes.len() < limit
+        && let Some(chunk) = chunks.try_next().await?
+    {
+        bytes.extend_from_slice(&chunk[..chunk.len().min(limit - bytes.len())]);
+    }
+    Ok(bytes.freeze())
+}

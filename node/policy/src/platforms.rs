@@ -1,0 +1,83 @@
+//! The images that a pull leads to. A client that has them cached requests nothing but the index, so the index stands for them.
+
+use std::collections::BTreeSet;
+
+use metadata::query;
+use mirror::{Result, optional};
+use oci::{Digest, RepositoryName};
+
+use crate::class::Class;
+use crate::{Policies, Pull};
+
+/// Manifests in an index, nested ones included.
+pub(crate) const LISTED_MAX: usize = 1024;
+
+pub(crate) struct Platform {
+    pub(crate) digest: Digest,
+    pub(crate) is_stored: bool,
+    /// False where no scan may ever come: a sparse index lacks it, or a cache has only just fetched it.
+    pub(crate) needs_scan: bool,
+}
+
+impl Policies {
+    /// The manifest if it is an image, or else the images that it lists. `None` beyond [`LISTED_MAX`].
+    pub(crate) async fn platforms(&self, pull: &Pull<'_>) -> Result<Option<Vec<Platform>>> {
+        let (mut pending, mut seen, mut found) =
+            (vec![(pull.digest, true)], BTreeSet::new(), Vec::new());
+        // `is_delivered`: the client gets it with this pull, not by a request that is checked by itself.
+        while let Some((digest, is_delivered)) = pending.pop() {
+            let one = Pull { digest, ..*pull };
+            let record = self
+                .local
+                .look(|view| query::manifest(view, pull.repository, &digest))?;
+            let is_stored = record.is_some();
+            let class = if is_stored || is_delivered {
+                optional(self.class(&one).await)?
+            } else {
+                None
+            };
+            match class {
+                Some(Class::Artifact | Class::Attachment) => {}
+                Some(Class::Image) | None => found.push(Platform {
+                    digest,
+                    is_stored,
+                    needs_scan: is_delivered || (is_stored && pull.upstream.is_none()),
+                }),
+                Some(Class::Index) => {
+                    let index = self.manifest(&one).await?;
+                    let children = index.manifests().map(|child| {
+                        (
+                            child.digest,
+                            index.embeds(&child.digest) || !child.urls.is_empty(),
+                        )
+                    });
+                    pending.extend(children.filter(|child| seen.insert(*child)));
+                    if seen.len() > LISTED_MAX {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+        found.reverse();
+        Ok(Some(found))
+    }
+
+    /// Those of [`Policies::platforms`] that can be scanned.
+    pub(crate) async fn images(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<Vec<Digest>> {
+        let pull = Pull {
+            repository,
+            digest,
+            upstream: None,
+        };
+        let (platforms, mut seen) = (
+            self.platforms(&pull).await?.into_iter().flatten(),
+            BTreeSet::new(),
+        );
+        let stored = platforms.filter(|one| one.is_stored && seen.insert(one.digest));
+        Ok(stored.map(|one| one.digest).collect())
+    }
+}

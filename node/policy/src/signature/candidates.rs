@@ -1,0 +1,125 @@
+//! Where a signature may be, in an order that keeps other attachments from hiding it.
+
+use std::collections::BTreeMap;
+
+use metadata::query;
+use metadata::view::{MetadataView, ViewError};
+use mirror::Result;
+use oci::{Digest, MediaType, Reference, RepositoryName, Tag};
+
+use super::READS_MAX;
+use super::formats::COSIGN_PREDICATE;
+use crate::{Policies, Pull};
+
+const INDEXES_MAX: usize = 1024;
+/// Each costs two requests there.
+const UPSTREAM_INDEXES_MAX: usize = 16;
+const PAGE: usize = 256;
+const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
+const SIGNATURE_TYPES: [&str; 3] = [
+    "application/vnd.dev.sigstore.bundle",
+    "application/vnd.dev.cosign.artifact.sig.",
+    "application/vnd.cncf.notary.signature",
+];
+
+/// Lower is tried first; `None` for a declared attestation. A label only saves reading: it makes no signature valid.
+fn rank(artifact_type: Option<&MediaType>, annotations: &BTreeMap<String, String>) -> Option<u8> {
+    let (name, predicate) = (
+        artifact_type.map_or("", MediaType::as_str),
+        annotations.get(PREDICATE_ANNOTATION),
+    );
+    let is_typed = SIGNATURE_TYPES
+        .iter()
+        .any(|prefix| name.starts_with(prefix));
+    match predicate {
+        Some(predicate) => (predicate == COSIGN_PREDICATE).then_some(0),
+        None if is_typed && !name.starts_with(SIGNATURE_TYPES[0]) => Some(0),
+        None => Some(if is_typed { 1 } else { 2 }),
+    }
+}
+
+/// The oldest of a rank first, so that nothing pushed later displaces a signature.
+fn stored_referrers(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    subject: &Digest,
+) -> std::result::Result<Vec<Digest>, ViewError> {
+    let (mut best, mut after) = (Vec::new(), None);
+    loop {
+        let page = query::referrers(view, name, subject, None, after.as_ref(), PAGE)?;
+        for one in &page {
+            if let Some(rank) = rank(one.artifact_type.as_ref(), &one.annotations) {
+                let pushed_at =
+                    query::manifest(view, name, &one.digest)?.map(|record| record.pushed_at);
+                best.push((rank, pushed_at, one.digest));
+            }
+        }
+        best.sort();
+        best.truncate(READS_MAX);
+        after = page.get(PAGE - 1).map(|last| last.digest);
+        if after.is_none() {
+            return Ok(best.into_iter().map(|(.., digest)| digest).collect());
+        }
+    }
+}
+
+impl Policies {
+    /// The manifest, and then the indexes above it, nested ones included.
+    pub(super) fn signable(&self, pull: &Pull<'_>) -> Result<Vec<Digest>> {
+        let limit = pull.upstream.map_or(INDEXES_MAX, |_| UPSTREAM_INDEXES_MAX);
+        self.local.look(|view| {
+            let (mut found, mut next) = (vec![pull.digest], 0);
+            while let Some(child) = found.get(next).copied().filter(|_| found.len() <= limit) {
+                for parent in
+                    query::referencing(view, pull.repository, &child, limit + 1 - found.len())?
+                {
+                    let record = query::manifest(view, pull.repository, &parent)?;
+                    if record.is_some_and(|record| record.is_index) && !found.contains(&parent) {
+                        found.push(parent);
+                    }
+                }
+                next += 1;
+            }
+            Ok(found)
+        })
+    }
+
+    /// Cosign's `tag`, and then the referrers of `signed`.
+    pub(super) async fn candidates(
+        &self,
+        pull: &Pull<'_>,
+        signed: Digest,
+        tag: Tag,
+    ) -> Result<Vec<Reference>> {
+        let remote = match pull.upstream {
+            Some(target) => self.cache.referrers(target, &signed).await?,
+            None => None,
+        };
+        let referrers = if let Some(remote) = remote {
+            let ranked = remote.iter().filter_map(|one| {
+                Some((
+                    rank(one.artifact_type.as_ref(), &one.annotations)?,
+                    one.digest,
+                ))
+            });
+            let mut ranked = Vec::from_iter(ranked);
+            ranked.sort_by_key(|(rank, _)| *rank);
+            ranked.into_iter().map(|(_, digest)| digest).collect()
+        } else {
+            let name = pull.repository.clone();
+            self.local
+                .scan(move |view| stored_referrers(view, &name, &signed))
+                .await?
+        };
+        let may_be_tagged = pull.upstream.is_some()
+            || self
+                .local
+                .look(|view| query::tag(view, pull.repository, &tag))?
+                .is_some();
+        let tagged = may_be_tagged.then_some(Reference::Tag(tag));
+        Ok(tagged
+            .into_iter()
+            .chain(referrers.into_iter().map(Reference::Digest))
+            .collect())
+    }
+}
