@@ -175,7 +175,9 @@ def test_only_an_exemption_from_every_rule_opens_a_refused_image(key):
         admin(node, "auth", "enable")
 
         def seen(method, agent):
-            return [caller(one, node).manifest("app", "v1", method, {"User-Agent": agent}).status for one in users]
+            return [
+                caller(one, node).manifest("app", "v1", method, headers={"User-Agent": agent}).status for one in users
+            ]
 
         assert "--exempt" in attempt(node, "scan", "set", "app", "--block", "low").stderr
         assert (seen("HEAD", "docker/28"), seen("GET", "cosign/v3")) == ([403, 404, 404], [403, 200, 200])

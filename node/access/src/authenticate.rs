@@ -1,5 +1,6 @@
 //! From credentials to a session.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -245,7 +246,9 @@ impl Access {
             }
             Credentials::Certificate(name) if self.options.certificate_login => {
                 let name = Name::account(name).map_err(AccessError::bad)?;
-                Login::new(Subject::User(name), Proof::Certificate)
+                log::read(&*self.log, |view| {
+                    Login::external(view, &name, Proof::Certificate)
+                })?
             }
             Credentials::Certificate(_) | Credentials::None => {
                 Login::new(Subject::Anonymous, Proof::None)
@@ -256,8 +259,19 @@ impl Access {
 
     /// What the configuration allows a user of this node's htpasswd file everywhere.
     pub fn htpasswd_role(&self, name: &Name) -> Option<Role> {
-        let is_listed = self.sources().htpasswd.as_ref()?.users.contains_key(name);
-        self.options.htpasswd_role.filter(|_| is_listed)
+        self.options
+            .htpasswd_role
+            .filter(|_| self.htpasswd_users().contains(name))
+    }
+
+    /// The names in this node's htpasswd file.
+    pub fn htpasswd_users(&self) -> BTreeSet<Name> {
+        let sources = self.sources();
+        sources
+            .htpasswd
+            .iter()
+            .flat_map(|file| file.users.keys().cloned())
+            .collect()
     }
 
     pub(crate) fn sources(&self) -> Arc<Sources> {
@@ -342,6 +356,12 @@ impl Access {
             if login.expires_ms <= self.clock.unix_ms() {
                 return Err(AccessError::bad(format!(
                     "the token of {} has expired",
+                    login.subject
+                )));
+            }
+            if log::read(&*self.log, |view| login.is_locked(view))? {
+                return Err(AccessError::bad(format!(
+                    "{} was removed, and is locked out until `clusterctl user unlock`",
                     login.subject
                 )));
             }

@@ -96,25 +96,20 @@ impl Access {
         if is_counted {
             self.failed_logins.charge(client, &name)?;
         }
-        let subject = Subject::User(name.clone());
+        // Before the check, so that a removal during it counts.
+        let fresh = log::read(&*self.log, |view| Login::external(view, &name, Proof::Ldap))?;
         let (outcome, _permit) = match ldap {
             Some(ldap) => {
                 let groups = ldap.login(&name, password).await;
                 let groups = groups.and_then(|groups| self.groups_with_grants(&groups));
-                (
-                    groups.map(|groups| Login {
-                        groups,
-                        ..Login::new(subject, Proof::Ldap)
-                    }),
-                    permit,
-                )
+                (groups.map(|groups| Login { groups, ..fresh }), permit)
             }
             None => {
                 let (decoy, password) = (
                     file.and_then(|file| file.slowest.clone()),
                     password.to_owned(),
                 );
-                throttle::blocking(permit, move || verify(subject, &password, known, decoy)).await?
+                throttle::blocking(permit, move || verify(fresh, &password, known, decoy)).await?
             }
         };
         if matches!(outcome, Err(AccessError::BadCredentials(_))) {
@@ -134,15 +129,18 @@ impl Access {
 
 /// Blocks. `known` is the user's hash and where it is from.
 fn verify(
-    subject: Subject,
+    login: Login,
     password: &str,
     known: Option<(String, Proof)>,
     decoy: Option<String>,
 ) -> Result<Login, AccessError> {
     let (hash, proof) = known.unzip();
     match (password::verify(password, hash.or(decoy).as_deref()), proof) {
-        (true, Some(proof)) => Ok(Login::new(subject, proof)),
-        (false, Some(_)) => Err(AccessError::bad(format!("wrong password for {subject}"))),
+        (true, Some(proof)) => Ok(Login { proof, ..login }),
+        (false, Some(_)) => Err(AccessError::bad(format!(
+            "wrong password for {}",
+            login.subject
+        ))),
         // Without the name: it may be a password in the wrong field.
         (_, None) => Err(AccessError::bad("unknown user")),
     }

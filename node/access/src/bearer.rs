@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use metadata::ids::{LogIndex, LogTime};
-use metadata::{log, query, resource};
+use metadata::{log, query};
 use prost::Message as _;
 use proto::resource::TokenKeys;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,9 @@ struct Claims {
     groups: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     jti: Option<String>,
+    /// [`Login::removal`].
+    #[serde(default)]
+    removal: u64,
 }
 
 /// The result of the token endpoint.
@@ -97,6 +100,7 @@ impl Access {
         let claims = Claims {
             iss: issuer.to_owned(),
             jti: login.session_id.clone(),
+            removal: login.removal.0,
             aud: self.cluster_id()?,
             sub: login.subject.to_string(),
             iat: now,
@@ -125,8 +129,7 @@ impl Access {
         Ok(log::read(&*self.log, |view| {
             let mut kept = Vec::new();
             for group in groups {
-                let prefix = Subject::Group(group.clone()).prefix();
-                if !resource::list::<Grants>(view, &prefix, None, 1)?.is_empty() {
+                if !Grants::of(view, &Subject::Group(group.clone()))?.is_empty() {
                     kept.push(group.clone());
                 }
             }
@@ -164,6 +167,7 @@ impl Access {
                 .collect(),
             proof: claims.proof,
             session_id: claims.jti,
+            removal: LogIndex(claims.removal),
             expires_ms: claims.exp.saturating_mul(1000),
         };
         Ok((login, claims.access))

@@ -1,7 +1,9 @@
 //! The resource kinds of accounts and permissions.
 
 use bytes::Bytes;
-use metadata::resource::{Invalid, Kind};
+use metadata::feature_level::GUARDS_LEVEL;
+use metadata::resource::{self, Invalid, Kind, Stored};
+use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 
 use crate::policy::Rule;
@@ -23,6 +25,25 @@ pub struct Memberships;
 
 /// Browser sessions that were ended, by their ID, which starts with their expiry.
 pub struct Logouts;
+
+metadata::plain_kind! {
+    /// Removed users, by name. Its revision ends the logins from other sources that came before.
+    pub Removals(pb::UserRemoval) = "user-removal",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    const IN_BACKUPS: bool = false;
+}
+metadata::plain_kind! {
+    /// Removed users who may not log in by htpasswd, LDAP or certificate, by name.
+    pub Locks(pb::UserLock) = "user-lock", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+}
+metadata::plain_kind! {
+    /// The provider's account that owns a single sign-on name, by that name.
+    pub SsoIdentities(pb::SsoIdentity) = "sso-identity",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    fn summary(body: &pb::SsoIdentity) -> String {
+        format!("{} at {}", body.subject, body.issuer)
+    }
+}
 
 impl Kind for Logouts {
     type Body = pb::Logout;
@@ -94,12 +115,31 @@ impl Kind for Tokens {
     }
 }
 
+impl Grants {
+    /// Those that name exactly this subject.
+    pub fn of(
+        view: &dyn MetadataView,
+        subject: &Subject,
+    ) -> Result<Vec<Stored<pb::Grant>>, ViewError> {
+        let (mut grants, name) = (
+            resource::list::<Grants>(view, &subject.prefix(), None, usize::MAX)?,
+            subject.to_string(),
+        );
+        grants.retain(|grant| grant.body.subject == name);
+        Ok(grants)
+    }
+}
+
 impl Kind for Grants {
     type Body = pb::Grant;
     const NAME: &'static str = "grant";
 
     fn validate(name: &str, body: &pb::Grant) -> Result<(), Invalid> {
         is_named(name, &Rule::of(body)?.name())
+    }
+
+    fn feature_level(body: &pb::Grant) -> u32 {
+        Subject::feature_level(&body.subject)
     }
 
     fn redact(body: pb::Grant) -> pb::Grant {
@@ -121,6 +161,10 @@ impl Kind for Memberships {
     fn validate(name: &str, body: &pb::Membership) -> Result<(), Invalid> {
         let (member, group) = (Subject::account(&body.member)?, Name::group(&body.group)?);
         is_named(name, &Memberships::name(&member, &group))
+    }
+
+    fn feature_level(body: &pb::Membership) -> u32 {
+        Subject::feature_level(&format!("group:{}", body.group))
     }
 
     fn redact(body: pb::Membership) -> pb::Membership {

@@ -7,7 +7,7 @@ use proto::resource::AccessToken;
 use serde::{Deserialize, Serialize};
 
 use crate::htpasswd::Htpasswd;
-use crate::kinds::{Logouts, Robots, Tokens, Users};
+use crate::kinds::{Locks, Logouts, Removals, Robots, Tokens, Users};
 use crate::subject::{Name, Subject};
 
 /// What a login rests on. Bearer tokens carry it, so that they end with it.
@@ -35,6 +35,8 @@ pub(crate) struct Login {
     pub(crate) expires_ms: u64,
     /// Set for a browser's session.
     pub(crate) session_id: Option<String>,
+    /// The revision of the name's last removal before this login. A later one ends it.
+    pub(crate) removal: LogIndex,
 }
 
 impl Login {
@@ -45,6 +47,31 @@ impl Login {
             proof,
             expires_ms: u64::MAX,
             session_id: None,
+            removal: resource::ABSENT,
+        }
+    }
+
+    /// A login that a source outside the cluster has just confirmed.
+    pub(crate) fn external(
+        view: &dyn MetadataView,
+        name: &Name,
+        proof: Proof,
+    ) -> Result<Login, ViewError> {
+        Ok(Login {
+            removal: removal(view, name)?,
+            ..Login::new(Subject::User(name.clone()), proof)
+        })
+    }
+
+    /// Whether `user remove` has locked its name out.
+    pub(crate) fn is_locked(&self, view: &dyn MetadataView) -> Result<bool, ViewError> {
+        match (&self.proof, &self.subject) {
+            (Proof::Htpasswd | Proof::Ldap | Proof::Certificate, Subject::User(name)) => {
+                // A local account of the name is a new one, and its certificate counts.
+                Ok(resource::get::<Locks>(view, name.as_str())?.is_some()
+                    && account(view, &self.subject)?.is_none())
+            }
+            _ => Ok(false),
         }
     }
 
@@ -56,6 +83,14 @@ impl Login {
     ) -> Result<bool, ViewError> {
         if let Some(id) = &self.session_id
             && resource::get::<Logouts>(view, id)?.is_some()
+        {
+            return Ok(false);
+        }
+        if let (
+            Proof::Htpasswd | Proof::Ldap | Proof::Oidc | Proof::Certificate,
+            Subject::User(name),
+        ) = (&self.proof, &self.subject)
+            && self.removal < removal(view, name)?
         {
             return Ok(false);
         }
@@ -75,6 +110,11 @@ impl Login {
             (Proof::Certificate, _) => true,
         })
     }
+}
+
+fn removal(view: &dyn MetadataView, name: &Name) -> Result<LogIndex, ViewError> {
+    let stored = resource::get::<Removals>(view, name.as_str())?;
+    Ok(stored.map_or(resource::ABSENT, |stored| stored.revision))
 }
 
 /// When a local user or robot was created and last changed.

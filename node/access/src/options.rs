@@ -64,6 +64,11 @@ impl AccessOptions {
         let configured = sources.into_iter().filter(|(_, is_set)| *is_set);
         configured.map(|(name, _)| name).collect()
     }
+
+    /// Whether one of [`AccessOptions::sources`] lets in a name that is no local user, without single sign-on.
+    pub fn admits_by_name(source: &str) -> bool {
+        matches!(source, "htpasswd" | "ldap" | "client certificates")
+    }
 }
 
 /// An LDAP directory.

@@ -148,7 +148,7 @@ impl Permissions {
         subjects.extend(groups.chain(more_groups.to_vec()).map(Subject::Group));
         let mut permissions = Permissions::default();
         for subject in &subjects {
-            for stored in resource::list::<Grants>(view, &subject.prefix(), None, usize::MAX)? {
+            for stored in Grants::of(view, subject)? {
                 // A role of a later version allows nothing here.
                 if let Ok(rule) = Rule::of(&stored.body) {
                     permissions.add(rule);

@@ -1,8 +1,13 @@
 //! Single sign-on: OIDC's authorization code flow with PKCE. Nodes keep no state, so any of them can finish a login.
 
+use std::time::{Duration, Instant};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use proto::resource::OidcTrust;
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::log::{self, LogError};
+use metadata::resource;
+use proto::resource::{OidcTrust, SsoIdentity};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, RequestBuilder};
 use serde_json::Value;
@@ -10,11 +15,16 @@ use sha2::{Digest as _, Sha256};
 
 use crate::authenticate::Access;
 use crate::error::AccessError;
+use crate::kinds::SsoIdentities;
 use crate::login::{Login, Proof};
 use crate::oidc::{self, claim};
 use crate::options::SsoOptions;
 use crate::session::Session;
 use crate::subject::{Name, Subject};
+
+/// OpenID Connect Core, section 2.
+const SUBJECT_MAX_BYTES: usize = 255;
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One login. Only the browser that started it has its seed, from which the state, nonce and verifier follow.
 pub struct SsoAttempt {
@@ -43,6 +53,17 @@ impl SsoOptions {
     pub fn is_issuer(url: &str) -> bool {
         oidc::secure_url(url).is_ok()
     }
+}
+
+fn groups(claims: &Value, name: &str) -> Vec<Name> {
+    let groups = match claim(claims, name) {
+        Some(Value::Array(groups)) => groups.iter().collect(),
+        other => Vec::from_iter(other),
+    };
+    groups
+        .into_iter()
+        .filter_map(|group| Name::group(group.as_str()?).ok())
+        .collect()
 }
 
 fn hash(text: &str) -> String {
@@ -117,14 +138,7 @@ impl Access {
                 "the provider has not verified the email address",
             ));
         }
-        let groups = match claim(&claims, &options.groups_claim) {
-            Some(Value::Array(groups)) => groups.iter().collect(),
-            other => Vec::from_iter(other),
-        };
-        let groups: Vec<Name> = groups
-            .into_iter()
-            .filter_map(|group| Name::group(group.as_str()?).ok())
-            .collect();
+        let groups = groups(&claims, &options.groups_claim);
         let (name, sources) = (
             Name::account(name).map_err(AccessError::bad)?,
             self.sources(),
@@ -133,17 +147,70 @@ impl Access {
             .htpasswd
             .as_ref()
             .is_some_and(|file| file.users.contains_key(&name));
-        let subject = Subject::User(name);
-        if is_in_file || metadata::log::read(&*self.log, |view| subject.created(view))?.is_some() {
+        let subject = Subject::User(name.clone());
+        if is_in_file || log::read(&*self.log, |view| subject.created(view))?.is_some() {
             return Err(AccessError::bad(format!(
                 "{subject} is a local user, who logs in with a password"
             )));
         }
         let login = Login {
             groups: self.groups_with_grants(&groups)?,
-            ..Login::new(subject, Proof::Oidc)
+            ..log::read(&*self.log, |view| Login::external(view, &name, Proof::Oidc))?
         };
+        let identity = SsoIdentity {
+            issuer: options.issuer.clone(),
+            subject: claims["sub"].as_str().unwrap_or_default().to_owned(),
+        };
+        self.bind(&name, identity).await?;
+        if claims["_claim_names"].get(&options.groups_claim).is_some() {
+            tracing::warn!(%subject, "the provider sent no groups, because the user has too many");
+        }
         self.admit(rand::random(), &sources, login, 0)
+    }
+
+    /// A name belongs to the provider's account that used it first: many providers let users choose theirs.
+    async fn bind(&self, name: &Name, identity: SsoIdentity) -> Result<(), AccessError> {
+        let owner = || {
+            log::read(&*self.log, |view| {
+                resource::get::<SsoIdentities>(view, name.as_str())
+            })
+        };
+        if !log::read(&*self.log, |view| {
+            feature_level::is_active(view, GUARDS_LEVEL)
+        })? {
+            return Ok(());
+        } else if !(1..=SUBJECT_MAX_BYTES).contains(&identity.subject.len()) {
+            return Err(AccessError::bad("the provider sent no valid claim sub"));
+        }
+        if owner()?.is_none() {
+            self.count_own_change(&format!("sso:{}", identity.subject))?;
+            let put = resource::put::<SsoIdentities>(
+                name.as_str(),
+                identity.clone(),
+                Some(resource::ABSENT),
+            );
+            let (principal, deadline) = (
+                Subject::User(name.clone()).to_string(),
+                Instant::now() + BIND_TIMEOUT,
+            );
+            let unavailable = |error: LogError| AccessError::Unavailable(error.to_string());
+            // If it is rejected, somebody else came first.
+            let outcome = self
+                .log
+                .propose(put.map_err(AccessError::bad)?, &principal, deadline)
+                .await
+                .map_err(unavailable)?;
+            self.log
+                .wait_applied(outcome.index, deadline)
+                .await
+                .map_err(unavailable)?;
+        }
+        if owner()?.is_some_and(|owner| owner.body == identity) {
+            return Ok(());
+        }
+        Err(AccessError::bad(format!(
+            "the name {name} belongs to another account at the provider; an administrator can free it with `clusterctl user unbind`"
+        )))
     }
 
     /// The claims of the ID token, completed from the UserInfo endpoint.

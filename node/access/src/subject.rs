@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use metadata::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use metadata::resource::Invalid;
 
 use crate::personal;
@@ -18,12 +19,12 @@ impl Name {
         Name::parse(text, "._-@+$", "letters, digits and ._-@+$")
     }
 
-    /// The name of a group, which in a directory often has spaces.
+    /// The name of a group, which in a directory often has spaces, and at a provider colons.
     pub fn group(text: &str) -> Result<Name, Invalid> {
         Name::parse(
             text,
-            "._-@+$/&() ",
-            "letters, digits, spaces and ._-@+$/&()",
+            "._-@+$/&(): ",
+            "letters, digits, spaces and ._-@+$/&():",
         )
     }
 
@@ -34,6 +35,7 @@ impl Name {
             && name
                 .chars()
                 .all(|c| c.is_alphanumeric() || punctuation.contains(c))
+            && text.chars().all(is_plain_case)
             && name.trim() == name
             && !name.starts_with(personal::PREFIX);
         is_valid.then_some(Name(name)).ok_or_else(|| {
@@ -54,6 +56,11 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+/// False for a letter that only folds to another, as the Kelvin sign does to `k`: it would take that name's grants.
+fn is_plain_case(c: char) -> bool {
+    c.to_lowercase().eq([c]) || c.to_lowercase().flat_map(char::to_uppercase).eq([c])
 }
 
 /// Whom a grant is for.
@@ -98,7 +105,16 @@ impl Subject {
         }
     }
 
-    /// What the names of its grants and memberships start with. No name contains a colon.
+    /// Nodes below level 4 cannot parse a group with a colon, and would take its grants for another group's.
+    pub(crate) fn feature_level(text: &str) -> u32 {
+        if text.matches(':').count() > 1 {
+            GUARDS_LEVEL
+        } else {
+            RESOURCES_LEVEL
+        }
+    }
+
+    /// What the names of its grants and memberships start with. Those of `group:a` share it with those of `group:a:b`.
     pub fn prefix(&self) -> String {
         format!("{self}:")
     }
@@ -113,5 +129,21 @@ impl fmt::Display for Subject {
             Subject::Robot(name) => write!(f, "robot:{name}"),
             Subject::Group(name) => write!(f, "group:{name}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_two_cases_of_a_letter_give_one_name() {
+        let mut spellings = std::collections::HashMap::<Name, usize>::new();
+        for name in (char::MIN..=char::MAX).flat_map(|c| Name::account(&c.to_string())) {
+            *spellings.entry(name).or_default() += 1;
+        }
+        assert_eq!(spellings.values().max(), Some(&2));
+        assert_eq!(Name::account("JÖRG").unwrap().as_str(), "jörg");
+        assert!(Name::account("mar\u{212a}").is_err() && Name::group("\u{212b}").is_err());
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use access::htpasswd::Htpasswd;
-use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::kinds::{Robots, Tokens, Users};
 use access::{Access, Name, Subject, personal};
 use metadata::command::Command;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
@@ -130,28 +130,6 @@ impl Admin {
                 Some(_) if !replace => Err(AdminError::Exists(subject.to_string())),
                 _ => Ok(vec![put].into()),
             }
-        })
-        .await
-    }
-
-    /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
-    /// inherit. For a user of another source it removes only those.
-    pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
-        let account = Subject::account(account)?;
-        self.change(principal, |view| {
-            let (owner, prefix) = (account.to_string(), account.prefix());
-            let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
-            plan.commands.extend(deletions::<Memberships>(view, &prefix, |_| true)?);
-            plan.commands.extend(deletions::<Tokens>(view, "", |token| token.owner == owner)?);
-            match (&account, account.created(view)?) {
-                (Subject::User(name), Some(_)) => plan.last = Some(resource::delete::<Users>(name.as_str(), None)),
-                (Subject::Robot(name), Some(_)) => plan.last = Some(resource::delete::<Robots>(name.as_str(), None)),
-                _ if plan.commands.is_empty() => return Err(AdminError::NotFound(owner)),
-                _ => plan.warnings.push(format!(
-                    "{owner} is no local account: only grants and memberships were removed, so remove the login at its source"
-                )),
-            }
-            Ok(plan)
         })
         .await
     }

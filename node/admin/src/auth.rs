@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use access::kinds::Grants;
+use access::kinds::{Grants, Locks};
 use access::vault::VaultError;
 use access::{Mode, Name, Permissions, Role, Subject};
 use metadata::feature_level::RESOURCES_LEVEL;
@@ -71,17 +71,32 @@ impl Admin {
     }
 
     /// Opens the cluster to everybody. Accounts and grants stay.
+    ///
+    /// A node with a login source would turn authentication on again, after a moment in which the others are open. So
+    /// every member must report that it has none.
     pub async fn disable_auth(&self, principal: &Principal) -> Result<Change> {
-        self.change(principal, |view| {
-            if let Some(source) = self.access.options().sources().first() {
-                return Err(AdminError::Precondition(format!(
-                    "a login source ({source}) keeps authentication on; remove it from every node's configuration first"
-                )));
-            }
-            let delete = resource::delete::<LoginRequired>(SINGLETON, None);
-            Ok(Vec::from_iter(resource::is_login_required(view)?.then_some(delete)).into())
-        })
-        .await
+        let own = self.auth_status(principal).await?;
+        let mut nodes = vec![(
+            self.log.node_id(),
+            Some(own.sources.into_iter().map(str::to_owned).collect()),
+        )];
+        if own.is_enabled {
+            nodes.extend(self.peers.login_sources().await);
+        }
+        let obstacle = nodes.into_iter().find_map(|(node, sources)| match sources {
+            Some(sources) => sources.first().map(|source: &String| {
+                format!("a login source ({source}) of node {node} keeps authentication on; remove it from every node's configuration first")
+            }),
+            None => Some(format!("node {node} is unreachable, and may have a login source that keeps authentication on; start or remove it first")),
+        });
+        if let Some(obstacle) = obstacle {
+            return Err(AdminError::Precondition(obstacle));
+        }
+        let delete = own
+            .is_enabled
+            .then(|| resource::delete::<LoginRequired>(SINGLETON, None));
+        self.change(principal, |_| Ok(Vec::from_iter(delete).into()))
+            .await
     }
 
     /// Replaces the key that signs bearer tokens. With `revoke`, all that were issued end.
@@ -133,6 +148,12 @@ impl Admin {
             match (&subject, subject.created(view)?) {
                 (Subject::Robot(_), None) => {
                     return decide(false, format!("{subject} does not exist"));
+                }
+                (Subject::User(name), None)
+                    if resource::get::<Locks>(view, name.as_str())?.is_some()
+                        && self.access.options().sso.is_none() =>
+                {
+                    return decide(false, format!("{subject} was removed, and is locked out"));
                 }
                 (Subject::User(name), None) if self.access.htpasswd_role(name) >= Some(needed) => {
                     return decide(true, "auth.htpasswd_role allows it".to_owned());

@@ -74,11 +74,15 @@ impl Admin {
         if principal.authorize().is_err() {
             self.access.count_own_change(principal.name())?;
         }
-        let planned = self.read_unchecked(|view| Ok((plan(view)?, resource::revision(view)?)));
-        let (plan, revision) = planned.await?;
+        let planned = self.read_unchecked(|view| {
+            let mut plan = plan(view)?;
+            let changed = plan.commands.len() + usize::from(plan.last.is_some());
+            self.keep_an_admin(view, principal, &mut plan)?;
+            Ok((plan, changed, resource::revision(view)?))
+        });
+        let (plan, changed, revision) = planned.await?;
         let (admin, name) = (self.clone(), principal.name().to_owned());
         self.tracked(async move {
-            let changed = plan.commands.len() + usize::from(plan.last.is_some());
             let mut revision = stream::iter(plan.commands)
                 .map(|command| admin.propose(command, &name))
                 .buffer_unordered(PROPOSALS_AT_ONCE)

@@ -64,18 +64,20 @@ impl Governance {
             listed,
             warnings,
         } = planned.await?;
+        let changed = listed.iter().filter(|one| one.action != "keep").count();
+        let mut plan = Plan {
+            last: (changed > 0).then_some(Command::ChangeResources(command)),
+            warnings,
+            ..Plan::default()
+        };
         if request.dry_run {
+            self.admin
+                .look(|view| self.admin.keep_an_admin(view, principal, &mut plan))?;
             return Ok(ApplyReply {
                 resources: listed,
                 change: None,
             });
         }
-        let changed = listed.iter().filter(|one| one.action != "keep").count();
-        let plan = Plan {
-            last: (changed > 0).then_some(Command::ChangeResources(command)),
-            warnings,
-            ..Plan::default()
-        };
         let mut change = Change {
             changed,
             ..self.admin.change(principal, |_| Ok(plan)).await?

@@ -1,6 +1,6 @@
 //! Grants and local groups. Adding what exists changes nothing.
 
-use access::kinds::{Grants, Memberships};
+use access::kinds::{Grants, Locks, Memberships};
 use access::{Name, Role, Rule, Subject};
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::MetadataView;
@@ -110,7 +110,9 @@ impl Admin {
                 )?;
             }
             if members.is_empty() {
-                plan.commands = deletions::<Grants>(view, &subject.prefix(), |_| true)?;
+                plan.commands = deletions::<Grants>(view, &subject.prefix(), |grant| {
+                    grant.subject == subject.to_string()
+                })?;
                 plan.commands
                     .extend(deletions::<Memberships>(view, "", |body| {
                         body.group == group.as_str()
@@ -135,6 +137,13 @@ impl Admin {
             (Subject::Robot(_), None) => return Err(AdminError::NotFound(subject.to_string())),
             (Subject::User(_), None) if self.access.options().sources().is_empty() => {
                 plan.warnings.push(format!("{subject} does not exist yet"));
+            }
+            (Subject::User(name), None)
+                if resource::get::<Locks>(view, name.as_str())?.is_some() =>
+            {
+                plan.warnings.push(format!(
+                    "{subject} was removed, and is locked out until `clusterctl user unlock {name}`"
+                ));
             }
             _ => {}
         }

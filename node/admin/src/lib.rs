@@ -17,9 +17,11 @@ mod feed;
 pub mod gc;
 mod governance;
 mod grants;
+mod last_admin;
 mod principal;
 mod releases;
 mod remotes;
+mod removal;
 mod self_service;
 pub mod snapshot;
 mod webhooks;
@@ -59,6 +61,9 @@ pub const PAGE: usize = 500;
 pub trait Peers: Send + Sync + 'static {
     /// Waits until every member has applied `revision`, and returns those that did not confirm it in time.
     async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId>;
+
+    /// The login sources in each member's configuration; `None` for one that is unreachable.
+    async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)>;
 }
 
 /// One node's administration service. Clones share everything.

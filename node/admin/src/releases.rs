@@ -248,6 +248,14 @@ impl Governance {
             let stored = resource::get::<Releases>(draft.view, &name)?
                 .ok_or_else(|| principal.not_found(format!("the release {name}")))?;
             for one in &stored.body.tags {
+                if principal
+                    .require(&RepositoryName::parse(&one.repository)?, Role::Pull)
+                    .is_err()
+                {
+                    return Err(principal.not_found(format!("the release {name}")));
+                }
+            }
+            for one in &stored.body.tags {
                 let (repository, before) = (
                     RepositoryName::parse(&one.repository)?,
                     Digest::parse(&one.before).ok(),

@@ -7,8 +7,10 @@ use async_trait::async_trait;
 use consensus::RaftNode;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::MetadataLog as _;
-use proto::admin::AwaitRevisionRequest;
 use proto::admin::access_client::AccessClient;
+use proto::admin::{AwaitRevisionRequest, GetAuthRequest};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 use trust::{Bearer, Dialer};
 
 /// How long a change waits for one node.
@@ -24,33 +26,53 @@ impl GrpcPeers {
         GrpcPeers { raft, dialer }
     }
 
-    async fn confirm(&self, node: NodeId, address: &str, revision: LogIndex) -> Option<()> {
-        let endpoint = self
-            .dialer
-            .endpoint(address, Bearer::Node(node.0).name())
-            .ok()?;
-        let mut client = AccessClient::new(endpoint.connect().await.ok()?);
-        let request = AwaitRevisionRequest {
-            revision: revision.0,
-        };
-        client.await_revision(request).await.ok().map(drop)
+    /// Calls every other member; `None` for those that fail or take too long.
+    async fn ask<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        call: impl Fn(AccessClient<Channel>) -> F,
+    ) -> Vec<(NodeId, Option<T>)> {
+        let (members, call) = (self.raft.status().members.into_iter(), &call);
+        let others = members.filter(|member| member.node != self.raft.node_id());
+        let replies = others.map(|member| async move {
+            let reply = Box::pin(async {
+                let endpoint = self
+                    .dialer
+                    .endpoint(&member.grpc_address, Bearer::Node(member.node.0).name());
+                let client = AccessClient::new(endpoint.ok()?.connect().await.ok()?);
+                Some(call(client).await.ok()?.into_inner())
+            });
+            (
+                member.node,
+                tokio::time::timeout(CONFIRM_TIMEOUT, reply)
+                    .await
+                    .ok()
+                    .flatten(),
+            )
+        });
+        futures::future::join_all(replies).await
     }
 }
 
 #[async_trait]
 impl admin::Peers for GrpcPeers {
     async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId> {
-        let members = self.raft.status().members.into_iter();
-        let others = members.filter(|member| member.node != self.raft.node_id());
-        let unconfirmed = others.map(|member| async move {
-            let confirm = Box::pin(self.confirm(member.node, &member.grpc_address, revision));
-            let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, confirm).await;
-            confirmed.ok().flatten().is_none().then_some(member.node)
-        });
-        futures::future::join_all(unconfirmed)
+        let request = AwaitRevisionRequest {
+            revision: revision.0,
+        };
+        let replies = self.ask(|mut client| async move { client.await_revision(request).await });
+        let unconfirmed = replies
             .await
             .into_iter()
-            .flatten()
+            .filter(|(_, reply)| reply.is_none());
+        unconfirmed.map(|(node, _)| node).collect()
+    }
+
+    async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)> {
+        let replies =
+            self.ask(|mut client| async move { client.get_auth(GetAuthRequest {}).await });
+        let replies = replies.await.into_iter();
+        replies
+            .map(|(node, status)| (node, status.map(|status| status.sources)))
             .collect()
     }
 }

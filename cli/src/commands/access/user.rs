@@ -4,7 +4,8 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
+use proto::admin::policies_client::PoliciesClient;
+use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest, RemoveRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
 
@@ -21,8 +22,20 @@ pub(crate) enum Command {
     Add(WithPassword),
     /// Change a user's password.
     Passwd(WithPassword),
-    /// Remove a user with their grants, memberships and tokens.
+    /// Remove a user of any login source with their grants, memberships, tokens and sessions.
+    ///
+    /// With htpasswd, LDAP or client certificates, the name stays locked out until `user unlock`.
     Remove {
+        /// User name.
+        name: String,
+    },
+    /// Let a removed name log in by htpasswd, LDAP or certificate again. `get user-lock` lists the locked names.
+    Unlock {
+        /// User name.
+        name: String,
+    },
+    /// Give a single sign-on name, with its grants, to whoever next signs on under it. `get sso-identity` lists the names.
+    Unbind {
         /// User name.
         name: String,
     },
@@ -123,8 +136,38 @@ pub(crate) async fn run(
             let done = format!("imported {} users", change.get_ref().changed);
             report(format, change, &done);
         }
+        Command::Unlock { name } => {
+            release(endpoints, format, "user-lock", &name, "unlocked").await?
+        }
+        Command::Unbind { name } => {
+            release(endpoints, format, "sso-identity", &name, "unbound").await?
+        }
         Command::List => list(endpoints, format).await?,
     }
+    Ok(())
+}
+
+/// Removes the resource of this kind that holds a name.
+async fn release(
+    endpoints: &Endpoints,
+    format: Format,
+    kind: &str,
+    name: &str,
+    done: &str,
+) -> Result<(), CommandError> {
+    let name = bare("user", name).to_lowercase();
+    let done = format!("{done} {}", subject("user", &name));
+    let wanted = request(RemoveRequest {
+        kind: kind.to_owned(),
+        name,
+    });
+    report(
+        format,
+        PoliciesClient::new(endpoints.channel().await?)
+            .remove(wanted)
+            .await?,
+        &done,
+    );
     Ok(())
 }
 

@@ -7,7 +7,7 @@ mod policies;
 
 use std::collections::BTreeSet;
 
-use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::kinds::{Grants, Locks, Memberships, Robots, SsoIdentities, Tokens, Users};
 use metadata::command::{ChangeResources, DeleteResource, PutResource};
 use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
@@ -35,6 +35,8 @@ enum Handling {
     /// Other things go with it, so its own command removes it.
     Apply,
     ApplyAndRemove,
+    /// The cluster writes it, and operators may only remove it.
+    Remove,
 }
 
 /// A kind that has entries in documents.
@@ -42,10 +44,11 @@ trait Described: Kind {
     const HANDLING: Handling = Handling::ApplyAndRemove;
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
-        Err(Invalid(format!(
-            "a {0} has a secret; use `clusterctl {0}`",
-            Self::NAME
-        )))
+        Err(Invalid(if Self::HANDLING == Handling::Remove {
+            format!("a {} can only be listed and removed", Self::NAME)
+        } else {
+            format!("a {0} has a secret; use `clusterctl {0}`", Self::NAME)
+        }))
     }
 
     fn write(name: &str, body: &Self::Body) -> Value;
@@ -92,7 +95,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 14] = [
+const CODECS: [Codec; 16] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -105,6 +108,8 @@ const CODECS: [Codec; 14] = [
     codec::<Memberships>(),
     codec::<Grants>(),
     codec::<Users>(),
+    codec::<Locks>(),
+    codec::<SsoIdentities>(),
     codec::<Tokens>(),
     codec::<webhook::Webhooks>(),
 ];
@@ -142,7 +147,10 @@ fn entry_of<K: Described>(name: &str, body: &K::Body) -> Value {
 
 fn list<K: Described>(view: &dyn MetadataView) -> Result<Vec<DescribedResource>> {
     let describe = |stored: Stored<K::Body>| {
-        let (status, is_applicable) = (K::status(view, &stored)?, K::HANDLING != Handling::Show);
+        let (status, is_applicable) = (
+            K::status(view, &stored)?,
+            matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove),
+        );
         let json = entry_of::<K>(&stored.name, &K::redact(stored.body)).to_string();
         Ok(DescribedResource {
             kind: K::NAME.to_owned(),
@@ -297,12 +305,17 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
 /// The command that removes one resource.
 pub(crate) fn removal(view: &dyn MetadataView, kind: &str, name: &str) -> Result<DeleteResource> {
     let codec = codec_of(kind)?;
-    if codec.handling != Handling::ApplyAndRemove {
+    if matches!(codec.handling, Handling::Show | Handling::Apply) {
         return Err(Invalid(format!("use `clusterctl {}` to remove it", codec.kind)).into());
     }
     let found = (codec.list)(view)?.into_iter().find(|one| one.name == name);
+    let noun = if codec.handling == Handling::Remove {
+        "of"
+    } else {
+        "rule"
+    };
     let name = found
-        .ok_or_else(|| AdminError::NotFound(format!("the {} rule {name}", codec.kind)))?
+        .ok_or_else(|| AdminError::NotFound(format!("the {} {noun} {name}", codec.kind)))?
         .name;
     Ok(DeleteResource {
         kind: codec.kind.to_owned(),

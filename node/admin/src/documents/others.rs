@@ -1,6 +1,6 @@
 //! The entries of accounts, permissions and other registries. No entry has a secret.
 
-use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::kinds::{Grants, Locks, Memberships, Robots, SsoIdentities, Tokens, Users};
 use access::{Name, Role, Rule, Subject};
 use metadata::resource::Invalid;
 use mirror::cache::Upstreams;
@@ -205,6 +205,22 @@ impl Described for Users {
 
     fn write(name: &str, _: &pb::User) -> Value {
         json!({ "name": name })
+    }
+}
+
+impl Described for Locks {
+    const HANDLING: Handling = Handling::Remove;
+
+    fn write(name: &str, _: &pb::UserLock) -> Value {
+        json!({ "name": name })
+    }
+}
+
+impl Described for SsoIdentities {
+    const HANDLING: Handling = Handling::Remove;
+
+    fn write(name: &str, identity: &pb::SsoIdentity) -> Value {
+        json!({ "name": name, "issuer": identity.issuer, "subject": identity.subject })
     }
 }
 

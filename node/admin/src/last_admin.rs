@@ -1,0 +1,180 @@
+//! Keeps an administrator of the UI and REST API from removing the last one. `clusterctl` needs no login, and is not bound.
+
+use std::collections::BTreeSet;
+
+use access::kinds::{Grants, Locks, Memberships, Robots, Tokens, Users};
+use access::{Name, Role, Rule, Subject};
+use metadata::changes::Overlay;
+use metadata::command::{ChangeResources, Command};
+use metadata::key;
+use metadata::resource::{self, ABSENT, Kind, SINGLETON};
+use metadata::view::MetadataView;
+use proto::resource::AdminGuard;
+use runtime::Clock;
+
+use crate::change::Plan;
+use crate::{Admin, AdminError, Principal, Result};
+
+metadata::plain_kind! {
+    Guard(AdminGuard) = "admin-guard",
+    const IS_BOOKKEEPING: bool = true;
+    const IN_BACKUPS: bool = false;
+}
+
+const RELEVANT: [&str; 6] = [
+    Grants::NAME,
+    Memberships::NAME,
+    Users::NAME,
+    Robots::NAME,
+    Tokens::NAME,
+    Locks::NAME,
+];
+
+impl Admin {
+    /// Refuses a plan that leaves no administrator. One that leaves fewer becomes a single entry, which conflicts with
+    /// any other such entry: two administrators must not remove each other.
+    pub(crate) fn keep_an_admin(
+        &self,
+        view: &dyn MetadataView,
+        principal: &Principal,
+        plan: &mut Plan,
+    ) -> Result<()> {
+        let is_admin = principal.session().is_some() && principal.authorize().is_ok();
+        let Some(mut change) = is_admin.then(|| merged(plan)).flatten() else {
+            return Ok(());
+        };
+        let mut after = Overlay::new(view);
+        for put in &change.puts {
+            let record = proto::record::Resource {
+                body: put.body.clone(),
+                ..Default::default()
+            };
+            after.put(
+                key::resource(&put.kind, &put.name),
+                prost::Message::encode_to_vec(&record),
+            );
+        }
+        change
+            .deletes
+            .iter()
+            .for_each(|delete| after.delete(key::resource(&delete.kind, &delete.name)));
+        let left = self.admins(view, &after)?;
+        if self.admins(view, view)?.is_subset(&left) {
+            return Ok(());
+        } else if left.is_empty() {
+            return Err(AdminError::Precondition(
+                "this would remove the last administrator; first give somebody else the role admin on *, or use clusterctl".to_owned(),
+            ));
+        }
+        let seen = resource::get::<Guard>(view, SINGLETON)?.map_or(ABSENT, |guard| guard.revision);
+        change.puts.push(resource::put_command::<Guard>(
+            SINGLETON,
+            AdminGuard {},
+            Some(seen),
+        )?);
+        (plan.commands, plan.last) = (Vec::new(), Some(Command::ChangeResources(change)));
+        Ok(())
+    }
+
+    /// Who can log in as an administrator in the state `view`, which follows from `before`.
+    fn admins(
+        &self,
+        before: &dyn MetadataView,
+        view: &dyn MetadataView,
+    ) -> Result<BTreeSet<Subject>> {
+        let (options, in_file) = (self.access.options(), self.access.htpasswd_users());
+        let has_directory = options.ldap.is_some() || options.sso.is_some();
+        let (mut named, mut admins) = (BTreeSet::new(), BTreeSet::new());
+        for grant in resource::list::<Grants>(view, "", None, usize::MAX)? {
+            let rule = Rule::parse(
+                &grant.body.subject,
+                &grant.body.role,
+                &grant.body.repositories,
+            );
+            match rule
+                .ok()
+                .filter(|rule| rule.role == Role::Admin && rule.repositories.matches_all())
+                .map(|rule| rule.subject)
+            {
+                // The members of a directory's group cannot be listed.
+                Some(Subject::Group(group))
+                    if has_directory && members(before, &group)?.is_empty() =>
+                {
+                    admins.insert(Subject::Group(group));
+                }
+                Some(Subject::Group(group)) => named.extend(members(view, &group)?),
+                Some(Subject::Authenticated) => {
+                    let users = resource::list::<Users>(view, "", None, 2)?;
+                    let users = users.iter().flat_map(|user| Name::account(&user.name));
+                    named.extend(users.chain(in_file.clone()).map(Subject::User));
+                    admins.extend(has_directory.then_some(Subject::Authenticated));
+                }
+                subject => named.extend(subject),
+            }
+        }
+        for user in in_file.iter().cloned().map(Subject::User) {
+            if options.htpasswd_role == Some(Role::Admin) && user.created(view)?.is_none() {
+                named.insert(user);
+            }
+        }
+        for subject in named {
+            let can_log_in = match &subject {
+                Subject::User(_) if subject.created(view)?.is_some() => true,
+                Subject::User(name) => {
+                    (has_directory || options.certificate_login || in_file.contains(name))
+                        && resource::get::<Locks>(view, name.as_str())?.is_none()
+                }
+                Subject::Robot(name) => has_credentials(view, &subject, name)?,
+                Subject::Anonymous | Subject::Authenticated | Subject::Group(_) => false,
+            };
+            admins.extend(can_log_in.then_some(subject));
+        }
+        Ok(admins)
+    }
+}
+
+/// The plan as one command, if it can take a login or a role away.
+fn merged(plan: &Plan) -> Option<ChangeResources> {
+    let mut all = ChangeResources::default();
+    for command in plan.commands.iter().chain(&plan.last).cloned() {
+        match command {
+            Command::PutResource(put) => all.puts.push(put),
+            Command::DeleteResource(delete) => all.deletes.push(delete),
+            Command::ChangeResources(change) => {
+                all.puts.extend(change.puts);
+                all.deletes.extend(change.deletes);
+            }
+            _ => return None,
+        }
+    }
+    let deletes = all
+        .deletes
+        .iter()
+        .any(|delete| RELEVANT.contains(&delete.kind.as_str()));
+    // A new local user hides one of the htpasswd file, and a changed robot may lose its issuer.
+    let hides = all
+        .puts
+        .iter()
+        .any(|put| [Locks::NAME, Users::NAME, Robots::NAME].contains(&put.kind.as_str()));
+    (deletes || hides).then_some(all)
+}
+
+fn members(view: &dyn MetadataView, group: &Name) -> Result<Vec<Subject>> {
+    let all = resource::list::<Memberships>(view, "", None, usize::MAX)?;
+    let own = all.iter().filter(|one| one.body.group == group.as_str());
+    Ok(own
+        .flat_map(|one| Subject::account(&one.body.member))
+        .collect())
+}
+
+fn has_credentials(view: &dyn MetadataView, robot: &Subject, name: &Name) -> Result<bool> {
+    let Some(stored) = resource::get::<Robots>(view, name.as_str())? else {
+        return Ok(false);
+    };
+    let (owner, now_ms) = (robot.to_string(), Clock::system().unix_ms());
+    let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?;
+    Ok(stored.body.oidc.is_some()
+        || tokens.iter().any(|token| {
+            token.body.owner == owner && !(1..=now_ms).contains(&token.body.expires_unix_ms)
+        }))
+}

@@ -1,0 +1,129 @@
+//! Removing a user or robot, so that nothing of the account stays usable.
+
+use std::collections::BTreeSet;
+
+use access::kinds::{Grants, Locks, Memberships, Removals, Robots, SsoIdentities, Tokens, Users};
+use access::{AccessOptions, Name, Subject};
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::resource;
+use metadata::view::MetadataView;
+use policy::scan::Scans;
+use policy::signature::Signatures;
+
+use crate::accounts::deletions;
+use crate::change::Plan;
+use crate::{Admin, AdminError, Change, Principal, Result};
+
+impl Admin {
+    /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
+    /// inherit. A user's sessions end whatever their source, and the name is locked where another source may know it.
+    pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
+        principal.authorize()?;
+        let account = Subject::account(account)?;
+        let mut sources: BTreeSet<String> = self
+            .access
+            .options()
+            .sources()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        if matches!(account, Subject::User(_)) {
+            let others = self.peers.login_sources().await.into_iter();
+            sources.extend(others.flat_map(|(_, sources)| sources).flatten());
+        }
+        self.change(principal, |view| {
+            let (owner, prefix) = (account.to_string(), account.prefix());
+            let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
+            plan.commands
+                .extend(deletions::<Memberships>(view, &prefix, |_| true)?);
+            plan.commands
+                .extend(deletions::<Tokens>(view, "", |token| token.owner == owner)?);
+            match (&account, account.created(view)?) {
+                (Subject::User(name), created) => {
+                    self.plan_user_removal(view, name, created.is_some(), &sources, &mut plan)?
+                }
+                (Subject::Robot(name), Some(_)) => {
+                    plan.last = Some(resource::delete::<Robots>(name.as_str(), None))
+                }
+                _ if plan.commands.is_empty() => return Err(AdminError::NotFound(owner)),
+                _ => {}
+            }
+            plan.warnings.extend(exemptions(view, &owner)?);
+            Ok(plan)
+        })
+        .await
+    }
+
+    fn plan_user_removal(
+        &self,
+        view: &dyn MetadataView,
+        name: &Name,
+        is_local: bool,
+        sources: &BTreeSet<String>,
+        plan: &mut Plan,
+    ) -> Result<()> {
+        let user = Subject::User(name.clone());
+        let is_bound = resource::get::<SsoIdentities>(view, name.as_str())?.is_some();
+        let by_name = sources
+            .iter()
+            .map(String::as_str)
+            .filter(|source| AccessOptions::admits_by_name(source));
+        let by_name = Vec::from_iter(by_name);
+        // A directory or a CA cannot be asked whom it once let in.
+        let may_be_known = by_name.iter().any(|source| *source != "htpasswd")
+            || self.access.htpasswd_users().contains(name);
+        if !(is_local || is_bound || may_be_known) && plan.commands.is_empty() {
+            return Err(AdminError::NotFound(user.to_string()));
+        }
+        plan.last = is_local.then(|| resource::delete::<Users>(name.as_str(), None));
+        let has_sso = sources.contains("oidc");
+        if by_name.is_empty() && !has_sso && !is_bound {
+            return Ok(());
+        } else if !feature_level::is_active(view, GUARDS_LEVEL)? {
+            plan.warnings.push(format!(
+                "until all nodes are upgraded, {user} can still log in by {}; remove the name there, and end its sessions \
+                 with `clusterctl auth rotate-key --revoke`",
+                Vec::from_iter(by_name.into_iter().chain(has_sso.then_some("oidc"))).join(" or ")
+            ));
+            return Ok(());
+        }
+        plan.commands.push(resource::put::<Removals>(
+            name.as_str(),
+            Default::default(),
+            None,
+        )?);
+        plan.commands
+            .extend(is_bound.then(|| resource::delete::<SsoIdentities>(name.as_str(), None)));
+        if !by_name.is_empty() {
+            plan.commands.push(resource::put::<Locks>(
+                name.as_str(),
+                Default::default(),
+                None,
+            )?);
+            plan.warnings.push(format!(
+                "{user} is now locked out of {}, until `clusterctl user unlock {name}`",
+                by_name.join(" and ")
+            ));
+        }
+        if has_sso && (is_bound || !is_local) {
+            plan.warnings.push(format!(
+                "the sessions and tokens of {user} have ended, but a new single sign-on gets the grants of their groups; \
+                 remove the user at the provider too"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// They are not removed: a rule without any would believe the `User-Agent` again.
+fn exemptions(view: &dyn MetadataView, owner: &String) -> Result<Vec<String>> {
+    let scans = resource::list::<Scans>(view, "", None, usize::MAX)?.into_iter();
+    let signatures = resource::list::<Signatures>(view, "", None, usize::MAX)?.into_iter();
+    let rules = scans
+        .map(|rule| ("scan", rule.name, rule.body.exempt))
+        .chain(signatures.map(|rule| ("signature", rule.name, rule.body.exempt)));
+    Ok(rules
+        .filter(|(.., exempt)| exempt.contains(owner))
+        .map(|(kind, name, _)| format!("the {kind} rule {name} still exempts {owner}, and would exempt a new account of that name"))
+        .collect())
+}
