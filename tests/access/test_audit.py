@@ -50,7 +50,8 @@ def test_every_change_names_its_principal(cluster):
     assert "was altered" in forged.stdout
 
     admin(first, "audit", "retention", "--max-events", "3")
-    wait_for(lambda: len(admin(second, "audit", "list")) == 3, "retention", 20)
+    # The newest three, and as many administrative ones from before.
+    wait_for(lambda: len(admin(second, "audit", "list")) == 6, "retention", 20)
     admin(first, "audit", "verify")
     admin(first, "check")
 
@@ -115,3 +116,19 @@ def test_floods_are_throttled_and_logged_in_clients_go_on(tmp_path):
         node.wait_ready()
         wait_for(lambda: ping(basic("ann"), node) == 429, "the rate limit", 20)
         assert ping(basic("bob"), node) == 200
+
+
+def test_a_flood_of_pushes_leaves_the_record_of_grants():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        admin(node, "audit", "retention", "--max-events", "20")
+        registry = caller(add_user(node, "ci", "push", "mine/*"), node)
+        admin(node, "auth", "enable")
+        body = registry.image("mine/a").body
+        for number in range(40):
+            registry.push_manifest("mine/a", f"v{number}", body)
+        events = admin(node, "audit", "list")
+        assert [event["action"] for event in events[:20]] == ["manifest.push"] * 20
+        assert {"auth.put", "grant.put", "user.put"} <= {event["action"] for event in events[20:]}
+        assert admin(node, "audit", "list", "--limit", "22") == events[:22]
+        admin(node, "audit", "verify")

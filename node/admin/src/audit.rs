@@ -64,18 +64,19 @@ impl Admin {
     ) -> Result<EventPage> {
         self.read(principal, |view| {
             let chain = event::chain(view)?;
-            let newest = before.map_or(chain.last, |before| {
-                chain.last.min(before.saturating_sub(1))
-            });
+            let before = before.unwrap_or(u64::MAX).min(chain.last + 1);
+            let recent = (chain.removed + 1..before)
+                .rev()
+                .filter_map(|sequence| event::get(view, sequence).transpose());
             let mut page = EventPage::default();
-            for sequence in (chain.removed + 1..=newest).rev() {
-                if page.events.len() >= limit.clamp(1, PAGE_MAX) || newest - sequence >= SCANNED_MAX
-                {
-                    page.next = Some(sequence + 1);
+            for (scanned, event) in (0..).zip(recent.chain(event::kept::before(view, before)?)) {
+                let event = event?;
+                if page.events.len() >= limit.clamp(1, PAGE_MAX) || scanned >= SCANNED_MAX {
+                    page.next = Some(event.sequence + 1);
                     break;
                 }
                 page.events
-                    .extend(event::get(view, sequence)?.filter(|event| filter.matches(event)));
+                    .extend(Some(event).filter(|event| filter.matches(event)));
             }
             Ok(page)
         })

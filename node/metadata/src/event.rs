@@ -1,5 +1,7 @@
 //! The event table: every change in log order, hash-chained and bounded. Only `apply` writes it.
 
+pub mod kept;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -138,8 +140,11 @@ pub enum ChainFault {
     Altered(u64),
 }
 
-/// Recomputes every hash.
+/// Recomputes every hash, also those of the kept events.
 pub fn verify(view: &dyn MetadataView) -> Result<Option<ChainFault>, ViewError> {
+    if let Some(fault) = kept::verify(view)? {
+        return Ok(Some(fault));
+    }
     let chain = chain(view)?;
     let (mut last, mut previous) = (chain.removed, chain.removed_hash);
     let mut fault = None;

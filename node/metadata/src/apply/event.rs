@@ -1,14 +1,16 @@
 //! Appends the events of an accepted command, and applies retention.
 
 use oci::{Digest, RepositoryName, Tag};
+use proto::record::KeptEvent;
 
-use super::{ApplyError, Scope};
+use super::{ApplyError, Scope, resource};
 use crate::command::{Command, DeleteResource, Publish, PutResource, SetNodeState};
-use crate::event::{self, Event, EventChain};
-use crate::feature_level::RESOURCES_LEVEL;
+use crate::event::{self, Event, EventChain, EventRetention, kept};
+use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use crate::ids::LogTime;
 use crate::key::{self, Table};
 use crate::record::{ClusterRecord, RepositoryStateRecord};
+use crate::resource::{Kind as _, SINGLETON};
 use crate::response::{CollectedManifest, Response};
 
 /// How many events one tick may remove. Other entries remove at most one more than they add.
@@ -47,7 +49,8 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     }
     // Below this level some node would not write them, and the states would differ.
     let cluster: Option<ClusterRecord> = scope.load(&key::single(Table::Cluster))?;
-    if cluster.is_none_or(|cluster| cluster.feature_level < RESOURCES_LEVEL) {
+    let level = cluster.map_or(0, |cluster| cluster.feature_level);
+    if level < RESOURCES_LEVEL {
         return Ok(());
     }
     let before = event::chain(scope.state)?;
@@ -60,7 +63,12 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     for event in events {
         append(scope, &mut chain, event);
     }
-    trim(scope, &mut chain, budget)?;
+    let retention = event::retention(scope.state)?;
+    let mut displaced = trim(scope, &mut chain, &retention, budget)?;
+    displaced.retain(kept::is_administrative);
+    if level >= GUARDS_LEVEL && (is_tick || !displaced.is_empty()) {
+        keep(scope, displaced, &retention, budget)?;
+    }
     if chain != before {
         scope.save(key::single(Table::EventChain), &chain);
     }
@@ -83,25 +91,66 @@ fn append(scope: &mut Scope<'_, '_>, chain: &mut EventChain, event: Event) {
     scope.save(key::event(chain.last), &event);
 }
 
+fn is_expired(scope: &Scope<'_, '_>, event: &Event, retention: &EventRetention) -> bool {
+    LogTime(event.log_time_ms).plus_ms(retention.max_age_ms) < scope.now
+}
+
+/// Returns the removed events that had not expired.
 fn trim(
     scope: &mut Scope<'_, '_>,
     chain: &mut EventChain,
+    retention: &EventRetention,
     budget: usize,
-) -> Result<(), ApplyError> {
-    let retention = event::retention(scope.state)?;
+) -> Result<Vec<Event>, ApplyError> {
+    let mut displaced = Vec::new();
     for _ in 0..budget {
         if chain.removed == chain.last {
             break;
         }
         let key = key::event(chain.removed + 1);
         let oldest: Event = scope.load_promised(&key, "the event chain has no gaps")?;
-        let is_expired = LogTime(oldest.log_time_ms).plus_ms(retention.max_age_ms) < scope.now;
+        let is_expired = is_expired(scope, &oldest, retention);
         if !is_expired && chain.last - chain.removed <= retention.max_events {
             break;
         }
         scope.delete(key);
         chain.removed += 1;
-        chain.removed_hash = oldest.hash;
+        chain.removed_hash = oldest.hash.clone();
+        displaced.extend((!is_expired).then_some(oldest));
+    }
+    Ok(displaced)
+}
+
+/// Appends to the kept events, and applies retention to them.
+fn keep(
+    scope: &mut Scope<'_, '_>,
+    events: Vec<Event>,
+    retention: &EventRetention,
+    budget: usize,
+) -> Result<(), ApplyError> {
+    let before = kept::chain(scope.state)?;
+    let mut chain = before.clone();
+    for event in events {
+        (chain.last, chain.last_hash) = (chain.last + 1, kept::hash(&chain.last_hash, &event));
+        let body = KeptEvent {
+            event: Some(event),
+            hash: chain.last_hash.clone(),
+        };
+        resource::save::<kept::Events>(scope, &kept::name(chain.last), &body);
+    }
+    for number in (chain.removed + 1..=chain.last).take(budget) {
+        let law = "the kept events have no gaps";
+        let (oldest, hash) = kept::get(scope.state, number)?.ok_or(ApplyError::Broken { law })?;
+        if !is_expired(scope, &oldest, retention)
+            && chain.last - chain.removed <= retention.max_events
+        {
+            break;
+        }
+        scope.delete(key::resource(kept::Events::NAME, &kept::name(number)));
+        (chain.removed, chain.removed_hash) = (number, hash);
+    }
+    if chain != before {
+        resource::save::<kept::Chain>(scope, SINGLETON, &chain);
     }
     Ok(())
 }

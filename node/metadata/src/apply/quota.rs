@@ -6,17 +6,16 @@
 use std::collections::BTreeMap;
 
 use oci::{Digest, RepositoryName, glob_matches};
-use prost::Message as _;
-use proto::record::Resource;
 use proto::resource::{QuotaBlob, QuotaUsage};
 
+use super::resource::save;
 use super::{ApplyError, Refusal, Scope};
 use crate::ids::RepositoryId;
 use crate::key::{self, Table};
 use crate::policy::{self, QuotaBlobs, QuotaUsages, Quotas};
 use crate::query::{self, browse};
 use crate::record::{BlobRecord, EdgeKind, RepositoryStateRecord};
-use crate::resource::{self, Kind};
+use crate::resource::{self, Kind as _};
 use crate::response::{Rejection, Response};
 use crate::scan;
 
@@ -246,14 +245,4 @@ fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {
     stored.map(|stored| stored.body).ok_or(ApplyError::Broken {
         law: "every quota has a usage",
     })
-}
-
-fn save<K: Kind>(scope: &mut Scope<'_, '_>, name: &str, body: &K::Body) {
-    let record = Resource {
-        created: scope.at.0,
-        revision: scope.at.0,
-        in_backups: true,
-        body: body.encode_to_vec().into(),
-    };
-    scope.save(key::resource(K::NAME, name), &record);
 }

@@ -1,5 +1,6 @@
 //! Resources, and the rule that writes need a principal once authentication is on.
 
+use prost::Message as _;
 use proto::record::Resource;
 
 use super::{Refusal, Scope, quota};
@@ -8,7 +9,7 @@ use crate::ids::LogIndex;
 use crate::key::{self, Table};
 use crate::policy::Quotas;
 use crate::record::RevisionRecord;
-use crate::resource::{ABSENT, Kind as _, is_login_required};
+use crate::resource::{ABSENT, Kind, is_login_required};
 use crate::response::{Rejection, Response};
 
 pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutResource) -> Result<Response, Refusal> {
@@ -97,4 +98,15 @@ pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
         return Err(Rejection::LoginRequired.into());
     }
     Ok(())
+}
+
+/// Writes a resource that `apply` itself maintains.
+pub(super) fn save<K: Kind>(scope: &mut Scope<'_, '_>, name: &str, body: &K::Body) {
+    let record = Resource {
+        created: scope.at.0,
+        revision: scope.at.0,
+        in_backups: true,
+        body: body.encode_to_vec().into(),
+    };
+    scope.save(key::resource(K::NAME, name), &record);
 }

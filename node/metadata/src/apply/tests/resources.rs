@@ -247,3 +247,97 @@ fn another_media_type_counts_as_moving_the_tags_from_level_4() {
     old.done(rule());
     assert_eq!(by(&mut old, "", create_only()), Response::ManifestPut);
 }
+
+#[test]
+fn pushes_displace_no_administrative_event_from_level_4() {
+    let kept = |world: &World, before| {
+        Vec::from_iter(
+            event::kept::before(&world.view, before)
+                .unwrap()
+                .map(|event| event.unwrap().sequence),
+        )
+    };
+    let [old, mut new] = [3, 4].map(|level| {
+        let mut world = World::at_level(level);
+        let retention = EventRetention {
+            max_events: 4,
+            max_age_ms: 60_000,
+        };
+        world.done(resource::put::<EventRetention>(SINGLETON, retention, None).unwrap());
+        (0..5).for_each(|_| world.done(note("a", None)));
+        for _ in 0..20 {
+            by(
+                &mut world,
+                "user:ci",
+                Command::PutManifest(manifest("a", "image", &[], &["v1"])),
+            );
+        }
+        world
+    });
+    assert!(kept(&old, u64::MAX).is_empty());
+    assert_eq!(
+        (kept(&new, u64::MAX), kept(&new, 5)),
+        (vec![6, 5, 4, 3], vec![4, 3])
+    );
+    assert_eq!(
+        kept(
+            &World {
+                view: carry_over(&new.view)
+            },
+            u64::MAX
+        ),
+        [6, 5, 4, 3]
+    );
+
+    let (key, mut forged) = (
+        key::resource(event::kept::Events::NAME, &event::kept::name(4)),
+        new.view.clone(),
+    );
+    let mut value = forged.get(&key).unwrap().unwrap();
+    let at = value
+        .windows(8)
+        .position(|window| window == b"redacted")
+        .unwrap();
+    value[at] = b'R';
+    forged.commit([(key.clone(), Some(value))].into(), forged.applied());
+    assert_eq!(
+        event::verify(&forged).unwrap(),
+        Some(ChainFault::Altered(4))
+    );
+    forged.commit([(key, None)].into(), forged.applied());
+    assert_eq!(
+        event::verify(&forged).unwrap(),
+        Some(ChainFault::Missing(4))
+    );
+
+    new.pass_ms(70_000);
+    assert!(kept(&new, u64::MAX).is_empty());
+}
+
+#[test]
+fn what_users_do_to_their_own_accounts_is_not_administrative() {
+    for (principal, action, target, detail, expected) in [
+        ("user:ann", "user.put", "ann", "", false),
+        ("user:root", "user.put", "ann", "", true),
+        ("user:ann", "token.put", "id", "for user:ann", false),
+        ("user:root", "token.put", "id", "for robot:ci", true),
+        ("user:ann", "token.delete", "id", "", false),
+        ("robot:ci", "release.put", "r", "", false),
+        ("user:root", "grant.delete", "g", "", true),
+    ] {
+        let [principal, action, target, detail] =
+            [principal, action, target, detail].map(str::to_owned);
+        let event = Event {
+            principal,
+            action,
+            target,
+            detail,
+            ..Event::default()
+        };
+        assert_eq!(
+            event::kept::is_administrative(&event),
+            expected,
+            "{event:?}"
+        );
+    }
+}
