@@ -68,14 +68,7 @@ pub(crate) fn moment(unix_ms: u64) -> String {
 
 /// Somebody else's text, with the characters that would steer a terminal escaped.
 pub(crate) fn printable(text: &str) -> String {
-    let escaped = |c: char| {
-        if c.is_control() {
-            c.escape_default().to_string()
-        } else {
-            c.to_string()
-        }
-    };
-    text.chars().map(escaped).collect()
+    input::printable(text).into_owned()
 }
 
 /// Prints a list: as a JSON array, or as a table with one row for each item.

@@ -1,5 +1,6 @@
 //! Standard output. Whoever reads it may end first, as in `clusterctl status | head -3`: that is no error, but `println!` of the
-//! standard library panics. These macros take its place in this program.
+//! standard library panics. These macros take its place in this program. They also escape control characters, since much of
+//! what is printed is other people's text.
 
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write as _};
@@ -9,11 +10,11 @@ const ENDED_BY_READER: i32 = 141;
 
 /// Writes to standard output, or ends the program: there is nobody left to work for, or no room for what was asked.
 pub(crate) fn write(text: Arguments<'_>) {
-    match std::io::stdout().write_fmt(text) {
+    match std::io::stdout().write_all(input::printable_lines(&text.to_string()).as_bytes()) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(ENDED_BY_READER),
         Err(error) => {
-            eprintln!("clusterctl: cannot write to standard output: {error}");
+            std::eprintln!("clusterctl: cannot write to standard output: {error}");
             std::process::exit(1);
         }
     }
@@ -26,4 +27,8 @@ macro_rules! print {
 macro_rules! println {
     () => { $crate::print::write(format_args!("\n")) };
     ($($text:tt)*) => { $crate::print::write(format_args!("{}\n", format_args!($($text)*))) };
+}
+
+macro_rules! eprintln {
+    ($($text:tt)*) => { std::eprintln!("{}", input::printable_lines(&format!($($text)*))) };
 }

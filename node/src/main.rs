@@ -234,15 +234,11 @@ fn main() -> ExitCode {
         }
         Command::Config(ConfigCommand::Check(settings)) => settings.then(check),
         Command::Config(ConfigCommand::Show(settings)) => {
-            settings.then(|loaded| print(&loaded.describe()))
+            settings.then(|loaded| print(loaded, &loaded.describe()))
         }
-        Command::Config(ConfigCommand::Convert(settings)) => settings.then(|loaded| {
-            loaded
-                .warnings
-                .iter()
-                .for_each(|warning| eprintln!("argosy: {warning}"));
-            print(&loaded.converted())
-        }),
+        Command::Config(ConfigCommand::Convert(settings)) => {
+            settings.then(|loaded| print(loaded, &loaded.converted()))
+        }
         Command::GarbageCollect { settings, flags } => {
             settings.then(|loaded| distribution_commands::garbage_collect(&loaded.config, &flags))
         }
@@ -252,7 +248,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn print(text: &str) -> ExitCode {
+fn print(loaded: &Loaded, text: &str) -> ExitCode {
+    for warning in &loaded.warnings {
+        eprintln!("argosy: {warning}");
+    }
     report_write(
         "the configuration",
         std::io::stdout().write_all(text.as_bytes()),

@@ -1,9 +1,11 @@
 //! Log lines: for people or as JSON.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{self, FormatFields};
 use tracing_subscriber::prelude::*;
 
 use crate::config::{LogFormat, TelemetrySection, log_filter};
@@ -31,6 +33,36 @@ fn filter(level: &str) -> Result<EnvFilter, FilterError> {
         .map_err(|error| FilterError(error.to_string()))
 }
 
+/// Messages and fields quote clients and other servers, who must not steer a terminal or forge a line.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'w>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&input::printable(&text))
+    }
+}
+
+/// JSON escapes only ASCII's control characters. Each write is one whole line.
+struct EscapedJson;
+
+impl Write for EscapedJson {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
+        std::io::stderr().write_all(input::printable_lines(&text).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Sends log lines to standard error from now on. Call once.
 ///
 /// # Errors
@@ -42,8 +74,12 @@ pub fn start(section: &TelemetrySection) -> Result<(), FilterError> {
         .with_writer(std::io::stderr)
         .with_ansi(is_terminal);
     let lines = match section.format {
-        LogFormat::Human => lines.boxed(),
-        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        LogFormat::Human => lines.fmt_fields(EscapedFields).boxed(),
+        LogFormat::Json => lines
+            .json()
+            .flatten_event(true)
+            .with_writer(|| EscapedJson)
+            .boxed(),
     };
     // Only fails when a subscriber is set already, which tests of this process may have done.
     let _ = tracing_subscriber::registry()
@@ -70,6 +106,24 @@ mod tests {
             "{named}"
         );
         assert!(filter("h2=loud=1").is_err());
+    }
+
+    #[test]
+    fn fields_cannot_steer_a_terminal_or_start_a_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .fmt_fields(EscapedFields);
+        let subscriber = subscriber.with_writer(file.reopen().unwrap()).finish();
+        let text = "a\u{1b}[31m\u{9b}\nb";
+        tracing::subscriber::with_default(subscriber, || {
+            tracing::info_span!("request", %text).in_scope(|| tracing::info!(%text, "{text}"));
+        });
+        let line = std::fs::read_to_string(file.path()).unwrap();
+        assert!(
+            line.contains("[31m") && !line.trim_end().contains(char::is_control),
+            "{line:?}"
+        );
     }
 
     /// Tasks do the work of requests: their lines name the request, too.

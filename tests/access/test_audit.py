@@ -132,3 +132,13 @@ def test_a_flood_of_pushes_leaves_the_record_of_grants():
         assert {"auth.put", "grant.put", "user.put"} <= {event["action"] for event in events[20:]}
         assert admin(node, "audit", "list", "--limit", "22") == events[:22]
         admin(node, "audit", "verify")
+
+
+def test_no_text_steers_a_terminal():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        admin(node, "gc", "pause", "--reason", "a\x1b[31m\x9b\u202e\nb")
+        for command in (("gc", "status"), ("gc", "run"), ("events",), ("--output", "json", "audit", "list")):
+            done = attempt(node, *command)
+            assert not set(done.stdout + done.stderr + node.log.read_text()) & set("\x1b\x9b\u202e"), command
+        assert admin(node, "gc", "status")["paused"] == "a\x1b[31m\x9b\u202e\nb"

@@ -262,3 +262,27 @@ def test_single_sign_on_through_a_balancer_and_the_map_without_a_quorum(page, tm
         page.goto(f"{third.url}/ui/cluster")
         log_in(page, "admin")
         expect(page.get_by_text("No quorum.")).to_be_visible()
+
+
+@pytest.mark.parametrize("path", ["policies/immutable", "policies/retention", "policies/quota", "policies/scan"])
+def test_the_examples_in_a_form_mean_what_they_say(page, secured, path):
+    node, kind = secured.nodes[0], path.partition("/")[2]
+    page.goto(f"{node.url}/ui/{path}")
+    log_in(page, "root")
+    expect(page.get_by_role("button", name="Save rule")).to_be_visible()
+    for field in page.locator("main input[placeholder]").all():
+        field.fill(field.get_attribute("placeholder").replace("team/", "hinted/"))
+    page.get_by_role("button", name="Save rule").click()
+    expect(page.get_by_role("status")).to_contain_text("Saved the rule")
+    if kind in ("immutable", "retention"):
+        submit(
+            page,
+            "Save rule",
+            Repositories="hinted/*",
+            Tags="all",
+            **{"Keep_the_last": "1"} if kind == "retention" else {},
+        )
+        expect(page.get_by_role("status")).to_contain_text("covers only the tag named all")
+    for rule in admin(node, kind, "list"):
+        if rule["repositories"] == "hinted/*":
+            admin(node, kind, "remove", "hinted/*", *filter(None, [rule.get("tags")]))

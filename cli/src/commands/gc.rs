@@ -133,7 +133,7 @@ fn print_status(status: &GcStatusReply) {
     let collected = status.collected.unwrap_or_default();
     let sweep = status.sweep.unwrap_or_default();
     match &status.paused_reason {
-        Some(reason) => println!("PAUSED: {reason}"),
+        Some(reason) => println!("PAUSED: {}", output::printable(reason)),
         None => println!("running   epoch {}", status.epoch),
     }
     println!(

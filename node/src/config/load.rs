@@ -258,6 +258,10 @@ impl Loaded {
             for (key, value) in keys.as_table().into_iter().flatten() {
                 let source = self.sources.get(&format!("{section}.{key}"));
                 let source = source.map_or_else(|| "default".to_owned(), Source::to_string);
+                let value = value.as_str().map_or_else(
+                    || value.clone(),
+                    |text| input::without_password(text).into_owned().into(),
+                );
                 text.push_str(&format!("{key} = {value}  # {source}\n"));
             }
             text.push('\n');

@@ -21,9 +21,29 @@ fn nonzero(ms: u64) -> Option<String> {
     (ms > 0).then(|| show_duration(ms))
 }
 
+/// The UI of version 0.2.0 suggested `all`, which is a tag like any other.
+fn all_warning(name: &str) -> Option<String> {
+    let (repositories, tags) = policy::patterns(name);
+    let what = if repositories == "all" {
+        "repository"
+    } else {
+        "tag"
+    };
+    (repositories == "all" || tags.eq_ignore_ascii_case("all"))
+        .then(|| format!("covers only the {what} named all; * matches every {what}"))
+}
+
 impl Described for Immutables {
     fn read(fields: &mut Fields) -> Parsed<(String, ImmutableRule)> {
         Ok((fields.repositories_and_tags()?, ImmutableRule {}))
+    }
+
+    fn warning(
+        _: &dyn MetadataView,
+        name: &str,
+        _: &ImmutableRule,
+    ) -> Result<Option<String>, ViewError> {
+        Ok(all_warning(name))
     }
 
     fn write(name: &str, _: &ImmutableRule) -> Value {
@@ -87,6 +107,14 @@ impl Described for Retentions {
             ));
         }
         Ok((name, rule))
+    }
+
+    fn warning(
+        _: &dyn MetadataView,
+        name: &str,
+        _: &RetentionRule,
+    ) -> Result<Option<String>, ViewError> {
+        Ok(all_warning(name))
     }
 
     fn write(name: &str, rule: &RetentionRule) -> Value {

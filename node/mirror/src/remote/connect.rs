@@ -14,6 +14,7 @@ use trust::web::CertificateDer;
 use super::Remote;
 use super::auth::Login;
 use super::helper::Credentials;
+use super::resolve::Resolver;
 use crate::{MirrorError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,8 +101,12 @@ impl Connector {
                 })?)
             }
         };
-        let mut client =
-            trust::web::client(&authorities(endpoint)?).connect_timeout(CONNECT_TIMEOUT);
+        let hosts = [&endpoint.url, &secret.proxy]
+            .into_iter()
+            .filter_map(|url| Some(Url::parse(url).ok()?.host_str()?.to_owned()));
+        let mut client = trust::web::client(&authorities(endpoint)?)
+            .dns_resolver(Resolver::new(hosts.collect()))
+            .connect_timeout(CONNECT_TIMEOUT);
         if !secret.proxy.is_empty() {
             let proxy = Url::parse(&secret.proxy)
                 .ok()

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use reqwest::header::{AUTHORIZATION, AsHeaderName, LINK, LOCATION, RETRY_AFTER};
 use reqwest::{Client, Method, Request, Response, StatusCode, Url};
 
+use super::resolve::is_link_local;
 use crate::{MirrorError, Result};
 
 const REDIRECTS_MAX: usize = 5;
@@ -43,13 +44,9 @@ pub(super) fn follow(from: &Url, location: &str) -> Result<Url> {
     let address = url
         .host_str()
         .and_then(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().ok());
-    let is_link_local = address.is_some_and(|address| match address.to_canonical() {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    });
     if url.scheme() != "https" && url.scheme() != from.scheme() {
         Err(refused("is not HTTPS"))
-    } else if is_link_local && url.host() != from.host() {
+    } else if address.is_some_and(is_link_local) && url.host() != from.host() {
         Err(refused("is link-local"))
     } else {
         Ok(url)

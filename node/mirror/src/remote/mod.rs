@@ -5,6 +5,7 @@ mod connect;
 mod helper;
 mod http;
 mod push;
+mod resolve;
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -86,12 +86,14 @@ pub(super) fn translate(
     file.map(|path| settings.read_file(path)).transpose()?;
     let mut sorted: Vec<_> = variables.iter().collect();
     sorted.sort();
-    sorted
+    let warnings = sorted
         .into_iter()
-        .for_each(|(name, text)| settings.read_variable(name, text));
+        .filter_map(|(name, text)| settings.read_variable(name, text));
+    let warnings = warnings.collect();
     let root = Some(PathBuf::from(IMAGE_ROOT)).filter(|root| is_in_image && root.exists());
     let out = Translation {
         root: root.map(|root| (root, Source::Distribution)),
+        warnings,
         is_in_image,
         ..Translation::default()
     };
@@ -120,8 +122,11 @@ impl Translator {
                 ));
             }
             // An empty section says nothing, but an empty driver or scheme is a choice.
+            let is_unknown_scheme =
+                is_under(&["auth."]) && !is_under(&["auth.htpasswd.", "auth.token."]);
             if is_under(&HARMLESS)
                 || (setting.text.is_empty()
+                    && !is_unknown_scheme
                     && !matches!(key.split_once('.'), Some(("auth" | "storage", rest)) if !rest.contains('.')))
             {
                 continue;

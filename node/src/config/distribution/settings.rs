@@ -109,23 +109,26 @@ impl Settings {
         }
     }
 
-    /// In order of their names, so that `REGISTRY_STORAGE` comes before its parameters.
-    pub(super) fn read_variable(&mut self, name: &str, text: &str) {
-        let Some(key) = name
-            .strip_prefix("REGISTRY_")
-            .map(|rest| rest.to_lowercase().replace('_', "."))
-        else {
-            return;
-        };
+    /// In order of their names, so that `REGISTRY_STORAGE` comes before its parameters. Returns a warning.
+    pub(super) fn read_variable(&mut self, name: &str, text: &str) -> Option<String> {
+        let key = name
+            .strip_prefix("REGISTRY_")?
+            .to_lowercase()
+            .replace('_', ".");
         // Kubernetes sets these for every service whose name starts with "registry-".
         let is_foreign = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"]
             .iter()
             .any(|part| name.contains(part))
             || text.starts_with("tcp://")
-            || text.starts_with("udp://")
-            || is_login(&key, text);
-        if is_foreign || !SECTIONS.contains(&key.split('.').next().unwrap_or_default()) {
-            return;
+            || text.starts_with("udp://");
+        if is_login(&key, text) {
+            return Some(format!(
+                "{name} is taken for a client's login and ignored; it does not turn authentication on"
+            ));
+        } else if (is_foreign && key != "auth")
+            || !SECTIONS.contains(&key.split('.').next().unwrap_or_default())
+        {
+            return None;
         }
         let source = Source::Environment(name.to_owned());
         self.take_all(&format!("{key}."));
@@ -147,6 +150,7 @@ impl Settings {
                 },
             )),
         }
+        None
     }
 
     pub(super) fn take_all(&mut self, prefix: &str) -> Vec<(String, Setting)> {
@@ -168,10 +172,21 @@ impl Settings {
     }
 }
 
-/// What Podman and CI jobs keep under these names. A misspelt scheme is shorter than their secrets.
+/// What Podman and CI jobs keep under these names. A misspelt scheme consists of words, and a mapping is meant for the registry.
 fn is_login(key: &str, text: &str) -> bool {
     match key {
-        "auth" => text.len() > 16 && !text.contains("htpasswd") && !text.contains("token"),
+        "auth" => {
+            let is_words = text
+                .trim()
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || "-_ ".contains(c));
+            let is_settings = matches!(yaml(text), Ok(Value::Mapping(entries)) if !entries.contains_key("auths") && !entries.contains_key("username"));
+            text.len() > 16
+                && !is_words
+                && !is_settings
+                && !text.contains("htpasswd")
+                && !text.contains("token")
+        }
         "auth.token" => !text.contains("realm"),
         key => matches!(
             key,

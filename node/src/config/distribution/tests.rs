@@ -48,7 +48,16 @@ fn unrelated_variables_change_nothing() {
         ],
     )
     .unwrap();
-    assert!(loaded.sources.is_empty() && loaded.warnings.is_empty());
+    assert!(loaded.sources.is_empty());
+    let named = loaded
+        .warnings
+        .iter()
+        .flat_map(|warning| warning.split(' ').next());
+    assert_eq!(
+        Vec::from_iter(named),
+        ["REGISTRY_AUTH", "REGISTRY_AUTH_FILE", "REGISTRY_AUTH_TOKEN"]
+    );
+    assert!(!loaded.warnings.concat().contains("Y2k6"));
 }
 
 #[test]
@@ -59,7 +68,6 @@ fn what_could_expose_or_hide_data_stops_the_start_by_name() {
             &[("REGISTRY_AUTH", "htpasswd")][..],
             "REGISTRY_AUTH_HTPASSWD_PATH",
         ),
-        (None, &[("REGISTRY_AUTH", "silly")], "REGISTRY_AUTH"),
         (
             None,
             &[("REGISTRY_STORAGE", "inmemory")],
@@ -105,6 +113,39 @@ fn what_could_expose_or_hide_data_stops_the_start_by_name() {
     }
     let loaded = load(Some("redis:\n  addr: r:6379\n"), &[]).unwrap();
     assert!(loaded.warnings[0].starts_with("redis.addr in "));
+}
+
+#[test]
+fn no_scheme_in_registry_auth_is_ignored() {
+    for value in [
+        "silly",
+        "basic-authentication",
+        "{silly: {realm: a, service: b}}",
+        "{silly: {realm: ''}}",
+        "tcp://a:1",
+    ] {
+        let error = load(None, &[("REGISTRY_AUTH", value)])
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("REGISTRY_AUTH"), "{value}: {error}");
+    }
+}
+
+#[test]
+fn the_password_in_a_url_is_not_shown() {
+    let loaded = load(
+        None,
+        &[(
+            "ARGOSY__TELEMETRY__OTLP_ENDPOINT",
+            "http://u:hunter2@collector:4318",
+        )],
+    );
+    assert!(
+        loaded
+            .unwrap()
+            .describe()
+            .contains("\"http://(hidden)@collector:4318\"")
+    );
 }
 
 #[test]

@@ -22,7 +22,7 @@ struct Tab {
     kind: &'static str,
     title: &'static str,
     about: &'static str,
-    /// Key, label and example.
+    /// Key, label and an example that works as it stands.
     fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
@@ -30,15 +30,15 @@ const TABS: [Tab; 5] = [
     Tab {
         kind: "immutable",
         title: "Immutable tags",
-        about: "These tags cannot be moved or deleted, nor can what they need.",
-        fields: &[("tags", "Tags", "all, or v*")],
+        about: "These tags cannot be moved or deleted, nor can what they need. Leave Tags empty for every tag.",
+        fields: &[("tags", "Tags", "v*")],
     },
     Tab {
         kind: "retention",
         title: "Retention",
-        about: "A covered tag is deleted unless a rule keeps it. What is deleted can be restored for a while.",
+        about: "A covered tag is deleted unless a rule keeps it. What is deleted can be restored for a while. Leave Tags empty for every tag.",
         fields: &[
-            ("tags", "Tags", "all, or pr-*"),
+            ("tags", "Tags", "pr-*"),
             ("keep_last", "Keep the last", "10"),
             ("pushed_within", "Pushed within", "30d"),
             ("pulled_within", "Pulled within", "90d"),
