@@ -13,7 +13,7 @@ from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, docker_push, refused
 from harness.images import root_file_system, tar_of
-from harness.logins import PASSWORD, add_user, caller
+from harness.logins import PASSWORD, add_user, bearer, caller
 from harness.probes import admin, attempt
 from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_INDEX, OCI_LAYER, descriptor, encode, expect, sha256
 from harness.shell import run
@@ -132,6 +132,10 @@ def test_attachments_are_readable_and_nothing_else_rides_along(cluster, name, ke
     admin(node, "signature", "set", name, "--key", "key.pub", "--require")
     sbom = artifacts.push(registry, name, "sbom", (OCI_EMPTY, {}), [(OCI_LAYER, b'{"spdxVersion": 2}')], subject=image)
     assert (statuses(cluster, name, sbom["digest"]), statuses(cluster, name, "sbom")) == ({200}, {403})
+    fallback = image["digest"].replace(":", "-")
+    for children, status in (((sbom, image), 403), ((sbom,), 200)):
+        index_of(registry, name, fallback, *children)
+        assert statuses(cluster, name, fallback) == {status}
     Path("release.toml").write_text(f'name = "{name}"\n[[tag]]\nsource = "{name}:v1"\ntarget = "{name}-open:v1"')
     admin(node, "release", "apply", "release.toml", "--dry-run")
 
@@ -143,7 +147,7 @@ def test_attachments_are_readable_and_nothing_else_rides_along(cluster, name, ke
     ):
         digest = attach()["digest"]
         assert statuses(cluster, name, digest) == {403}
-        assert digest in refused(node, "release", "apply", "release.toml")
+        assert f"referrer or attachment {digest}" in refused(node, "release", "apply", "release.toml")
         expect(registry.manifest(name, digest, "DELETE"), 202)
 
 
@@ -169,7 +173,7 @@ def test_keys_of_key_services_verify_and_others_are_refused_by_name(cluster, nam
 def test_only_an_exemption_from_every_rule_opens_a_refused_image(key):
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
-        artifacts.image(node.registry(), "app", "v1")
+        other = artifacts.image(node.registry(), "app", "v1")["digest"]
         users = [add_user(node, *user) for user in (("reader", "pull"), ("ci", "admin"), ("signer", "create"))]
         admin(node, "group", "add", "signers", "signer")
         admin(node, "auth", "enable")
@@ -188,6 +192,13 @@ def test_only_an_exemption_from_every_rule_opens_a_refused_image(key):
         assert (seen("HEAD", "cosign/v3"), seen("GET", "cosign/v3")) == ([403, 404, 200], [403, 403, 200])
         admin(node, "signature", "set", "app", "--key", "key.pub", "--require", "--exempt", "user:CI,user:reader")
         assert seen("GET", "cosign/v3") == [403, 403, 403]
+        pushing, pulling, deleting = (
+            caller(bearer(users[1], node, f"repository:app:{actions}"), node)
+            for actions in ("pull,push", "pull", "pull,delete")
+        )
+        own = artifacts.image(pushing, "app", None)["digest"]
+        assert [one.manifest("app", own).status for one in (pushing, pulling)] == [200, 403]
+        assert (pushing.manifest("app", other).status, deleting.manifest("app", own, "HEAD").status) == (403, 403)
         assert admin(node, "signature", "list")[0]["exempt"] == ["user:ci", "user:reader"]
         assert "still exempts user:ci" in admin(node, "user", "remove", "ci")["warnings"][0]
         assert "everybody" in refused(node, "scan", "set", "app", "--exempt", "anonymous")
@@ -240,3 +251,18 @@ def test_real_signers_work_through_their_exemption(tmp_path):
         attached = json.loads(run("oras", *attach, f"{node.host}/prod/app:cosign", "sbom.json", **home))
         run("oras", "pull", "--plain-http", "-u", "reader", "-p", PASSWORD, "-o", "out", attached["reference"], **home)
         assert Path("out/sbom.json").read_text() == Path("sbom.json").read_text()
+
+        Path("release.toml").write_text('name = "r"\n[[tag]]\nsource = "prod/app:notation"\ntarget = "open/app:v1"')
+        admin(node, "release", "apply", "release.toml")
+        login = ("--plain-http", "--username", "ci", "--password", PASSWORD)
+        run("helm", "create", "shop", **home)
+        run("helm", "package", "shop", **home)
+        run("helm", "push", *login, "shop-0.1.0.tgz", f"oci://{node.host}/prod", **home)
+        assert "not signed" in run("helm", "pull", *login, f"oci://{node.host}/prod/shop", check=False, **home).stderr
+        plain = ("--from-plain-http", "--to-plain-http")
+        run("oras", "login", *login, other.host, **home)
+        for _ in range(2):  # The second copy finds its manifest stored and refused.
+            run("oras", "cp", *plain, f"{other.host}/open/app:v1", f"{other.host}/prod/copy:v1", **home)
+        admin(node, "grant", "add", "user:ci", "maintain", "prod/*")
+        deleted = run("oras", "manifest", "delete", "-f", *login, f"{node.host}/prod/app:unsigned", check=False, **home)
+        assert "403" in deleted.stderr, deleted

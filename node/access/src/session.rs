@@ -124,6 +124,11 @@ impl Session {
         }
     }
 
+    /// Whether the caller's bearer token was requested for `role` on `repository`. A runtime asks only for pulls.
+    pub fn is_scoped_for(&self, repository: &RepositoryName, role: Role) -> bool {
+        self.identity.scopes.is_some() && self.require(repository, role).is_ok()
+    }
+
     /// Whether the caller has `role` on any repository.
     pub fn has_somewhere(&self, role: Role) -> bool {
         match &self.permissions {

@@ -11,6 +11,7 @@ use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::policy::Releases;
 use metadata::query;
+use metadata::record::ManifestRecord;
 use metadata::resource::{self, ABSENT, Invalid};
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
@@ -29,14 +30,23 @@ const RELEASES_MAX: usize = 1000;
 const LISTED: usize = 100;
 const ATTEMPTS: usize = 5;
 
+/// A manifest that leaves its repository.
+struct Promoted {
+    from: RepositoryName,
+    digest: Digest,
+    /// How a pull would name it.
+    reference: Reference,
+    /// The source that brings it along, or is it.
+    root: Digest,
+}
+
 /// A [`Publish`] in the making.
 struct Draft<'a> {
     governance: &'a Governance,
     view: &'a dyn MetadataView,
     publish: Publish,
     copied: BTreeSet<(RepositoryName, Digest)>,
-    /// Every manifest that leaves its repository, and how a pull would name it there.
-    promoted: Vec<(RepositoryName, Reference, Digest)>,
+    promoted: Vec<Promoted>,
     tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
 }
 
@@ -57,8 +67,12 @@ impl Draft<'_> {
         })?;
         if from != to {
             // Under the target's tag it is no attachment, whatever it was.
-            self.promoted
-                .push((from.clone(), Reference::Tag(tag.clone()), digest));
+            self.promoted.push(Promoted {
+                from: from.clone(),
+                digest,
+                reference: Reference::Tag(tag.clone()),
+                root: digest,
+            });
         }
         self.copy(from, to, digest)?;
         let before = self.set(to, tag.clone(), Some(digest))?;
@@ -109,6 +123,31 @@ impl Draft<'_> {
         Ok(before)
     }
 
+    fn put(
+        &mut self,
+        from: &RepositoryName,
+        to: &RepositoryName,
+        digest: Digest,
+        record: &ManifestRecord,
+    ) -> Result<()> {
+        let body = query::manifest_body(self.view, from, &digest)?.unwrap_or_default();
+        let mut prepared =
+            self.governance
+                .registry
+                .prepare_manifest(to, digest, &record.media_type, body)?;
+        for foreign in prepared.foreign.clone() {
+            query::linked_blob(self.view, from, &foreign)?
+                .into_iter()
+                .for_each(|blob| prepared.keep(foreign, blob.size_bytes));
+        }
+        prepared.put.allows_missing_manifests = record.allows_missing_manifests;
+        let is_new = query::manifest(self.view, to, &digest)?.is_none();
+        self.publish
+            .manifests
+            .extend(is_new.then_some(prepared.put));
+        Ok(())
+    }
+
     /// An image with its platforms, referrers and cosign tags. Blobs are only linked.
     fn copy(&mut self, from: &RepositoryName, to: &RepositoryName, root: Digest) -> Result<()> {
         let (view, mut pending) = (
@@ -127,27 +166,14 @@ impl Draft<'_> {
                 AdminError::Precondition(format!("{from} lacks {digest}, which {root} lists"))
             })?;
             if has_children {
-                let body = query::manifest_body(view, from, &digest)?.unwrap_or_default();
-                let mut prepared = self.governance.registry.prepare_manifest(
-                    to,
-                    digest,
-                    &record.media_type,
-                    body,
-                )?;
-                for foreign in prepared.foreign.clone() {
-                    query::linked_blob(view, from, &foreign)?
-                        .into_iter()
-                        .for_each(|blob| prepared.keep(foreign, blob.size_bytes));
-                }
-                prepared.put.allows_missing_manifests = record.allows_missing_manifests;
-                self.publish.manifests.extend(
-                    query::manifest(view, to, &digest)?
-                        .is_none()
-                        .then_some(prepared.put),
-                );
+                self.put(from, to, digest, &record)?;
             } else if self.copied.insert((to.clone(), digest)) {
-                self.promoted
-                    .push((from.clone(), Reference::Digest(digest), digest));
+                self.promoted.push(Promoted {
+                    from: from.clone(),
+                    digest,
+                    reference: Reference::Digest(digest),
+                    root,
+                });
                 pending.extend(
                     query::manifest_digests(view, from, Some(&digest))?
                         .into_iter()
@@ -308,14 +334,24 @@ impl Governance {
     }
 
     /// By digest, after planning: a source tag may move, and a refused image may be attached to an accepted one.
-    async fn check_pull_rules(
-        &self,
-        promoted: Vec<(RepositoryName, Reference, Digest)>,
-    ) -> Result<()> {
-        for (from, reference, digest) in promoted {
+    async fn check_pull_rules(&self, promoted: Vec<Promoted>) -> Result<()> {
+        for Promoted {
+            from,
+            digest,
+            reference,
+            root,
+        } in promoted
+        {
             if let Some(refusal) = self.policies.refusal_of(&from, &reference, digest).await? {
+                let cause = if digest == root {
+                    refusal
+                } else {
+                    format!(
+                        "its referrer or attachment {digest} is refused, so sign, fix or delete that: {refusal}"
+                    )
+                };
                 return Err(AdminError::Forbidden(format!(
-                    "cannot promote {from}@{digest}: {refusal}"
+                    "cannot promote {from}@{root}: {cause}"
                 )));
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use metadata::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
-use metadata::{policy, query};
+use metadata::{event, policy, query};
 use mirror::cache::Target;
 use mirror::{MirrorError, Result, Source};
 use oci::{Digest, Manifest, MediaType, Reference, RepositoryName};
@@ -21,6 +21,7 @@ use crate::signature::{Signatures, Verified};
 
 const REMEMBERED: usize = 16_384;
 const PLATFORMS_SHOWN: usize = 32;
+const RECENT_EVENTS: u64 = 1000;
 
 /// A request for a manifest.
 pub struct Pull<'a> {
@@ -184,6 +185,21 @@ impl Policies {
         Ok(())
     }
 
+    /// Whether `principal` has pushed this very manifest lately, and so knows its bytes.
+    pub fn was_just_pushed(&self, pull: &Pull<'_>, principal: &str) -> Result<bool> {
+        let digest = pull.digest.to_string();
+        let is_own = |event: &event::Event| {
+            event.action == "manifest.push"
+                && event.digest == digest
+                && event.principal == principal
+                && event.target == pull.repository.as_str()
+        };
+        self.local.look(|view| {
+            let since = event::chain(view)?.last.saturating_sub(RECENT_EVENTS);
+            Ok(!event::after(view, since, 1, is_own)?.events.is_empty())
+        })
+    }
+
     /// Why a stored manifest may not be pulled by `reference`, if so.
     pub async fn refusal_of(
         &self,
@@ -205,9 +221,7 @@ impl Policies {
         for rule in &rules.signatures {
             if !rule.body.is_required || !requester.is_bound_by(&rule.body.exempt) {
                 continue;
-            } else if requester.looks_for_attachment()
-                && self.class(pull).await? == Class::Attachment
-            {
+            } else if requester.looks_for_attachment() && self.is_attachment(pull).await? {
                 return Ok(None);
             } else if self.verify(pull, rule).await?.is_none() {
                 return Ok(Some(format!(

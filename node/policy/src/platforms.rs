@@ -62,6 +62,24 @@ impl Policies {
         Ok(Some(found))
     }
 
+    /// Also true for an index of nothing else, as notation and oras keep under the fallback tag.
+    pub(crate) async fn is_attachment(&self, pull: &Pull<'_>) -> Result<bool> {
+        let class = self.class(pull).await?;
+        if class != Class::Index {
+            return Ok(class == Class::Attachment);
+        }
+        let index = self.manifest(pull).await?;
+        if index.blobs().next().is_some() || index.manifests().count() > LISTED_MAX {
+            return Ok(false);
+        }
+        for digest in Vec::from_iter(index.manifests().map(|child| child.digest)) {
+            if optional(self.class(&Pull { digest, ..*pull }).await)? != Some(Class::Attachment) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Those of [`Policies::platforms`] that can be scanned.
     pub(crate) async fn images(
         &self,

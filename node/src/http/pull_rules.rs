@@ -44,22 +44,32 @@ impl Front {
             digest,
             upstream,
         };
-        policies
-            .admit_for(&pull, requester)
-            .await
-            .map_err(|error| match error {
-                // A push gives up after 403 here, and after 200 a runtime starts its cached copy.
-                MirrorError::Denied(reason) if is_head && may_push() => HttpError::new(
-                    http::StatusCode::NOT_FOUND,
-                    ErrorCode::ManifestUnknown,
-                    &reason,
-                )
-                .with_refusal(reason),
-                MirrorError::Denied(reason) => {
-                    HttpError::new(http::StatusCode::FORBIDDEN, ErrorCode::Denied, &reason)
-                        .with_refusal(reason)
-                }
-                error => upstream::refusal(error, ErrorCode::ManifestUnknown),
-            })
+        let reason = match policies.admit_for(&pull, requester).await {
+            Err(MirrorError::Denied(reason)) => reason,
+            outcome => {
+                return outcome
+                    .map_err(|error| upstream::refusal(error, ErrorCode::ManifestUnknown));
+            }
+        };
+        let scoped_for = |role| session.filter(|session| session.is_scoped_for(repository, role));
+        // Helm and `oras cp` push by digest, and read the manifest back to tag it.
+        if let Some(pusher) =
+            scoped_for(Role::Create).filter(|_| !is_head && reference.tag().is_none())
+            && policies.was_just_pushed(&pull, pusher.principal())?
+        {
+            return Ok(());
+        }
+        // Before a delete, oras looks with a token for pulls only, and would take 404 for done.
+        let may_be_deleting = scoped_for(Role::Maintain).is_some()
+            || (agent.starts_with(ATTACHER)
+                && scoped_for(Role::Pull).is_some()
+                && scoped_for(Role::Create).is_none());
+        // A push gives up after 403 here, and after 200 a runtime starts its cached copy.
+        let (status, code) = if is_head && may_push() && !may_be_deleting {
+            (http::StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown)
+        } else {
+            (http::StatusCode::FORBIDDEN, ErrorCode::Denied)
+        };
+        Err(HttpError::new(status, code, &reason).with_refusal(reason))
     }
 }

@@ -136,16 +136,8 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 .map(|path| read_text(Some(path)))
                 .collect::<Result<Vec<_>, _>>()?
                 .join("\n");
-            save(
-                client,
-                format,
-                "signature",
-                with_exempt(
-                    json!({ "repositories": repositories, "keys": keys, "required": require }),
-                    exempt,
-                ),
-            )
-            .await
+            let entry = json!({ "repositories": repositories, "keys": keys, "required": require });
+            save(client, format, "signature", with_exempt(entry, exempt)).await
         }
         Signature::List => {
             list(
@@ -186,7 +178,8 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 ))
             } else if checks.iter().any(|one| one.format.is_empty()) {
                 Err(CommandError::Refused(
-                    "no trusted key has signed the image".to_owned(),
+                    "no trusted key has signed the image; COSE and keyless signatures do not count"
+                        .to_owned(),
                 ))
             } else {
                 Ok(())

@@ -276,7 +276,7 @@ impl Policies {
             ));
         } else if images.is_empty() {
             return Err(MirrorError::Invalid(format!(
-                "{reference} is no container image"
+                "{reference} is no container image, and lists none that is stored here; a cache fetches a platform at its first pull"
             )));
         }
         let puts = images.iter().map(|digest| {
