@@ -261,7 +261,14 @@ impl Access {
     pub fn htpasswd_role(&self, name: &Name) -> Option<Role> {
         self.options
             .htpasswd_role
-            .filter(|_| self.htpasswd_users().contains(name))
+            .filter(|_| self.is_in_htpasswd(name))
+    }
+
+    /// Whether this node's htpasswd file lists the name.
+    pub fn is_in_htpasswd(&self, name: &Name) -> bool {
+        let sources = self.sources();
+        let file = sources.htpasswd.as_ref();
+        file.is_some_and(|file| file.users.contains_key(name))
     }
 
     /// The names in this node's htpasswd file.

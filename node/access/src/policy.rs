@@ -97,7 +97,8 @@ impl Rule {
         })
     }
 
-    pub(crate) fn of(grant: &pb::Grant) -> Result<Rule, Invalid> {
+    /// The rule of a stored grant.
+    pub fn of(grant: &pb::Grant) -> Result<Rule, Invalid> {
         Rule::parse(&grant.subject, &grant.role, &grant.repositories)
     }
 

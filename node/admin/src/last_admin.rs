@@ -86,12 +86,7 @@ impl Admin {
         let has_directory = options.ldap.is_some() || options.sso.is_some();
         let (mut named, mut admins) = (BTreeSet::new(), BTreeSet::new());
         for grant in resource::list::<Grants>(view, "", None, usize::MAX)? {
-            let rule = Rule::parse(
-                &grant.body.subject,
-                &grant.body.role,
-                &grant.body.repositories,
-            );
-            match rule
+            match Rule::of(&grant.body)
                 .ok()
                 .filter(|rule| rule.role == Role::Admin && rule.repositories.matches_all())
                 .map(|rule| rule.subject)

@@ -70,8 +70,8 @@ impl Admin {
             .filter(|source| AccessOptions::admits_by_name(source));
         let by_name = Vec::from_iter(by_name);
         // A directory or a CA cannot be asked whom it once let in.
-        let may_be_known = by_name.iter().any(|source| *source != "htpasswd")
-            || self.access.htpasswd_users().contains(name);
+        let may_be_known =
+            by_name.iter().any(|source| *source != "htpasswd") || self.access.is_in_htpasswd(name);
         if !(is_local || is_bound || may_be_known) && plan.commands.is_empty() {
             return Err(AdminError::NotFound(user.to_string()));
         }
