@@ -1,6 +1,7 @@
 """Removed users, names at a provider, and the last administrator."""
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
@@ -20,6 +21,14 @@ pytestmark = pytest.mark.usefixtures("stable_leader")
 
 def page(node, session, path="/ui/account"):
     return node.registry().request("GET", path, session).status
+
+
+def own_token(node, session, name):
+    form = {**session, "Origin": node.url, "Content-Type": "application/x-www-form-urlencoded"}
+    fields = urlencode({"action": "add", "subject": f"user:{name}", "days": 1}).encode()
+    created = node.registry().request("POST", "/ui/account", form, fields)
+    assert created.status == 200, created.body
+    return re.search(r'id="secret".*?<code[^>]*>([^<]+)', created.body.decode(), re.S)[1]
 
 
 def test_a_removed_name_stays_locked_out_of_any_nodes_htpasswd_file(tmp_path):
@@ -42,6 +51,10 @@ def test_a_removed_name_stays_locked_out_of_any_nodes_htpasswd_file(tmp_path):
             assert ping(basic(name), node) == 401
         assert "does not exist" in refused(node, "user", "remove", "nobody")
         assert admin(plain, "get", "user-lock") == {"user-lock": [{"name": "ann"}, {"name": "bob"}]}
+        imported = admin(plain, "user", "import", file)
+        assert (imported["changed"], ping(basic("bob"), node)) == (0, 401)
+        assert "user bob was removed" in imported["warnings"][1]
+        assert admin(plain, "auth", "status")["cluster_sources"] == {"htpasswd": [node.id]}
         assert ping(add_user(node, "ann"), node) == 200
         admin(plain, "user", "unlock", "Bob")
         assert ping(bearer(basic("bob"), node), plain) == 200
@@ -68,13 +81,19 @@ def test_a_sign_on_name_belongs_to_one_account_and_removal_ends_its_sessions():
             403,
         ]
         admin(node, "group", "remove", "kube")
+        old = cookies(idp.sign_on(node, "1", "mark"))
+        token = own_token(node, old, "mark")
+        assert (page(other, old), ping(basic("mark", token), other)) == (200, 200)
         admin(node, "user", "unbind", "mark")
+        assert (page(other, old), ping(basic("mark", token), other)) == (303, 401)
         assert [users_page("2", "mark"), users_page("1", "mark")] == [200, 303]
 
         session = cookies(idp.sign_on(node, "3", "sam", "kube:admins"))
         assert "at the provider" in admin(other, "user", "remove", "sam")["warnings"][0]
         assert users_page("3", "sam", "kube:admins") == 200
         assert [page(one, session) for one in cluster.nodes] == [303, 303]
+        assert b"belongs to another account" in idp.sign_on(node, "4", "sam").body
+        assert [users_page("5", f"name{number}") for number in range(6)] == [403] * 5 + [303]
 
 
 def test_the_api_keeps_an_administrator():
@@ -114,7 +133,7 @@ def test_a_refusal_names_nothing_hidden_and_nothing_is_parsed_without_a_role():
         artifacts.image(node.registry(), "secret/app", "v1")
         release = {"name": "r", "tag": [{"source": "secret/app:v1", "target": "secret/app:live"}]}
         Api(node).call("POST", "releases", release)
-        reader, pusher = add_user(node, "reader", "pull", "team/*"), add_user(node, "ci", "push", "team/*")
+        reader, pusher = (add_user(node, "reader", "pull", "team/*"), add_user(node, "ci", "push", "team/*"))
         admin(node, "auth", "enable")
         assert "secret" not in json.dumps(Api(node, pusher).call("POST", "releases/r/rollback", status=404))
 
@@ -129,14 +148,39 @@ def test_a_refusal_names_nothing_hidden_and_nothing_is_parsed_without_a_role():
         )
 
 
-def test_auth_stays_on_while_a_node_cannot_report_its_sources():
-    with Cluster() as cluster:
+def test_a_node_that_cannot_report_its_sources_may_have_any(tmp_path):
+    file = tmp_path / "htpasswd"
+    file.write_text(run("htpasswd", "-nbB", "bob", PASSWORD))
+    with Cluster(start=False) as cluster:
         node, _, gone = cluster.nodes
-        admin(node, "auth", "enable")
+        gone.environment = {"ARGOSY__AUTH__HTPASSWD_FILE": str(file)}
+        cluster.start()
+        token = bearer(basic("bob"), gone)
         gone.stop()
         node.wait_ready()
         assert "node 3 is unreachable" in refused(node, "auth", "disable")
+        assert admin(node, "auth", "status")["unreachable_nodes"] == [3]
+        assert "unreachable node 3" in admin(node, "user", "remove", "bob")["warnings"][0]
+        assert ping(token, node) == 401
+        gone.start()
+        gone.wait_ready()
+        assert ping(basic("bob"), gone) == 401
+        gone.stop()
+        gone.environment = {}
         gone.start()
         gone.wait_ready()
         admin(node, "auth", "disable")
         wait_for(lambda: ping(None, gone) == 200, "the cluster is open", 10)
+
+
+def test_a_period_in_capital_m_is_refused():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        add_robot(node, "ci", "pull")
+        for command in (
+            ["retention", "add", "*", "--pushed-within"],
+            ["audit", "retention", "--max-age"],
+            ["token", "create", "robot:ci", "--expires"],
+            ["upstream", "add", "hub", "http://127.0.0.1:1", "--max-idle"],
+        ):
+            assert "months or minutes" in refused(node, *command, "6M")

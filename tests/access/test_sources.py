@@ -36,6 +36,7 @@ dn: cn=Ann (Ops)*,dc=test
 objectClass: inetOrgPerson
 sn: Ann
 uid: ann
+uid: ann.ops
 userPassword: ann-secret
 
 dn: cn=Bob,dc=test
@@ -116,6 +117,10 @@ def test_ldap_with_groups(tmp_path, scheme):
             session = {"Cookie": login.header("Set-Cookie").partition(";")[0]}
             pages = [node.registry().request("GET", f"/ui/repositories/{name}", session) for name in ("team/x", "x")]
             assert [page.status for page in pages] == [404, 403]
+            assert ping(basic("ann.ops", "ann-secret"), node) == 200
+            admin(node, "user", "remove", "ann.ops")
+            assert ping(ann, node) == 401
+            admin(node, "user", "unlock", "ann.ops")
             local = add_user(node, "bob")
             assert ping(basic("bob", "bob-secret"), node) == 401
         expect(token_response(ann, node), 503)
@@ -155,7 +160,7 @@ def jwk(key, kid):
 
 def test_id_tokens_log_in_as_robots(tmp_path):
     ca, (port,) = pki.issue(tmp_path, "ca"), free_ports(1)
-    url, (key, later) = f"https://localhost:{port}", (rsa.generate_private_key(65537, 2048) for _ in range(2))
+    url, (key, later) = (f"https://localhost:{port}", (rsa.generate_private_key(65537, 2048) for _ in range(2)))
     keys = [{"kty": "unknown"}, jwk(key, "1")]
 
     def id_token(signer=key, kid="1", algorithm="RS256", header=(), robot="ci", **changed):
@@ -216,7 +221,7 @@ def test_id_tokens_log_in_as_robots(tmp_path):
 
 def test_an_external_token_server_decides(tmp_path):
     ca, stranger = pki.issue(tmp_path, "ca"), pki.issue(tmp_path, "stranger")
-    leaf, forged = pki.issue(tmp_path, "leaf", ca), pki.issue(tmp_path, "forged", stranger)
+    leaf, forged = (pki.issue(tmp_path, "leaf", ca), pki.issue(tmp_path, "forged", stranger))
 
     def token(signer, actions, name="a", kind="repository", **changed):
         access = [{"type": kind, "name": name, "actions": actions}]

@@ -1,4 +1,4 @@
-"""The main table: docker-registry, nginx, the last release and this build, in interleaved rounds."""
+"""The main table: docker-registry, nginx, version 0.1.0 and this build, in interleaved rounds."""
 
 import contextlib
 import hashlib

@@ -36,7 +36,14 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("proto", &[])
     },
     Room {
-        libraries: Some(&["serde", "serde_json", "thiserror", "toml_parser", "url"]),
+        libraries: Some(&[
+            "humantime",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "toml_parser",
+            "url",
+        ]),
         ..room("input", &[])
     },
     Room {

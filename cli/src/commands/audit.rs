@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
-use crate::values::duration_ms;
+use crate::values::{duration_ms, period_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -27,7 +27,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "COUNT")]
         max_events: Option<u64>,
         /// Keep them at most this long, such as 400d.
-        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = period_ms)]
         max_age: Option<u64>,
     },
 }

@@ -44,7 +44,7 @@ pub(crate) struct Add {
     #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
     max_size: Option<u64>,
     /// Evict images that were not pulled for this long; 0 keeps them.
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = values::duration_or_zero_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = values::period_or_zero_ms)]
     max_idle: u64,
     /// Replace all settings of an existing upstream. Its cache stays.
     #[arg(long)]

@@ -6,7 +6,8 @@ use metadata::{log, resource};
 
 use crate::authenticate::Access;
 use crate::error::AccessError;
-use crate::kinds::{Robots, Tokens, Users};
+use crate::kinds::{Locks, Robots, Tokens, Users};
+use crate::ldap::Account;
 use crate::login::{Login, Proof};
 use crate::session::Session;
 use crate::sources::Sources;
@@ -63,6 +64,22 @@ impl Access {
         })
     }
 
+    /// Refuses an entry that was removed under any of its names.
+    fn directory_groups(&self, account: &Account) -> Result<Vec<Name>, AccessError> {
+        for name in &account.names {
+            if log::read(&*self.log, |view| {
+                resource::get::<Locks>(view, name.as_str())
+            })?
+            .is_some()
+            {
+                return Err(AccessError::bad(format!(
+                    "user:{name} was removed, and is locked out until `clusterctl user unlock`"
+                )));
+            }
+        }
+        self.groups_with_grants(&account.groups)
+    }
+
     /// The first source that has the name decides: local users, the htpasswd file, LDAP.
     async fn password(
         &self,
@@ -100,8 +117,8 @@ impl Access {
         let fresh = log::read(&*self.log, |view| Login::external(view, &name, Proof::Ldap))?;
         let (outcome, _permit) = match ldap {
             Some(ldap) => {
-                let groups = ldap.login(&name, password).await;
-                let groups = groups.and_then(|groups| self.groups_with_grants(&groups));
+                let account = ldap.login(&name, password).await;
+                let groups = account.and_then(|account| self.directory_groups(&account));
                 (groups.map(|groups| Login { groups, ..fresh }), permit)
             }
             None => {

@@ -48,12 +48,7 @@ impl Ldap {
         })
     }
 
-    /// Returns the user's groups.
-    pub(crate) async fn login(
-        &self,
-        name: &Name,
-        password: &str,
-    ) -> Result<Vec<Name>, AccessError> {
+    pub(crate) async fn login(&self, name: &Name, password: &str) -> Result<Account, AccessError> {
         // An empty password is an unauthenticated bind, which succeeds.
         if password.is_empty() {
             return Err(AccessError::bad("empty password"));
@@ -98,14 +93,20 @@ impl Ldap {
             ldap.simple_bind(dn, password).await?.success()?;
         }
         let filter = fill(&self.options.user_filter, name, "");
-        let users = search(ldap, &self.options.user_base, &filter).await?;
+        let users = search(
+            ldap,
+            &self.options.user_base,
+            &filter,
+            login_attributes(&self.options.user_filter),
+        )
+        .await?;
         let [user] = users.as_slice() else {
             return Ok(Err("LDAP has no such user, or several"));
         };
         let mut groups = Vec::new();
         if let Some(base) = &self.options.group_base {
             let filter = fill(&self.options.group_filter, name, &user.dn);
-            for group in search(ldap, base, &filter).await? {
+            for group in search(ldap, base, &filter, vec!["cn"]).await? {
                 groups.extend(group.names.iter().flat_map(|name| Name::group(name)));
             }
         }
@@ -114,16 +115,40 @@ impl Ldap {
             return Ok(Err("LDAP refused the password or the account"));
         }
         bound.success()?;
-        Ok(Ok(groups))
+        let names = user
+            .names
+            .iter()
+            .flat_map(|name| Name::account(name))
+            .collect();
+        Ok(Ok(Account { names, groups }))
     }
 }
 
-/// The groups, or why the login is refused.
-type Outcome = Result<Vec<Name>, &'static str>;
+pub(crate) struct Account {
+    /// All names under which the entry can log in.
+    pub(crate) names: Vec<Name>,
+    pub(crate) groups: Vec<Name>,
+}
 
-async fn search(ldap: &mut ldap3::Ldap, base: &str, filter: &str) -> Result<Vec<Entry>, LdapError> {
+/// The account, or why the login is refused.
+type Outcome = Result<Account, &'static str>;
+
+/// The attributes that a filter compares with the user's name.
+fn login_attributes(filter: &str) -> Vec<&str> {
+    let items = filter.split('(').filter(|item| item.contains("{user}"));
+    items
+        .filter_map(|item| item.split(['=', ':', '~']).next())
+        .collect()
+}
+
+async fn search(
+    ldap: &mut ldap3::Ldap,
+    base: &str,
+    filter: &str,
+    attributes: Vec<&str>,
+) -> Result<Vec<Entry>, LdapError> {
     let (entries, _) = ldap
-        .search(base, Scope::Subtree, filter, ["cn"])
+        .search(base, Scope::Subtree, filter, attributes)
         .await?
         .success()?;
     let entries: Option<_> = entries.into_iter().map(Entry::read).collect();
@@ -132,7 +157,7 @@ async fn search(ldap: &mut ldap3::Ldap, base: &str, filter: &str) -> Result<Vec<
 
 struct Entry {
     dn: String,
-    /// The values of `cn`.
+    /// The values of the requested attributes.
     names: Vec<String>,
 }
 
@@ -169,6 +194,16 @@ impl LdapOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_names_its_login_attributes() {
+        assert_eq!(
+            login_attributes(
+                "(&(objectClass=person)(|(uid={user})(mail:caseIgnoreMatch:={user})))"
+            ),
+            ["uid", "mail"]
+        );
+    }
 
     #[test]
     fn an_entry_that_is_not_utf8_is_an_error() {

@@ -33,7 +33,7 @@ pub mod vault;
 pub use authenticate::{Access, Credentials, Mode};
 pub use bearer::IssuedToken;
 pub use error::{AccessError, SourceError};
-pub use options::{AccessOptions, LdapOptions, SsoOptions, TokenServerOptions};
+pub use options::{AccessOptions, LdapOptions, LoginSource, SsoOptions, TokenServerOptions};
 pub use policy::{Permissions, Role, Rule};
 pub use scope::Scope;
 pub use session::{Person, Session};

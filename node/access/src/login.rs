@@ -7,7 +7,7 @@ use proto::resource::AccessToken;
 use serde::{Deserialize, Serialize};
 
 use crate::htpasswd::Htpasswd;
-use crate::kinds::{Locks, Logouts, Removals, Robots, Tokens, Users};
+use crate::kinds::{Locks, Logouts, Removals, Robots, SsoIdentities, Tokens, Users};
 use crate::subject::{Name, Subject};
 
 /// What a login rests on. Bearer tokens carry it, so that they end with it.
@@ -35,7 +35,7 @@ pub(crate) struct Login {
     pub(crate) expires_ms: u64,
     /// Set for a browser's session.
     pub(crate) session_id: Option<String>,
-    /// The revision of the name's last removal before this login. A later one ends it.
+    /// The revision of the name's last removal or binding before this login. A later one ends it.
     pub(crate) removal: LogIndex,
 }
 
@@ -91,6 +91,13 @@ impl Login {
             Subject::User(name),
         ) = (&self.proof, &self.subject)
             && self.removal < removal(view, name)?
+        {
+            return Ok(false);
+        }
+        // Whoever signed on before the name was bound may have been another account.
+        if let (Proof::Oidc, Subject::User(name)) = (&self.proof, &self.subject)
+            && resource::get::<SsoIdentities>(view, name.as_str())?
+                .is_some_and(|bound| self.removal < bound.revision)
         {
             return Ok(false);
         }

@@ -52,22 +52,79 @@ impl Default for AccessOptions {
 
 impl AccessOptions {
     /// The configured login sources. Any of them turns authentication on for the cluster.
-    pub fn sources(&self) -> Vec<&'static str> {
-        let sources = [
-            ("htpasswd", self.htpasswd_file.is_some()),
-            ("admin password", self.admin_password_file.is_some()),
-            ("ldap", self.ldap.is_some()),
-            ("oidc", self.sso.is_some()),
-            ("token server", self.token_server.is_some()),
-            ("client certificates", self.certificate_login),
-        ];
-        let configured = sources.into_iter().filter(|(_, is_set)| *is_set);
-        configured.map(|(name, _)| name).collect()
+    pub fn login_sources(&self) -> Vec<LoginSource> {
+        let is_set = |source: &LoginSource| match source {
+            LoginSource::Htpasswd => self.htpasswd_file.is_some(),
+            LoginSource::AdminPassword => self.admin_password_file.is_some(),
+            LoginSource::Ldap => self.ldap.is_some(),
+            LoginSource::Oidc => self.sso.is_some(),
+            LoginSource::TokenServer => self.token_server.is_some(),
+            LoginSource::Certificates => self.certificate_login,
+        };
+        LoginSource::ALL.into_iter().filter(is_set).collect()
     }
 
-    /// Whether one of [`AccessOptions::sources`] lets in a name that is no local user, without single sign-on.
-    pub fn admits_by_name(source: &str) -> bool {
-        matches!(source, "htpasswd" | "ldap" | "client certificates")
+    /// The names of [`AccessOptions::login_sources`].
+    pub fn sources(&self) -> Vec<&'static str> {
+        self.login_sources()
+            .into_iter()
+            .map(LoginSource::name)
+            .collect()
+    }
+}
+
+/// A way to log in that a node's configuration adds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LoginSource {
+    /// `auth.htpasswd_file`.
+    Htpasswd,
+    /// `auth.admin_password_file`.
+    AdminPassword,
+    /// `[ldap]`.
+    Ldap,
+    /// Single sign-on.
+    Oidc,
+    /// `[token_server]`.
+    TokenServer,
+    /// Client certificates.
+    Certificates,
+}
+
+impl LoginSource {
+    const ALL: [LoginSource; 6] = [
+        LoginSource::Htpasswd,
+        LoginSource::AdminPassword,
+        LoginSource::Ldap,
+        LoginSource::Oidc,
+        LoginSource::TokenServer,
+        LoginSource::Certificates,
+    ];
+
+    /// As `auth status` prints it, and as nodes report it to each other.
+    pub fn name(self) -> &'static str {
+        match self {
+            LoginSource::Htpasswd => "htpasswd",
+            LoginSource::AdminPassword => "admin password",
+            LoginSource::Ldap => "ldap",
+            LoginSource::Oidc => "oidc",
+            LoginSource::TokenServer => "token server",
+            LoginSource::Certificates => "client certificates",
+        }
+    }
+
+    /// The inverse of [`LoginSource::name`].
+    pub fn named(name: &str) -> Option<LoginSource> {
+        LoginSource::ALL
+            .into_iter()
+            .find(|source| source.name() == name)
+    }
+
+    /// Whether it lets in a name that is no local user, without single sign-on.
+    pub fn admits_by_name(self) -> bool {
+        matches!(
+            self,
+            LoginSource::Htpasswd | LoginSource::Ldap | LoginSource::Certificates
+        )
     }
 }
 

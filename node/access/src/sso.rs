@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::ids::LogIndex;
 use metadata::log::{self, LogError};
 use metadata::resource;
 use proto::resource::{OidcTrust, SsoIdentity};
@@ -24,6 +25,8 @@ use crate::subject::{Name, Subject};
 
 /// OpenID Connect Core, section 2.
 const SUBJECT_MAX_BYTES: usize = 255;
+/// For one account at the provider, which must neither hoard names nor flood the audit log.
+const NAMES_MAX: usize = 5;
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One login. Only the browser that started it has its seed, from which the state, nonce and verifier follow.
@@ -153,7 +156,7 @@ impl Access {
                 "{subject} is a local user, who logs in with a password"
             )));
         }
-        let login = Login {
+        let mut login = Login {
             groups: self.groups_with_grants(&groups)?,
             ..log::read(&*self.log, |view| Login::external(view, &name, Proof::Oidc))?
         };
@@ -161,15 +164,16 @@ impl Access {
             issuer: options.issuer.clone(),
             subject: claims["sub"].as_str().unwrap_or_default().to_owned(),
         };
-        self.bind(&name, identity).await?;
+        login.removal = login.removal.max(self.bind(&name, identity).await?);
         if claims["_claim_names"].get(&options.groups_claim).is_some() {
             tracing::warn!(%subject, "the provider sent no groups, because the user has too many");
         }
         self.admit(rand::random(), &sources, login, 0)
     }
 
-    /// A name belongs to the provider's account that used it first: many providers let users choose theirs.
-    async fn bind(&self, name: &Name, identity: SsoIdentity) -> Result<(), AccessError> {
+    /// A name belongs to the provider's account that used it first: many providers let users choose theirs. Returns
+    /// the revision of the binding.
+    async fn bind(&self, name: &Name, identity: SsoIdentity) -> Result<LogIndex, AccessError> {
         let owner = || {
             log::read(&*self.log, |view| {
                 resource::get::<SsoIdentities>(view, name.as_str())
@@ -178,12 +182,20 @@ impl Access {
         if !log::read(&*self.log, |view| {
             feature_level::is_active(view, GUARDS_LEVEL)
         })? {
-            return Ok(());
+            return Ok(resource::ABSENT);
         } else if !(1..=SUBJECT_MAX_BYTES).contains(&identity.subject.len()) {
             return Err(AccessError::bad("the provider sent no valid claim sub"));
         }
         if owner()?.is_none() {
             self.count_own_change(&format!("sso:{}", identity.subject))?;
+            let all = log::read(&*self.log, |view| {
+                resource::list::<SsoIdentities>(view, "", None, usize::MAX)
+            })?;
+            if all.iter().filter(|bound| bound.body == identity).count() >= NAMES_MAX {
+                return Err(AccessError::bad(format!(
+                    "this account has signed on under {NAMES_MAX} names; an administrator can free one with `clusterctl user unbind`"
+                )));
+            }
             let put = resource::put::<SsoIdentities>(
                 name.as_str(),
                 identity.clone(),
@@ -205,8 +217,8 @@ impl Access {
                 .await
                 .map_err(unavailable)?;
         }
-        if owner()?.is_some_and(|owner| owner.body == identity) {
-            return Ok(());
+        if let Some(owner) = owner()?.filter(|owner| owner.body == identity) {
+            return Ok(owner.revision);
         }
         Err(AccessError::bad(format!(
             "the name {name} belongs to another account at the provider; an administrator can free it with `clusterctl user unbind`"

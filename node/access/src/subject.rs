@@ -31,17 +31,25 @@ impl Name {
     // The error omits the text: it may be a password in the wrong field.
     fn parse(text: &str, punctuation: &str, described: &str) -> Result<Name, Invalid> {
         let name = text.to_lowercase();
+        let is_allowed = |c: char| {
+            is_plain_case(c)
+                && c.to_lowercase()
+                    .all(|c| c.is_alphanumeric() || punctuation.contains(c))
+        };
+        let refused = text.chars().find(|c| !is_allowed(*c));
         let is_valid = (1..=NAME_MAX_BYTES).contains(&name.len())
-            && name
-                .chars()
-                .all(|c| c.is_alphanumeric() || punctuation.contains(c))
-            && text.chars().all(is_plain_case)
+            && refused.is_none()
             && name.trim() == name
             && !name.starts_with(personal::PREFIX);
         is_valid.then_some(Name(name)).ok_or_else(|| {
+            // It may look like a letter.
+            let named = refused
+                .filter(|c| !c.is_ascii())
+                .map(|c| format!("; U+{:04X} is not allowed", u32::from(c)));
             Invalid(format!(
-                "invalid name: use 1 to {NAME_MAX_BYTES} {described}, not starting with {}",
-                personal::PREFIX
+                "invalid name: use 1 to {NAME_MAX_BYTES} {described}, not starting with {}{}",
+                personal::PREFIX,
+                named.unwrap_or_default()
             ))
         })
     }
@@ -144,6 +152,7 @@ mod tests {
         }
         assert_eq!(spellings.values().max(), Some(&2));
         assert_eq!(Name::account("JÖRG").unwrap().as_str(), "jörg");
+        assert!(Name::account("İlker").unwrap_err().0.contains("U+0130"));
         assert!(Name::account("mar\u{212a}").is_err() && Name::group("\u{212b}").is_err());
     }
 }

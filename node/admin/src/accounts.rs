@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use access::htpasswd::Htpasswd;
-use access::kinds::{Robots, Tokens, Users};
+use access::kinds::{Locks, Robots, Tokens, Users};
 use access::{Access, Name, Subject, personal};
 use metadata::command::Command;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
@@ -87,7 +87,7 @@ impl Admin {
         .await
     }
 
-    /// Creates local users from an htpasswd file. Existing users keep their passwords.
+    /// Creates local users from an htpasswd file. Existing users keep their passwords, and locked names stay out.
     pub async fn import_users(&self, principal: &Principal, htpasswd: &[u8]) -> Result<Change> {
         let file = Htpasswd::parse(htpasswd)?;
         self.change(principal, |view| {
@@ -98,6 +98,9 @@ impl Admin {
             for (name, password_hash) in file.users {
                 let user = pb::User { password_hash };
                 match resource::get::<Users>(view, name.as_str())? {
+                    None if resource::get::<Locks>(view, name.as_str())?.is_some() => plan.warnings.push(format!(
+                        "user {name} was removed and is not imported; to let them in again, first run `clusterctl user unlock {name}`"
+                    )),
                     None => plan.commands.push(resource::put::<Users>(
                         name.as_str(),
                         user,

@@ -1,11 +1,13 @@
 //! Turning authentication on and off, its keys, and explaining decisions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use access::kinds::{Grants, Locks};
 use access::vault::VaultError;
-use access::{Mode, Name, Permissions, Role, Subject};
+use access::{LoginSource, Mode, Name, Permissions, Role, Subject};
 use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::ids::NodeId;
 use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
 use oci::RepositoryName;
 
@@ -34,7 +36,35 @@ pub struct Decision {
     pub reason: String,
 }
 
+/// The login sources of all members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterSources {
+    /// Each with the nodes that have it.
+    pub nodes: BTreeMap<LoginSource, Vec<NodeId>>,
+    /// They may have any source.
+    pub unreachable: Vec<NodeId>,
+}
+
 impl Admin {
+    /// Asks every member for its login sources.
+    pub async fn cluster_sources(&self, principal: &Principal) -> Result<ClusterSources> {
+        principal.authorize()?;
+        let mut all = ClusterSources::default();
+        for source in self.access.options().login_sources() {
+            all.nodes.insert(source, vec![self.log.node_id()]);
+        }
+        for (node, names) in self.peers.login_sources().await {
+            let sources: Option<Vec<_>> =
+                names.and_then(|names| names.iter().map(|name| LoginSource::named(name)).collect());
+            all.unreachable.extend(sources.is_none().then_some(node));
+            for source in sources.into_iter().flatten() {
+                all.nodes.entry(source).or_default().push(node);
+            }
+        }
+        all.nodes.values_mut().for_each(|nodes| nodes.sort());
+        Ok(all)
+    }
+
     /// Whether authentication is on.
     pub async fn auth_status(&self, principal: &Principal) -> Result<AuthStatus> {
         Ok(AuthStatus {
@@ -76,21 +106,22 @@ impl Admin {
     /// every member must report that it has none.
     pub async fn disable_auth(&self, principal: &Principal) -> Result<Change> {
         let own = self.auth_status(principal).await?;
-        let mut nodes = vec![(
-            self.log.node_id(),
-            Some(own.sources.into_iter().map(str::to_owned).collect()),
-        )];
-        if own.is_enabled {
-            nodes.extend(self.peers.login_sources().await);
-        }
-        let obstacle = nodes.into_iter().find_map(|(node, sources)| match sources {
-            Some(sources) => sources.first().map(|source: &String| {
-                format!("a login source ({source}) of node {node} keeps authentication on; remove it from every node's configuration first")
-            }),
-            None => Some(format!("node {node} is unreachable, and may have a login source that keeps authentication on; start or remove it first")),
-        });
-        if let Some(obstacle) = obstacle {
-            return Err(AdminError::Precondition(obstacle));
+        if own.is_enabled || !own.sources.is_empty() {
+            let all = self.cluster_sources(principal).await?;
+            if let Some((source, [node, ..])) = all
+                .nodes
+                .iter()
+                .map(|(source, nodes)| (source.name(), &nodes[..]))
+                .next()
+            {
+                return Err(AdminError::Precondition(format!(
+                    "a login source ({source}) of node {node} keeps authentication on; remove it from every node's configuration first"
+                )));
+            } else if let Some(node) = all.unreachable.first() {
+                return Err(AdminError::Precondition(format!(
+                    "node {node} is unreachable, and may have a login source that keeps authentication on; start or remove it first"
+                )));
+            }
         }
         let delete = own
             .is_enabled

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use access::Role;
+use access::kinds::SsoIdentities;
 use metadata::command::Command;
 use metadata::policy::Quotas;
 use metadata::resource::Kind as _;
@@ -14,7 +15,7 @@ use proto::admin::{
 use registry::Registry;
 
 use crate::change::Plan;
-use crate::{Admin, AdminError, Change, Principal, Result, blocking, documents, remotes};
+use crate::{Admin, AdminError, Change, Principal, Result, blocking, documents, remotes, removal};
 
 /// The service. Clones share everything.
 #[derive(Clone)]
@@ -108,10 +109,12 @@ impl Governance {
     pub async fn remove(&self, principal: &Principal, kind: &str, name: &str) -> Result<Change> {
         self.admin
             .change(principal, |view| {
-                Ok(vec![Command::DeleteResource(documents::removal(
-                    view, kind, name,
-                )?)]
-                .into())
+                let delete = documents::removal(view, kind, name)?;
+                Ok(Plan::from(vec![if delete.kind == SsoIdentities::NAME {
+                    removal::unbinding(view, delete)?
+                } else {
+                    Command::DeleteResource(delete)
+                }]))
             })
             .await
     }

@@ -39,7 +39,7 @@ use runtime::Shutdown;
 
 pub use accounts::CreatedToken;
 pub use audit::{EventFilter, EventPage, Verified};
-pub use auth::{AuthStatus, Decision};
+pub use auth::{AuthStatus, ClusterSources, Decision};
 pub use change::Change;
 pub use documents::read_offline;
 pub use error::AdminError;

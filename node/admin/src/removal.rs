@@ -1,18 +1,17 @@
 //! Removing a user or robot, so that nothing of the account stays usable.
 
-use std::collections::BTreeSet;
-
 use access::kinds::{Grants, Locks, Memberships, Removals, Robots, SsoIdentities, Tokens, Users};
-use access::{AccessOptions, Name, Subject};
+use access::{LoginSource, Name, Subject};
+use metadata::command::{ChangeResources, Command, DeleteResource};
 use metadata::feature_level::{self, GUARDS_LEVEL};
-use metadata::resource;
+use metadata::resource::{self, ABSENT, Kind as _};
 use metadata::view::MetadataView;
 use policy::scan::Scans;
 use policy::signature::Signatures;
 
 use crate::accounts::deletions;
 use crate::change::Plan;
-use crate::{Admin, AdminError, Change, Principal, Result};
+use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
 impl Admin {
     /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
@@ -20,17 +19,10 @@ impl Admin {
     pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
         principal.authorize()?;
         let account = Subject::account(account)?;
-        let mut sources: BTreeSet<String> = self
-            .access
-            .options()
-            .sources()
-            .into_iter()
-            .map(str::to_owned)
-            .collect();
-        if matches!(account, Subject::User(_)) {
-            let others = self.peers.login_sources().await.into_iter();
-            sources.extend(others.flat_map(|(_, sources)| sources).flatten());
-        }
+        let sources = match account {
+            Subject::User(_) => self.cluster_sources(principal).await?,
+            _ => ClusterSources::default(),
+        };
         self.change(principal, |view| {
             let (owner, prefix) = (account.to_string(), account.prefix());
             let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
@@ -59,31 +51,41 @@ impl Admin {
         view: &dyn MetadataView,
         name: &Name,
         is_local: bool,
-        sources: &BTreeSet<String>,
+        sources: &ClusterSources,
         plan: &mut Plan,
     ) -> Result<()> {
         let user = Subject::User(name.clone());
         let is_bound = resource::get::<SsoIdentities>(view, name.as_str())?.is_some();
-        let by_name = sources
-            .iter()
-            .map(String::as_str)
-            .filter(|source| AccessOptions::admits_by_name(source));
-        let by_name = Vec::from_iter(by_name);
-        // A directory or a CA cannot be asked whom it once let in.
-        let may_be_known =
-            by_name.iter().any(|source| *source != "htpasswd") || self.access.is_in_htpasswd(name);
+        let known = sources
+            .nodes
+            .keys()
+            .filter(|source| source.admits_by_name());
+        let mut by_name = Vec::from_iter(known.clone().map(|source| source.name().to_owned()));
+        by_name.extend(
+            sources
+                .unreachable
+                .iter()
+                .map(|node| format!("any login source of the unreachable node {node}")),
+        );
+        // A directory or a CA cannot be asked whom it once let in, and another node's file is out of reach.
+        let has_own_file = self.access.options().htpasswd_file.is_some();
+        let may_be_known = known
+            .clone()
+            .any(|source| *source != LoginSource::Htpasswd || !has_own_file)
+            || !sources.unreachable.is_empty()
+            || self.access.is_in_htpasswd(name);
         if !(is_local || is_bound || may_be_known) && plan.commands.is_empty() {
             return Err(AdminError::NotFound(user.to_string()));
         }
         plan.last = is_local.then(|| resource::delete::<Users>(name.as_str(), None));
-        let has_sso = sources.contains("oidc");
+        let has_sso = sources.nodes.contains_key(&LoginSource::Oidc);
         if by_name.is_empty() && !has_sso && !is_bound {
             return Ok(());
         } else if !feature_level::is_active(view, GUARDS_LEVEL)? {
             plan.warnings.push(format!(
                 "until all nodes are upgraded, {user} can still log in by {}; remove the name there, and end its sessions \
                  with `clusterctl auth rotate-key --revoke`",
-                Vec::from_iter(by_name.into_iter().chain(has_sso.then_some("oidc"))).join(" or ")
+                Vec::from_iter(by_name.into_iter().chain(has_sso.then(|| "oidc".to_owned()))).join(" or ")
             ));
             return Ok(());
         }
@@ -92,8 +94,6 @@ impl Admin {
             Default::default(),
             None,
         )?);
-        plan.commands
-            .extend(is_bound.then(|| resource::delete::<SsoIdentities>(name.as_str(), None)));
         if !by_name.is_empty() {
             plan.commands.push(resource::put::<Locks>(
                 name.as_str(),
@@ -105,7 +105,7 @@ impl Admin {
                 by_name.join(" and ")
             ));
         }
-        if has_sso && (is_bound || !is_local) {
+        if is_bound || (has_sso && !is_local) {
             plan.warnings.push(format!(
                 "the sessions and tokens of {user} have ended, but a new single sign-on gets the grants of their groups; \
                  remove the user at the provider too"
@@ -113,6 +113,27 @@ impl Admin {
         }
         Ok(())
     }
+}
+
+/// Frees a single sign-on name. Its account's sessions and tokens end in the same entry: they would get the next owner's grants.
+pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Result<Command> {
+    let owner = Subject::User(Name::account(&binding.name)?).to_string();
+    let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?.into_iter();
+    let tokens =
+        tokens.filter(|token| token.body.owner == owner && token.body.owner_created == ABSENT.0);
+    let tokens = tokens.map(|token| DeleteResource {
+        kind: Tokens::NAME.to_owned(),
+        name: token.name,
+        ..binding.clone()
+    });
+    Ok(Command::ChangeResources(ChangeResources {
+        puts: vec![resource::put_command::<Removals>(
+            &binding.name,
+            Default::default(),
+            None,
+        )?],
+        deletes: tokens.chain([binding.clone()]).collect(),
+    }))
 }
 
 /// They are not removed: a rule without any would believe the `User-Agent` again.

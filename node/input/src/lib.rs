@@ -5,10 +5,12 @@
 //! This crate must not know tasks, clocks or anything about clusters.
 
 pub mod cloud;
+mod duration;
 mod limits;
 mod measure;
 mod print;
 mod toml;
 
+pub use duration::{DurationError, duration, period};
 pub use limits::{InputError, Limits};
 pub use print::{printable, printable_lines, without_password};

@@ -21,16 +21,16 @@ pub struct GcSection {
     #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
     /// How long a blob that no manifest names stays in its repository (log time).
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub grace_ms: u64,
     /// How long a blob that no repository has waits before it is condemned (log time).
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub condemn_delay_ms: u64,
     /// How long a condemned blob waits before it is deleted (log time).
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub quarantine_ms: u64,
     /// How long a deleted tag or manifest can be restored (log time).
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub undelete_ms: u64,
     /// Items that one log entry of garbage collection may handle.
     pub step_budget: u32,
@@ -54,7 +54,7 @@ pub struct Untagged {
     /// Repository names; `*` stands for any characters, `/` included.
     pub pattern: String,
     /// How long a manifest must have been without a tag (log time).
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub min_age_ms: u64,
 }
 

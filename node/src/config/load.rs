@@ -258,14 +258,25 @@ impl Loaded {
             for (key, value) in keys.as_table().into_iter().flatten() {
                 let source = self.sources.get(&format!("{section}.{key}"));
                 let source = source.map_or_else(|| "default".to_owned(), Source::to_string);
-                let value = value.as_str().map_or_else(
-                    || value.clone(),
-                    |text| input::without_password(text).into_owned().into(),
-                );
+                let value = without_passwords(value.clone());
                 text.push_str(&format!("{key} = {value}  # {source}\n"));
             }
             text.push('\n');
         }
         text
+    }
+}
+
+fn without_passwords(value: Value) -> Value {
+    match value {
+        Value::String(text) => input::without_password(&text).into_owned().into(),
+        Value::Array(items) => Value::Array(items.into_iter().map(without_passwords).collect()),
+        Value::Table(table) => Value::Table(
+            table
+                .into_iter()
+                .map(|(key, value)| (key, without_passwords(value)))
+                .collect(),
+        ),
+        other => other,
     }
 }

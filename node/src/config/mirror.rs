@@ -32,7 +32,7 @@ pub struct MirrorSection {
     #[serde(deserialize_with = "values::millis")]
     pub ttl_ms: u64,
     /// Evicts what was not pulled for this long; 0: never.
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub max_idle_ms: u64,
     /// Evicts above this size; 0: no limit.
     #[serde(deserialize_with = "values::bytes")]

@@ -311,7 +311,7 @@ pub struct StorageSection {
     #[serde(deserialize_with = "values::bytes")]
     pub reserve_bytes: u64,
     /// How long the files of deleted blobs stay in the trash; 0: no trash.
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub trash_ttl_ms: u64,
     /// Most that the trash holds.
     #[serde(deserialize_with = "values::bytes")]
@@ -406,7 +406,7 @@ pub struct RegistrySection {
     #[serde(deserialize_with = "values::millis")]
     pub offline_reads_ms: u64,
     /// An upload session without bytes for this long (log time) is dropped.
-    #[serde(deserialize_with = "values::millis")]
+    #[serde(deserialize_with = "values::period")]
     pub upload_ttl_ms: u64,
     /// Announced as `OCI-Chunk-Min-Length`; 0: not announced. Smaller chunks are accepted all the same.
     #[serde(deserialize_with = "values::bytes")]

@@ -36,14 +36,22 @@ pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, 
         deserializer,
         "milliseconds, or a duration such as \"30s\" or \"24h\"",
         |text| {
-            // humantime reads a capital M as months.
-            let duration = humantime::parse_duration(&text.to_lowercase()).ok()?;
+            let duration = input::duration(text).ok()?;
             let is_whole = duration.subsec_nanos().is_multiple_of(1_000_000);
             u64::try_from(duration.as_millis())
                 .ok()
                 .filter(|_| is_whole)
         },
     )
+}
+
+/// [`millis`] for a time after which something is deleted.
+pub(super) fn period<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    if let Some(Err(error @ input::DurationError::Ambiguous)) = value.as_str().map(input::period) {
+        return Err(D::Error::custom(error));
+    }
+    millis(value).map_err(|error| D::Error::custom(error.message()))
 }
 
 /// Bytes, or a size such as `"10GiB"` or `"500 MB"`.
@@ -181,6 +189,7 @@ mod tests {
         for written in ["", "24h", "-1", "1,5GB", "9999EiB"] {
             assert!(bytes::<_, u64>(text(written)).is_err(), "{written}");
         }
+        assert!(period(text("6M")).is_err() && period(text("6m")) == Ok(360_000));
         assert!(flag(Value::Integer(2)).is_err());
     }
 

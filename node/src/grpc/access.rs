@@ -70,11 +70,25 @@ impl AccessService {
 
 #[tonic::async_trait]
 impl Access for AccessService {
-    async fn get_auth(&self, _request: Request<wire::GetAuthRequest>) -> Reply<wire::AuthStatus> {
+    async fn get_auth(&self, request: Request<wire::GetAuthRequest>) -> Reply<wire::AuthStatus> {
+        let all = if request.get_ref().of_cluster {
+            self.admin
+                .cluster_sources(OPERATOR)
+                .await
+                .map_err(of_admin)?
+        } else {
+            admin::ClusterSources::default()
+        };
+        let cluster_sources = all.nodes.iter().map(|(source, nodes)| wire::SourceNodes {
+            source: source.name().to_owned(),
+            nodes: nodes.iter().map(|node| node.0).collect(),
+        });
         let status = self.admin.auth_status(OPERATOR).await.map_err(of_admin)?;
         Ok(Response::new(wire::AuthStatus {
             enabled: status.is_enabled,
             sources: status.sources.into_iter().map(str::to_owned).collect(),
+            cluster_sources: cluster_sources.collect(),
+            unreachable_nodes: all.unreachable.iter().map(|node| node.0).collect(),
         }))
     }
 

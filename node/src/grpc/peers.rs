@@ -69,7 +69,7 @@ impl admin::Peers for GrpcPeers {
 
     async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)> {
         let replies =
-            self.ask(|mut client| async move { client.get_auth(GetAuthRequest {}).await });
+            self.ask(|mut client| async move { client.get_auth(GetAuthRequest::default()).await });
         let replies = replies.await.into_iter();
         replies
             .map(|(node, status)| (node, status.map(|status| status.sources)))

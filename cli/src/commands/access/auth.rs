@@ -1,5 +1,7 @@
 //! `clusterctl auth`.
 
+use std::collections::BTreeMap;
+
 use clap::Subcommand;
 use proto::admin::{
     AuthStatus, CanIReply, CanIRequest, GetAuthRequest, RotateTokenKeyRequest, SetAuthRequest,
@@ -78,7 +80,10 @@ pub(crate) async fn run(
         Command::Status => {
             print_status(
                 format,
-                access.get_auth(request(GetAuthRequest {})).await?.get_ref(),
+                access
+                    .get_auth(request(GetAuthRequest { of_cluster: true }))
+                    .await?
+                    .get_ref(),
             );
         }
         Command::CanI {
@@ -100,23 +105,35 @@ pub(crate) async fn run(
 }
 
 fn print_status(format: Format, status: &AuthStatus) {
-    match format {
-        Format::Json => println!(
-            "{:#}",
-            json!({ "enabled": status.enabled, "sources": status.sources })
-        ),
-        Format::Table => {
-            println!(
-                "authentication is {}",
-                if status.enabled { "on" } else { "off" }
-            );
-            let more: String = status
-                .sources
-                .iter()
-                .map(|source| format!(", {source}"))
-                .collect();
-            println!("login sources: local users, robots{more}");
-        }
+    let of_cluster = status.cluster_sources.iter();
+    if format == Format::Json {
+        let nodes: BTreeMap<_, _> = of_cluster.map(|one| (&one.source, &one.nodes)).collect();
+        let status = json!({
+            "enabled": status.enabled,
+            "sources": status.sources,
+            "cluster_sources": nodes,
+            "unreachable_nodes": status.unreachable_nodes,
+        });
+        return println!("{status:#}");
+    }
+    let ids = |nodes: &[u64]| Vec::from_iter(nodes.iter().map(u64::to_string)).join(" ");
+    let mut sources: Vec<_> = of_cluster
+        .map(|one| format!(", {} (on node {})", one.source, ids(&one.nodes)))
+        .collect();
+    // A node of version 0.2.0 reports only its own.
+    if sources.is_empty() {
+        sources.extend(status.sources.iter().map(|source| format!(", {source}")));
+    }
+    println!(
+        "authentication is {}",
+        if status.enabled { "on" } else { "off" }
+    );
+    println!("login sources: local users, robots{}", sources.concat());
+    if !status.unreachable_nodes.is_empty() {
+        println!(
+            "unreachable, and may have others: node {}",
+            ids(&status.unreachable_nodes)
+        );
     }
 }
 

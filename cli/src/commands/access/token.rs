@@ -42,11 +42,11 @@ pub(crate) struct Options {
     pub(super) description: String,
 }
 
-fn lifetime_ms(text: &str) -> Result<u64, String> {
+fn lifetime_ms(text: &str) -> Result<u64, input::DurationError> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(0);
     }
-    crate::values::duration_ms(text)
+    crate::values::period_ms(text)
 }
 
 pub(crate) async fn run(

@@ -35,13 +35,15 @@ pub(crate) enum Command {
         name: String,
     },
     /// Give a single sign-on name, with its grants, to whoever next signs on under it. `get sso-identity` lists the names.
+    ///
+    /// The sessions and tokens of its present account end.
     Unbind {
         /// User name.
         name: String,
     },
     /// List local users.
     List,
-    /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords.
+    /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords, and removed ones stay out.
     Import {
         /// The file, or - for standard input.
         file: PathBuf,

@@ -199,7 +199,9 @@ async fn advise_on_tokens(endpoints: &Endpoints) {
     let Ok(mut access) = client::access(endpoints).await else {
         return;
     };
-    let status = access.get_auth(client::request(GetAuthRequest {})).await;
+    let status = access
+        .get_auth(client::request(GetAuthRequest::default()))
+        .await;
     if status.is_ok_and(|status| status.get_ref().enabled) {
         let revoke = endpoints.command("auth rotate-key --revoke");
         eprintln!(

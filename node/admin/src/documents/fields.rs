@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use input::DurationError;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::Invalid;
 use oci::Tag;
@@ -81,15 +82,26 @@ impl Fields {
     }
 
     pub(super) fn duration(&mut self, key: &str) -> Parsed<Option<u64>> {
-        // humantime reads a capital M as months.
-        self.parsed(key, "a duration such as 12h or 30d", |text| {
-            u64::try_from(
-                humantime::parse_duration(&text.to_lowercase())
-                    .ok()?
-                    .as_millis(),
-            )
-            .ok()
-        })
+        self.millis(key, input::duration)
+    }
+
+    /// A duration after which something is deleted.
+    pub(super) fn period(&mut self, key: &str) -> Parsed<Option<u64>> {
+        self.millis(key, input::period)
+    }
+
+    fn millis(
+        &mut self,
+        key: &str,
+        parse: fn(&str) -> Result<Duration, DurationError>,
+    ) -> Parsed<Option<u64>> {
+        let text = Some(self.text(key)?).filter(|text| !text.is_empty());
+        let millis = |text: String| {
+            u64::try_from(parse(&text)?.as_millis()).map_err(|_| DurationError::Malformed)
+        };
+        text.map(millis)
+            .transpose()
+            .map_err(|error| Invalid(format!("{key}: {error}")))
     }
 
     pub(super) fn repositories(&mut self) -> Parsed<String> {

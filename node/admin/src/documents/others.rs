@@ -148,7 +148,7 @@ impl Described for Upstreams {
             is_default: fields.flag("default")?.unwrap_or(false),
             ttl_ms: fields.duration("ttl")?.unwrap_or(300_000),
             max_bytes: fields.size("max_size")?.unwrap_or(0),
-            max_idle_ms: fields.duration("max_idle")?.unwrap_or(30 * 86_400_000),
+            max_idle_ms: fields.period("max_idle")?.unwrap_or(30 * 86_400_000),
         };
         Ok((fields.required("name")?.to_lowercase(), upstream))
     }

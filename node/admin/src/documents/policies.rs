@@ -92,8 +92,8 @@ impl Described for Retentions {
         );
         let rule = RetentionRule {
             keep_last: keep_last.unwrap_or(0),
-            pushed_within_ms: fields.duration("pushed_within")?.unwrap_or(0),
-            pulled_within_ms: fields.duration("pulled_within")?.unwrap_or(0),
+            pushed_within_ms: fields.period("pushed_within")?.unwrap_or(0),
+            pulled_within_ms: fields.period("pulled_within")?.unwrap_or(0),
             keep_tags: fields
                 .list("keep_tags")?
                 .into_iter()

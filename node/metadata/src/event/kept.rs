@@ -18,16 +18,14 @@ crate::plain_kind! {
     pub(crate) Chain(EventChain) = "kept-chain", const IS_BOOKKEEPING: bool = true;
 }
 
-/// False for whatever somebody who is no administrator can cause. `apply` uses it, so a change needs a feature level.
+/// False for whatever somebody who is no administrator can cause at will. `apply` uses it, so a change needs a feature level.
 pub(crate) fn is_administrative(event: &Event) -> bool {
     let is_by_user = event.principal.starts_with("user:");
     match event.action.split_once('.').unwrap_or_default() {
         ("blob" | "manifest" | "tag" | "content" | "release" | "logout", _) | ("gc", "delete") => {
             false
         }
-        ("user" | "sso-identity", "put") => {
-            event.principal.strip_prefix("user:") != Some(&event.target)
-        }
+        ("user", "put") => event.principal.strip_prefix("user:") != Some(&event.target),
         ("token", "put") => {
             !is_by_user || event.detail.strip_prefix("for ") != Some(&event.principal)
         }

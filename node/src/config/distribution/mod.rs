@@ -88,8 +88,8 @@ pub(super) fn translate(
     sorted.sort();
     let warnings = sorted
         .into_iter()
-        .filter_map(|(name, text)| settings.read_variable(name, text));
-    let warnings = warnings.collect();
+        .filter_map(|(name, text)| settings.read_variable(name, text).transpose());
+    let warnings = warnings.collect::<Result<_, _>>()?;
     let root = Some(PathBuf::from(IMAGE_ROOT)).filter(|root| is_in_image && root.exists());
     let out = Translation {
         root: root.map(|root| (root, Source::Distribution)),

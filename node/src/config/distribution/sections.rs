@@ -146,6 +146,10 @@ impl Translator {
         );
         self.accept("auth", &["htpasswd", "token", "none"]);
         self.accept("auth.none", &[""]);
+        if let Some(scheme) = self.take("auth") {
+            let message = "names no known scheme; use htpasswd, token or none, or unset it if it is a client's login";
+            return Err(refuse("auth", &scheme, message));
+        }
         if htpasswd {
             self.require("auth.htpasswd.path")?;
             self.copy(&[("auth.htpasswd.path", "auth.htpasswd_file")]);

@@ -18,6 +18,12 @@ const LIMITS: Limits = Limits {
     values: 10_000,
     ..Limits::SMALL
 };
+/// Compose passes an unset variable as an empty one, which must not open the registry or move it off its volume.
+const GUARDS: [&str; 3] = [
+    "auth",
+    "http.tls.clientcas",
+    "storage.filesystem.rootdirectory",
+];
 /// Variables outside these are somebody else's, such as `REGISTRY_USER`.
 const SECTIONS: [&str; 15] = [
     "log",
@@ -110,11 +116,15 @@ impl Settings {
     }
 
     /// In order of their names, so that `REGISTRY_STORAGE` comes before its parameters. Returns a warning.
-    pub(super) fn read_variable(&mut self, name: &str, text: &str) -> Option<String> {
-        let key = name
-            .strip_prefix("REGISTRY_")?
-            .to_lowercase()
-            .replace('_', ".");
+    pub(super) fn read_variable(
+        &mut self,
+        name: &str,
+        text: &str,
+    ) -> Result<Option<String>, ConfigError> {
+        let Some(key) = name.strip_prefix("REGISTRY_") else {
+            return Ok(None);
+        };
+        let key = key.to_lowercase().replace('_', ".");
         // Kubernetes sets these for every service whose name starts with "registry-".
         let is_foreign = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"]
             .iter()
@@ -122,16 +132,32 @@ impl Settings {
             || text.starts_with("tcp://")
             || text.starts_with("udp://");
         if is_login(&key, text) {
-            return Some(format!(
+            return Ok(Some(format!(
                 "{name} is taken for a client's login and ignored; it does not turn authentication on"
-            ));
+            )));
         } else if (is_foreign && key != "auth")
             || !SECTIONS.contains(&key.split('.').next().unwrap_or_default())
         {
-            return None;
+            return Ok(None);
         }
         let source = Source::Environment(name.to_owned());
-        self.take_all(&format!("{key}."));
+        let mut replaced = self.take_all(&format!("{key}."));
+        replaced.extend(self.0.remove_entry(&key));
+        let guard = replaced.iter().find(|(key, old)| {
+            !old.text.is_empty() && GUARDS.iter().any(|guard| key.starts_with(guard))
+        });
+        let guard = guard.map(|(key, old)| old.name(key));
+        if let Some(guard) = guard.as_ref().filter(|_| is_blank(text)) {
+            let remedy = if key == "auth" {
+                ", or set it to none to turn authentication off"
+            } else {
+                ""
+            };
+            return Err(ConfigError::Override {
+                origin: name.to_owned(),
+                message: format!("is empty, and would clear {guard}; unset it{remedy}"),
+            });
+        }
         // A password may look like YAML.
         let is_secret = ["password", "key", "secret"]
             .iter()
@@ -150,7 +176,10 @@ impl Settings {
                 },
             )),
         }
-        None
+        let opens = name == "REGISTRY_AUTH" && self.chooses("auth", "none");
+        Ok(guard
+            .filter(|_| opens)
+            .map(|guard| format!("{name} turns off the authentication of {guard}")))
     }
 
     pub(super) fn take_all(&mut self, prefix: &str) -> Vec<(String, Setting)> {
@@ -193,6 +222,16 @@ fn is_login(key: &str, text: &str) -> bool {
             "auth.file" | "auth.user" | "auth.username" | "auth.password"
         ),
     }
+}
+
+fn is_blank(text: &str) -> bool {
+    yaml(text).is_ok_and(|value| match value {
+        Value::Null => true,
+        Value::String(text) => text.trim().is_empty(),
+        Value::Sequence(items) => items.is_empty(),
+        Value::Mapping(entries) => entries.is_empty(),
+        _ => false,
+    })
 }
 
 fn yaml(text: &str) -> Result<Value, String> {

@@ -119,6 +119,7 @@ fn what_could_expose_or_hide_data_stops_the_start_by_name() {
 fn no_scheme_in_registry_auth_is_ignored() {
     for value in [
         "silly",
+        "ci:hunter2",
         "basic-authentication",
         "{silly: {realm: a, service: b}}",
         "{silly: {realm: ''}}",
@@ -132,7 +133,40 @@ fn no_scheme_in_registry_auth_is_ignored() {
 }
 
 #[test]
+fn an_empty_variable_neither_opens_the_registry_nor_moves_it() {
+    let yaml = Some(
+        "auth: {htpasswd: {path: /a}}\nstorage: {filesystem: {rootdirectory: /srv}}\nhttp: {tls: {clientcas: [/c]}}",
+    );
+    for name in [
+        "REGISTRY_AUTH",
+        "REGISTRY_HTTP_TLS",
+        "REGISTRY_STORAGE",
+        "REGISTRY_STORAGE_FILESYSTEM_ROOTDIRECTORY",
+    ] {
+        for blank in ["", " \n", "[]", "{}", "\"\"", "~"] {
+            let error = load(yaml, &[(name, blank)]).unwrap_err().to_string();
+            assert!(
+                error.contains(name) && error.contains("is empty"),
+                "{error}"
+            );
+        }
+    }
+    assert!(load(None, &[("REGISTRY_AUTH", "")]).is_ok());
+    let opened = load(
+        Some("auth: {htpasswd: {path: /a}}"),
+        &[("REGISTRY_AUTH", "none")],
+    )
+    .unwrap();
+    assert!(opened.warnings[0].contains("turns off the authentication"));
+}
+
+#[test]
 fn the_password_in_a_url_is_not_shown() {
+    let listed = load(
+        None,
+        &[("ARGOSY__SCAN__ARGUMENTS", "--server=http://u:hunter2@trivy")],
+    );
+    assert!(!listed.unwrap().describe().contains("hunter2"));
     let loaded = load(
         None,
         &[(

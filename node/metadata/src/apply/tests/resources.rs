@@ -319,6 +319,7 @@ fn what_users_do_to_their_own_accounts_is_not_administrative() {
     for (principal, action, target, detail, expected) in [
         ("user:ann", "user.put", "ann", "", false),
         ("user:root", "user.put", "ann", "", true),
+        ("user:ann", "sso-identity.put", "ann", "", true),
         ("user:ann", "token.put", "id", "for user:ann", false),
         ("user:root", "token.put", "id", "for robot:ci", true),
         ("user:ann", "token.delete", "id", "", false),

@@ -1,0 +1,63 @@
+//! Durations as people type them.
+
+use std::time::Duration;
+
+/// Why a text is not a duration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    /// It has no number, or an unknown unit.
+    #[error("expected a duration such as 12h or 30d")]
+    Malformed,
+    /// It has the unit `M`.
+    #[error("the unit M may mean months or minutes; write 6months or 6min")]
+    Ambiguous,
+}
+
+/// A timeout or interval such as `30s` or `1h 30m`, in any letter case: `M` is minutes.
+pub fn duration(text: &str) -> Result<Duration, DurationError> {
+    humantime::parse_duration(&text.trim().to_lowercase()).map_err(|_| DurationError::Malformed)
+}
+
+/// A [`duration`] after which something is deleted or expires. Other tools read `M` as months, so it is refused.
+pub fn period(text: &str) -> Result<Duration, DurationError> {
+    let parsed = duration(text)?;
+    if text
+        .split(|c: char| !c.is_alphabetic())
+        .any(|unit| unit == "M")
+    {
+        return Err(DurationError::Ambiguous);
+    }
+    Ok(parsed)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn a_period_has_no_capital_m() {
+        for text in ["6M", " 6 M ", "1y6M", "6M 2d"] {
+            assert_eq!(period(text), Err(DurationError::Ambiguous), "{text}");
+        }
+        assert_eq!(duration("6M"), Ok(Duration::from_secs(360)));
+        for (text, seconds) in [
+            ("6m", 360),
+            ("6MIN", 360),
+            ("1Months", 2_630_016),
+            ("2D", 172_800),
+        ] {
+            assert_eq!(period(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(31), ..Config::default() })]
+
+        #[test]
+        fn a_period_means_what_a_duration_means(text in "([0-9.]{0,21} ?[a-zA-Zµ]{0,3} ?){0,3}") {
+            assert!(period(&text) == duration(&text) || text.contains('M'));
+        }
+    }
+}
