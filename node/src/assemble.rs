@@ -250,14 +250,16 @@ fn snapshot_directory(data: &Path) -> std::path::PathBuf {
 }
 
 async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
-    TcpListener::bind(address).await.map_err(|source| {
-        let address = address.to_owned();
-        StartupError::Listen {
-            key,
-            address,
-            source,
-        }
-    })
+    TcpListener::bind(&*crate::preflight::reachable(address))
+        .await
+        .map_err(|source| {
+            let address = address.to_owned();
+            StartupError::Listen {
+                key,
+                address,
+                source,
+            }
+        })
 }
 
 async fn http_listeners(config: &Config) -> Result<fronts::Listeners, StartupError> {
@@ -315,6 +317,7 @@ impl Node {
         let collector = parts.collector(&credentials);
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
+        probes::announce(&parts, &probes, &work);
         let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, work.token());
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = web.stop.clone();

@@ -55,15 +55,38 @@ pub(crate) fn arguments() -> Vec<OsString> {
             .extension()
             .is_some_and(|extension| extension == "yml" || extension == "yaml")
     };
-    if words
-        .first()
-        .is_some_and(|program| Path::new(program).ends_with("htpasswd"))
-    {
+    let is_one_of = |word: Option<&OsString>, names: &[&str]| {
+        word.is_some_and(|word| names.iter().any(|name| Path::new(word).ends_with(name)))
+    };
+    // Its image's entrypoint runs any command, so people name the program again.
+    while is_one_of(words.get(1), &["registry", "entrypoint.sh"]) {
+        words.remove(1);
+    }
+    if is_one_of(words.first(), &["htpasswd"]) {
         words.splice(..1, ["argosy".into(), "htpasswd".into()]);
     } else if words.get(1).is_some_and(is_yaml) {
         words.insert(1, "serve".into());
+    } else if words.len() == 2 && words[1] == "-v" {
+        words[1] = "--version".into();
+    } else if words.get(1).is_some_and(|word| word == "garbage-collect") {
+        words = words.into_iter().filter_map(plain_flag).collect();
     }
     words
+}
+
+/// Go programs take `--flag=true` and `--flag=false`.
+fn plain_flag(word: OsString) -> Option<OsString> {
+    match word.to_str().and_then(|word| word.split_once('=')) {
+        Some((
+            flag @ ("-d" | "--dry-run" | "-m" | "--delete-untagged" | "-q" | "--quiet"),
+            value,
+        )) => match value.to_lowercase().as_str() {
+            "true" | "t" | "1" => Some(flag.into()),
+            "false" | "f" | "0" => None,
+            _ => Some(word),
+        },
+        _ => Some(word),
+    }
 }
 
 /// Collection is online, so this asks the running node for a round.

@@ -2,6 +2,7 @@
 //!
 //! It changes nothing and works beside a running node, so it cannot tell that a port or the data directory is in use.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::path::Path;
@@ -48,10 +49,18 @@ fn refused(key: &'static str, address: &str) -> impl FnOnce(io::Error) -> Startu
     }
 }
 
+/// `[::]` means every address, also on a machine without IPv6.
+pub(crate) fn reachable(listen: &str) -> Cow<'_, str> {
+    match listen.strip_prefix("[::]") {
+        Some(port) if TcpListener::bind("[::]:0").is_err() => format!("0.0.0.0{port}").into(),
+        _ => listen.into(),
+    }
+}
+
 /// The first address of that name which belongs to this machine.
 fn bindable(listen: &str) -> io::Result<SocketAddr> {
     let mut outcome = Err(ErrorKind::AddrNotAvailable.into());
-    for address in listen.to_socket_addrs()? {
+    for address in reachable(listen).to_socket_addrs()? {
         outcome = outcome.or_else(|_| TcpListener::bind((address.ip(), 0)).map(|_| address));
     }
     outcome

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use runtime::Shutdown;
 
 use crate::fronts::Parts;
 use crate::http::{Probes, Readiness};
 use crate::metrics::Collector;
 use crate::readiness;
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a node is to be ready for.
 #[derive(Clone, Copy)]
@@ -24,6 +29,27 @@ pub(crate) fn of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, collector: Colle
             Box::pin(async move { collector.text().await })
         }),
     }
+}
+
+/// Logs the line of Docker's registry for which Testcontainers and scripts wait, once a push would work.
+pub(crate) fn announce(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
+    let (ready, pending, config) = (
+        probes.ready.clone(),
+        parts.remotes.pending.clone(),
+        parts.config,
+    );
+    let tls = if config.tls.is_some() { ", tls" } else { "" };
+    let line = format!("listening on {}{tls}", config.raw.http.listen);
+    let wait = async move {
+        while pending.borrow().is_some() || ready().await.is_err() {
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        }
+        tracing::info!("{line}");
+    };
+    drop(work.spawn(
+        "announce readiness",
+        work.token().run_until_cancelled_owned(wait),
+    ));
 }
 
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {

@@ -56,14 +56,14 @@ def htpasswd(user, password, kind="-B"):
 
 
 def test_htpasswd_on_one_node_locks_all_and_is_reloaded(stable_leader, tmp_path):
-    users, long = tmp_path / "htpasswd", "x" * 72
+    users, long = tmp_path / "htpasswd", "x" * 128
     users.write_text(htpasswd("ann", "one") + htpasswd("old", "one", "-m") + htpasswd("long", long), newline="\r\n")
     with Cluster(start=False) as cluster:
         node, other, _ = cluster.nodes
         node.environment["ARGOSY__AUTH__HTPASSWD_FILE"] = str(users)
         cluster.start()
         wait_for(lambda: [ping(None, one) for one in cluster.nodes] == [401] * 3, "every node checks", 10)
-        logins = [("ann", "one"), ("old", "one"), ("long", long), ("long", long + "y")]
+        logins = [("ann", "one"), ("old", "one"), ("long", long), ("long", long[:71])]
         assert [ping(basic(*login), node) for login in logins] == [200, 401, 200, 401]
         assert "line 3: user old has no bcrypt hash" in node.log.read_text()
         expect(caller(basic("ann", "one"), node).tags("a"), 403)

@@ -75,6 +75,10 @@ def test_the_minimal_set_up():
         expect(registry.manifest("web/nginx", pushed.digest, "DELETE"), 405)
         assert registry.request("POST", "/v2/a/blobs/uploads/").header("Location").startswith(url)
         assert "web/nginx" in run("docker", "exec", name, "clusterctl", "repo", "list")
+        wait_for(lambda: "listening on [::]:5000" in run("docker", "logs", name, check=False).stderr, "the line", 10)
+        for flag in ("--delete-untagged=true", "--dry-run=false"):
+            command = ["/entrypoint.sh", "registry", "garbage-collect", flag, "/etc/docker/registry/config.yml"]
+            assert run("docker", "exec", name, *command)
 
 
 def test_the_production_set_up_on_existing_data(origin, tmp_path):
@@ -148,12 +152,19 @@ def test_a_prefix_and_notifications_also_after_conversion(tmp_path):
                 registry = client(serving(f"http://127.0.0.1:{port}"))
                 started = expect(registry.request("POST", "/my/registry/v2/app/blobs/uploads/"), 202)
                 assert started.header("Location").startswith(f"http://127.0.0.1:{port}/my/registry/v2/app/")
-                registry.image("app", tag)
+                pushed = registry.image("app", push=False)
+                expect(
+                    registry.put_manifest(
+                        "app", tag, pushed.body, headers={"X-Forwarded-Host": "registry.example.com"}
+                    ),
+                    201,
+                )
                 wait_for(lambda: any(tag.encode() + b'"' in post.body for post in endpoint.accepted()), "an event", 30)  # noqa: B023
                 page = registry.request("GET", "/my/registry/v2/app/tags/list?n=1")
         assert next_link(page).startswith("/my/registry/v2/app/tags/list")
         (first, *_) = endpoint.accepted()
-        assert json.loads(first.body)["events"][0]["action"] == "push"
+        (event,) = json.loads(first.body)["events"]
+        assert (event["action"], event["request"]["host"]) == ("push", "registry.example.com")
         assert {name.lower(): text for name, text in first.headers.items()}["authorization"] == "Bearer abc"
     refused = run(binary(), "serve", check=False, cwd=tmp_path, REGISTRY_AUTH="htpasswd")
     assert refused.returncode == 2

@@ -8,8 +8,6 @@ use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use metadata::resource::Invalid;
 
 pub(crate) const MAX_BYTES: usize = 1024;
-/// bcrypt ignores what follows, so a longer password would match many others.
-const BCRYPT_MAX_BYTES: usize = 72;
 /// The highest that `htpasswd -C` takes: seconds for each login.
 const BCRYPT_MAX_COST: u32 = 17;
 
@@ -24,7 +22,8 @@ pub(crate) fn verify(password: &str, stored: Option<&str>) -> bool {
     static DECOY: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_default());
     let hash = stored.unwrap_or_else(|| &DECOY);
     let matches = if bcrypt_cost(hash).is_some() {
-        bcrypt::verify(password, hash).unwrap_or(false) && password.len() <= BCRYPT_MAX_BYTES
+        // Only the first 72 bytes count, as for `htpasswd` and Docker's registry.
+        bcrypt::verify(password, hash).unwrap_or(false)
     } else {
         PasswordHash::new(hash).is_ok_and(|hash| {
             Argon2::default()

@@ -312,6 +312,8 @@ pub struct PutManifest {
     /// Whether child manifests may be missing. Carried by the command, because every node has to decide alike
     /// whatever its own configuration says.
     pub allows_missing_manifests: bool,
+    /// The registry's host as the client named it, for notifications; empty below feature level 4.
+    pub host: String,
 }
 
 /// Accepted when the manifest exists. It can be restored until garbage collection purges it.

@@ -23,7 +23,7 @@ pub const RESOURCES_LEVEL: u32 = 3;
 pub const BUCKET_LEVEL: u32 = 3;
 
 /// From this level on every node enforces exemptions, removals of users and bound sign-on names, keeps the media type of
-/// protected manifests, and retains administrative events apart from those of pushes.
+/// protected manifests, retains administrative events apart from those of pushes, and records the host of a push.
 pub const GUARDS_LEVEL: u32 = 4;
 
 /// Whether the cluster has activated `level`.
@@ -35,6 +35,7 @@ impl Command {
     /// The level that has to be in force before it is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Command::PutManifest(put) if !put.host.is_empty() => GUARDS_LEVEL,
             Command::PutManifest(put)
                 if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) =>
             {

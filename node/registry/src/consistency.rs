@@ -321,6 +321,7 @@ impl Registry {
     pub(crate) async fn upkeep(&self, command: Command) -> Result<Seen<Response>> {
         let deadline = Instant::now() + UPKEEP_TIMEOUT;
         let caller = Caller {
+            host: String::new(),
             subject: String::new(),
             min_revision: None,
             wish: None,

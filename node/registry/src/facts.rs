@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::command::{ManifestFacts, ManifestReference};
-use metadata::feature_level::IRREGULAR_MANIFESTS_LEVEL;
+use metadata::feature_level::{self, GUARDS_LEVEL, IRREGULAR_MANIFESTS_LEVEL};
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{
@@ -13,6 +13,9 @@ use oci::{
 
 use crate::error::{RegistryError, no_answer, unreadable};
 use crate::{Caller, Registry, Result};
+
+/// A DNS name and a port.
+const HOST_MAX_BYTES: usize = 260;
 
 /// A manifest ready to be proposed.
 #[derive(Debug)]
@@ -49,6 +52,19 @@ impl Registry {
             }
             active => active.map_err(no_answer),
         }
+    }
+
+    /// An older node would leave it out of the event, and the states would differ.
+    pub(crate) fn recordable_host(&self, caller: &Caller) -> Result<String> {
+        let is_active = metadata::log::read(&*self.log, |view| {
+            feature_level::is_active(view, GUARDS_LEVEL)
+        });
+        let is_recordable = is_active.map_err(unreadable)? && caller.host.len() <= HOST_MAX_BYTES;
+        Ok(if is_recordable {
+            caller.host.clone()
+        } else {
+            String::new()
+        })
     }
 
     /// Adds the foreign layers that were pushed all the same to what the manifest needs. Some clients reach nothing but this

@@ -117,6 +117,8 @@ pub struct Caller {
     pub deadline: Instant,
     /// What the request has seen of the state so far.
     pub seen: SeenState,
+    /// The registry's host as a manifest push names it; otherwise empty.
+    pub host: String,
 }
 
 impl Caller {
@@ -128,6 +130,7 @@ impl Caller {
             wish: None,
             deadline,
             seen: SeenState::default(),
+            host: String::new(),
         }
     }
 }

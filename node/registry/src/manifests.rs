@@ -167,6 +167,7 @@ impl Registry {
                 tags,
                 precondition,
                 allows_missing_manifests: registry.options.sparse_indexes,
+                host: registry.recordable_host(&caller)?,
             };
             hit("manifest_before_propose")?;
             let propose = || {

@@ -23,6 +23,7 @@ impl Registry {
             action,
         } = request;
         let caller = Caller {
+            host: String::new(),
             subject,
             min_revision: None,
             wish: None,

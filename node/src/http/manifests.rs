@@ -23,6 +23,7 @@ use super::headers::{
     DOCKER_CONTENT_DIGEST, EntityTags, OCI_SUBJECT, OCI_TAG, manifest_path, value, with_digest,
     with_revision,
 };
+use super::location::Locations;
 use super::request::Head;
 
 /// What a write demands of the tag. `If-Match` and `If-None-Match` together have no use here and are refused, as
@@ -156,6 +157,14 @@ impl Front {
         self.admit_again(head, repository).await?;
         if !head.may(Some(repository), Role::Push) {
             precondition = Precondition::CreateOnly(Box::new(precondition));
+        }
+        if !matches!(self.options.locations, Locations::External(_)) {
+            let origin = Locations::OfRequest.origin(&head.parts).unwrap_or_default();
+            origin
+                .split_once("://")
+                .unwrap_or_default()
+                .1
+                .clone_into(&mut head.caller.host);
         }
         let put = self
             .registry

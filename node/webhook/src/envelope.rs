@@ -136,7 +136,7 @@ fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Val
             "timestamp": time,
             "action": docker_action(event),
             "target": target,
-            "request": { "id": id, "host": host },
+            "request": { "id": id, "host": if event.host.is_empty() { host } else { &event.host } },
             "actor": if name.is_empty() { json!({}) } else { json!({ "name": name }) },
             "source": { "addr": host, "instanceID": source.cluster_id },
         })

@@ -18,7 +18,7 @@ use metadata::resource::{self, ABSENT, Invalid};
 use metadata::response::{Rejection, Response};
 use oci::{Algorithm, Digest, RepositoryName};
 use proto::resource::SnapshotRecord;
-use registry::{BodyStream, Caller, Chunk, SeenState};
+use registry::{BodyStream, Caller, Chunk};
 use runtime::Clock;
 
 use super::content::{Content, NeededBlob};
@@ -379,10 +379,7 @@ impl Snapshots {
         principal.authorize()?;
         let caller = Caller {
             subject: principal.name().to_owned(),
-            min_revision: None,
-            wish: None,
-            deadline: deadline(),
-            seen: SeenState::default(),
+            ..Caller::until(deadline())
         };
         let chunk = Chunk {
             range: None,

@@ -243,9 +243,10 @@ fn of_content(command: &Command, response: &Response) -> Option<Event> {
             ..content("blob.mount", &c.repository, Some(&c.digest), &[])
         },
         (Command::UnlinkBlob(c), _) => content("blob.delete", &c.repository, Some(&c.digest), &[]),
-        (Command::PutManifest(c), _) => {
-            content("manifest.push", &c.repository, Some(&c.digest), &c.tags)
-        }
+        (Command::PutManifest(c), _) => Event {
+            host: c.host.clone(),
+            ..content("manifest.push", &c.repository, Some(&c.digest), &c.tags)
+        },
         (Command::DeleteManifest(c), _) => {
             content("manifest.delete", &c.repository, Some(&c.digest), &[])
         }

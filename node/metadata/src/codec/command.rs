@@ -437,6 +437,7 @@ pub(super) fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
         tags: tags_text(&command.tags),
         precondition: Some(encode_precondition(&command.precondition)),
         allows_missing_manifests: command.allows_missing_manifests,
+        host: command.host.clone(),
     }
 }
 
@@ -460,5 +461,6 @@ pub(super) fn decode_put_manifest(message: pb::PutManifest) -> Result<PutManifes
         tags: tags(&message.tags)?,
         precondition: decode_precondition(message.precondition)?,
         allows_missing_manifests: message.allows_missing_manifests,
+        host: message.host,
     })
 }

@@ -15,6 +15,7 @@ use crate::{
 
 pub(super) fn caller() -> Caller {
     Caller {
+        host: String::new(),
         subject: "alice".into(),
         min_revision: None,
         wish: None,

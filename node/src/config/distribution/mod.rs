@@ -4,6 +4,7 @@ mod sections;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod yaml;
 
 use std::path::{Path, PathBuf};
 
@@ -106,6 +107,7 @@ impl Translator {
         self.http()?;
         self.tls()?;
         self.auth()?;
+        self.database()?;
         self.storage()?;
         self.proxy()?;
         self.notifications()?;
@@ -152,6 +154,9 @@ impl Translator {
         {
             self.imply("http.absolute_urls", true);
             self.imply("registry.deletes_enabled", false);
+            if self.out.is_in_image {
+                self.imply("http.listen", "[::]:5000");
+            }
         }
         Ok(self.out)
     }

@@ -59,24 +59,30 @@ impl Translator {
     }
 
     pub(super) fn http(&mut self) -> Outcome {
+        if let Some(address) = self.take("http.addr") {
+            let host = if address.text.starts_with(':') {
+                "[::]"
+            } else {
+                ""
+            };
+            self.set("http.listen", format!("{host}{}", address.text), &address);
+        }
         self.copy(&[
-            ("http.addr", "http.listen"),
             ("http.prefix", "http.prefix"),
             ("http.draintimeout", "limits.drain_ms"),
         ]);
         self.accept("http.net", &["tcp"]);
-        if let Some(setting) = self.take("http.host") {
-            // Its path, if any, is the prefix.
-            self.set(
-                "http.external_url",
-                setting
-                    .text
-                    .splitn(4, '/')
-                    .take(3)
-                    .collect::<Vec<_>>()
-                    .join("/"),
-                &setting,
-            );
+        match self.take("http.host") {
+            Some(host) if host.text.contains("://") => {
+                // Its path, if any, is the prefix.
+                let origin = Vec::from_iter(host.text.splitn(4, '/').take(3)).join("/");
+                self.set("http.external_url", origin, &host);
+            }
+            Some(host) => self.out.warnings.push(format!(
+                "{} has no scheme and is ignored, as by Docker's registry; URLs name the host of each request",
+                host.name("http.host")
+            )),
+            None => {}
         }
         if let Some((is_relative, setting)) = self.flag("http.relativeurls")? {
             self.set("http.absolute_urls", !is_relative, &setting);
@@ -174,6 +180,15 @@ impl Translator {
         Ok(())
     }
 
+    /// GitLab's fork of the registry can keep its tags in PostgreSQL, and those on disk are then stale.
+    pub(super) fn database(&mut self) -> Outcome {
+        self.accept("database.enabled", &["false", "no", "off", ""]);
+        let message = "means that the tags are in GitLab's database and not in the storage; copy the images with `clusterctl sync`";
+        self.take("database.enabled").map_or(Ok(()), |setting| {
+            Err(refuse("database.enabled", &setting, message))
+        })
+    }
+
     pub(super) fn storage(&mut self) -> Outcome {
         let (s3, gcs) = (
             self.settings.chooses("storage", "s3"),
@@ -201,8 +216,8 @@ impl Translator {
             }
         }
         if s3 {
-            self.bucket("s3", "s3")?;
             self.s3()?;
+            self.bucket("s3", "s3")?;
         } else if gcs {
             self.bucket("gcs", "gs")?;
             self.take("storage.gcs.chunksize");
@@ -249,34 +264,26 @@ impl Translator {
             ("storage.s3.secretkey", "bucket.secret_access_key"),
             ("storage.s3.region", "bucket.region"),
         ]);
-        let is_secure = self.flag("storage.s3.secure")?.is_none_or(|(flag, _)| flag);
-        if let Some(endpoint) = self.take("storage.s3.regionendpoint") {
-            let scheme = if endpoint.text.contains("://") {
-                ""
-            } else if is_secure {
-                "https://"
-            } else {
-                "http://"
-            };
-            self.set(
-                "bucket.endpoint",
-                format!("{scheme}{}", endpoint.text),
-                &endpoint,
-            );
-        }
-        // Paths work wherever virtual hosts do.
-        self.flag("storage.s3.forcepathstyle")?;
+        let mut options = Vec::from_iter(self.s3_endpoint()?);
         let key = self.take("storage.s3.keyid");
         if let Some((true, setting)) = self.flag("storage.s3.encrypt")? {
-            let options = match key {
+            let texts = match key {
                 Some(key) => vec![
                     "aws_server_side_encryption=aws:kms".to_owned(),
                     format!("aws_sse_kms_key_id={}", key.text),
                 ],
                 None => vec!["aws_server_side_encryption=AES256".to_owned()],
             };
-            self.set("bucket.options", options, &setting);
+            options.extend(texts.into_iter().map(|text| Setting {
+                text,
+                ..setting.clone()
+            }));
         }
+        if let Some(first) = options.first() {
+            self.set("bucket.options", texts(&options), first);
+        }
+        // It sends no storage class, and so does Argosy.
+        self.accept("storage.s3.storageclass", &["none"]);
         for (key, same) in [
             ("v4auth", "true"),
             ("skipverify", "false"),
@@ -291,6 +298,52 @@ impl Translator {
             .iter()
             .for_each(|key| drop(self.take(&format!("storage.s3.{key}"))));
         Ok(())
+    }
+
+    /// Returns the option that puts the bucket's name into the host name, if that is wanted.
+    fn s3_endpoint(&mut self) -> Result<Option<Setting>, ConfigError> {
+        let is_secure = self.flag("storage.s3.secure")?.is_none_or(|(flag, _)| flag);
+        let wanted = self
+            .flag("storage.s3.forcepathstyle")?
+            .filter(|(is_path, _)| !is_path);
+        let Some(endpoint) = self.take("storage.s3.regionendpoint") else {
+            return Ok(None);
+        };
+        let implied = if is_secure { "https" } else { "http" };
+        let (scheme, host) = endpoint
+            .text
+            .split_once("://")
+            .unwrap_or((implied, &endpoint.text));
+        let bucket = self
+            .settings
+            .0
+            .get("storage.s3.bucket")
+            .map_or("", |bucket| &bucket.text);
+        // No wildcard covers `minio`, an IP address, or a name with dots.
+        let name = host.split([':', '/']).next().unwrap_or_default();
+        let is_possible = name.contains('.')
+            && name.parse::<std::net::Ipv4Addr>().is_err()
+            && !bucket.contains('.');
+        let (url, option) = match wanted {
+            Some((_, setting)) if is_possible => (
+                format!("{scheme}://{bucket}.{host}"),
+                Some(Setting {
+                    text: "aws_virtual_hosted_style_request=true".to_owned(),
+                    ..setting
+                }),
+            ),
+            wanted => {
+                self.out.warnings.extend(wanted.map(|(_, setting)| {
+                    format!(
+                        "{} is ignored: this endpoint and bucket make no valid host name",
+                        setting.name("storage.s3.forcepathstyle")
+                    )
+                }));
+                (format!("{scheme}://{host}"), None)
+            }
+        };
+        self.set("bucket.endpoint", url, &endpoint);
+        Ok(option)
     }
 
     pub(super) fn proxy(&mut self) -> Outcome {

@@ -4,20 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
-use input::Limits;
 use yaml_serde::Value;
 
+use super::yaml::{LIMITS, variable, yaml};
 use crate::config::{ConfigError, Source};
 
-/// The parser's time grows with the square of their nesting, before it reports any depth.
-const BRACKETS_MAX: usize = 1000;
-/// A flattened key repeats those above it.
-const LIMITS: Limits = Limits {
-    depth: 16,
-    key_bytes: 256,
-    values: 10_000,
-    ..Limits::SMALL
-};
 /// Compose passes an unset variable as an empty one, which must not open the registry or move it off its volume.
 const GUARDS: [&str; 3] = [
     "auth",
@@ -25,7 +16,7 @@ const GUARDS: [&str; 3] = [
     "storage.filesystem.rootdirectory",
 ];
 /// Variables outside these are somebody else's, such as `REGISTRY_USER`.
-const SECTIONS: [&str; 15] = [
+const SECTIONS: [&str; 16] = [
     "log",
     "loglevel",
     "storage",
@@ -41,6 +32,7 @@ const SECTIONS: [&str; 15] = [
     "validation",
     "policy",
     "catalog",
+    "database",
 ];
 
 #[derive(Clone)]
@@ -104,7 +96,6 @@ impl Settings {
                 .iter()
                 .enumerate()
                 .for_each(|(index, item)| self.flatten(below(&index.to_string()), item, source)),
-            Value::Tagged(tagged) => self.flatten(key, &tagged.value, source),
             value => drop(self.0.insert(
                 key,
                 Setting {
@@ -164,14 +155,14 @@ impl Settings {
             .any(|end| key.ends_with(end));
         match yaml(text) {
             Ok(value @ (Value::Mapping(_) | Value::Sequence(_)))
-                if !is_secret && !text.ends_with(':') =>
+                if !is_secret && !text.trim_end().ends_with(':') =>
             {
                 self.flatten(key, &value, &source)
             }
             _ => drop(self.0.insert(
                 key,
                 Setting {
-                    text: text.to_owned(),
+                    text: variable(text, is_secret),
                     source,
                 },
             )),
@@ -232,18 +223,6 @@ fn is_blank(text: &str) -> bool {
         Value::Mapping(entries) => entries.is_empty(),
         _ => false,
     })
-}
-
-fn yaml(text: &str) -> Result<Value, String> {
-    if text.len() > LIMITS.bytes || text.matches(['[', '{']).count() > BRACKETS_MAX {
-        return Err(format!(
-            "the document has more than {} bytes or {BRACKETS_MAX} opening brackets",
-            LIMITS.bytes
-        ));
-    }
-    let measured = LIMITS.measure(yaml_serde::Deserializer::from_str(text));
-    measured.map_err(|error| error.to_string())?;
-    yaml_serde::from_str(text).map_err(|error| error.to_string())
 }
 
 fn scalar(value: &Value) -> String {

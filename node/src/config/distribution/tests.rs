@@ -33,6 +33,75 @@ fn variables_override_the_file_and_argosys_own_settings_override_both() {
 }
 
 #[test]
+fn variables_are_yaml() {
+    for (written, root) in [
+        ("\"/srv/r\"", "/srv/r"),
+        ("'/srv/a b'\n", "/srv/a b"),
+        ("/srv/r \r\n", "/srv/r"),
+        ("/srv/r # old", "/srv/r"),
+    ] {
+        let loaded = load(
+            None,
+            &[("REGISTRY_STORAGE_FILESYSTEM_ROOTDIRECTORY", written)],
+        )
+        .unwrap();
+        assert_eq!(loaded.config.raw.storage.import_from, root);
+    }
+    for (written, password) in [
+        ("\"a b\"", "a b"),
+        ("a #b\n", "a #b"),
+        ("007", "007"),
+        ("\"a", "\"a"),
+        ("*a", "*a"),
+    ] {
+        let variables = [
+            ("REGISTRY_PROXY_REMOTEURL", "https://r.example\n"),
+            ("REGISTRY_PROXY_USERNAME", "me"),
+            ("REGISTRY_PROXY_PASSWORD", written),
+        ];
+        assert_eq!(
+            load(None, &variables).unwrap().config.raw.mirror.password.0,
+            password
+        );
+    }
+}
+
+#[test]
+fn the_habits_of_its_files_are_taken() {
+    let yaml = "http: {addr: ':1', prefix: /p/}\nhttp: {addr: ':2', host: r.example}\nhttp:\n\
+                storage: {s3: {bucket: b}}\nstorage: {filesystem: {rootdirectory: /a, rootdirectory: /b}}\n\
+                database: {enabled: false}";
+    let Loaded {
+        config, warnings, ..
+    } = load(Some(yaml), &[]).unwrap();
+    let (http, raw) = (&config.raw.http, &config.raw);
+    assert_eq!(
+        [&http.listen, &http.prefix, &http.external_url],
+        ["[::]:2", "/p/", ""]
+    );
+    assert_eq!([&raw.storage.import_from, &raw.bucket.url], ["/b", ""]);
+    assert!(warnings[0].contains("has no scheme"));
+}
+
+#[test]
+fn virtual_hosts_are_used_where_they_can_exist() {
+    for (endpoint, url, options) in [
+        ("oss.example.com", "https://b.oss.example.com", 2),
+        ("http://minio:9000", "http://minio:9000", 1),
+        ("http://10.0.0.1:9000", "http://10.0.0.1:9000", 1),
+    ] {
+        let yaml = format!(
+            "storage: {{s3: {{bucket: b, regionendpoint: '{endpoint}', forcepathstyle: false, encrypt: true, storageclass: NONE}}}}"
+        );
+        let bucket = load(Some(&yaml), &[]).unwrap().config.raw.bucket;
+        assert_eq!(
+            (bucket.endpoint.as_str(), bucket.options.len()),
+            (url, options)
+        );
+    }
+}
+
+#[test]
 fn unrelated_variables_change_nothing() {
     let loaded = load(
         None,
@@ -79,6 +148,8 @@ fn what_could_expose_or_hide_data_stops_the_start_by_name() {
             "REGISTRY_STORAGE_DELETE_ENABLED",
         ),
         (Some("auth:\n  htpasswd:\n"), &[], "auth.htpasswd.path"),
+        (Some("database: {enabled: prefer}"), &[], "GitLab"),
+        (None, &[("REGISTRY_DATABASE_ENABLED", "true")], "GitLab"),
         (
             Some("auth:\n  htpassword:\n    path: /a\n"),
             &[],

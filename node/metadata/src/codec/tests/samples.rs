@@ -139,6 +139,7 @@ fn manifest_commands() -> Vec<(&'static str, Command)> {
     };
     let sparse = PutManifest {
         allows_missing_manifests: true,
+        host: String::new(),
         ..put_manifest()
     };
     vec![
