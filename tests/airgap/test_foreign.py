@@ -3,6 +3,7 @@
 import json
 import secrets
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,7 @@ def test_docker_runs_what_docker_saved(far, name):
     run("docker", "rmi", pulled)
 
 
-@pytest.mark.parametrize("compress", ["cat", "zstd"])
+@pytest.mark.parametrize("compress", ["cat", "zstd", "xz", "bzip2"])
 def test_an_old_docker_archive_keeps_its_image_id(far, name, compress):
     layer = tar_of({"file": name.encode()})
     write_layout("layout", [layer])
@@ -44,6 +45,23 @@ def test_an_old_docker_archive_keeps_its_image_id(far, name, compress):
     assert far.registry.manifest(f"{name}/app", "latest").json()["config"]["digest"][7:] + ".json" == saved["Config"]
     far.registry.holds(f"{name}/app", sha256(layer), layer)
     assert far.admin("import", "saved")["sent_blobs"] == 0
+
+
+def test_a_file_may_be_repeated_if_it_is_equal_and_cosigns_layout_gets_its_tags(far, name):
+    image, signature = (write_layout(folder, [tar_of({folder: name.encode()})]) for folder in ("layout", "sigs"))
+    shutil.copytree("sigs/blobs", "layout/blobs", dirs_exist_ok=True)
+    entries = [
+        json.loads(Path(folder, "index.json").read_text())["manifests"][0]
+        | {"annotations": {"kind": f"dev.cosignproject.cosign/{kind}"}}
+        for folder, kind in (("layout", "image"), ("sigs", "sigs"))
+    ]
+    Path("layout/index.json").write_text(json.dumps({"manifests": entries}))
+    run("tar", "-C", "layout", "-cf", "twice.tar", ".", "./index.json")
+    run("tar", "-C", "layout", "-rf", "twice.tar", "blobs")
+    far.admin("import", "twice.tar", "--repository", f"{name}/app")
+    assert far.tags(name) == {f"{name}/app:{image.replace(':', '-')}.sig": signature}
+    run("tar", "-C", "sigs", "-rf", "twice.tar", "index.json")
+    assert "two different files" in far.refusal("import", "twice.tar", "--repository", f"{name}/app")
 
 
 def test_layouts_are_named_by_a_flag_or_as_zot_does(far, name):

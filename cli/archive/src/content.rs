@@ -50,6 +50,8 @@ pub struct Archive {
     pub signature: Option<(Vec<u8>, PublicKey)>,
     /// Empty unless it is split.
     pub parts: Vec<Part>,
+    /// When each tag of the inventory, in its order, was set; 0: unknown. Empty unless it is a registry's storage.
+    pub tag_unix_ms: Vec<u64>,
     pub(crate) tree: Arc<Tree>,
     pub(crate) inventory_at: Location,
     pub(crate) locations: BTreeMap<Digest, Location>,

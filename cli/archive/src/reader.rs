@@ -82,6 +82,7 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
     }
     drop(files);
     Ok(Archive {
+        tag_unix_ms: Vec::new(),
         inventory,
         signature: Some((file, key)),
         parts: parts.to_vec(),

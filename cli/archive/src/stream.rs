@@ -16,11 +16,15 @@ use crate::{ArchiveError, Result};
 const BUFFER_BYTES: usize = 64 << 10;
 /// zstd's window, which is memory: 32 MiB covers levels up to 20.
 const ZSTD_WINDOW_LOG_MAX: u32 = 25;
+/// `xz -9` needs 65 MiB.
+const XZ_MEMORY_MAX_BYTES: u64 = 80 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
     Gzip,
     Zstd,
+    Xz,
+    Bzip2,
 }
 
 impl Compression {
@@ -31,6 +35,21 @@ impl Compression {
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
                 Some(Compression::Zstd)
             }
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Compression::Xz),
+            // With the first block's magic, since a tar starts with a file name.
+            [
+                b'B',
+                b'Z',
+                b'h',
+                b'1'..=b'9',
+                0x31,
+                0x41,
+                0x59,
+                0x26,
+                0x53,
+                0x59,
+                ..,
+            ] => Some(Compression::Bzip2),
             _ => None,
         }
     }
@@ -47,6 +66,14 @@ impl Compression {
                 decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
                 Box::new(decoder)
             }
+            Some(Compression::Xz) => {
+                let stream = liblzma::stream::Stream::new_stream_decoder(
+                    XZ_MEMORY_MAX_BYTES,
+                    liblzma::stream::CONCATENATED,
+                )?;
+                Box::new(liblzma::read::XzDecoder::new_stream(input, stream))
+            }
+            Some(Compression::Bzip2) => Box::new(bzip2::read::MultiBzDecoder::new(input)),
         })
     }
 }

@@ -19,6 +19,8 @@ pub(crate) enum Member {
     File {
         offset: u64,
         size: u64,
+        /// The modification time.
+        unix_ms: u64,
     },
     /// Relative to its directory.
     Symlink(String),
@@ -26,6 +28,22 @@ pub(crate) enum Member {
     HardLink(String),
     Directory,
     Special,
+}
+
+impl Member {
+    fn of(header: &Header, (offset, size): (u64, u64), link: String) -> Member {
+        match header.entry_type() {
+            EntryType::Regular => Member::File {
+                offset,
+                size,
+                unix_ms: header.mtime().unwrap_or(0).saturating_mul(1000),
+            },
+            EntryType::Symlink => Member::Symlink(link),
+            EntryType::Link => Member::HardLink(link),
+            EntryType::Directory => Member::Directory,
+            _ => Member::Special,
+        }
+    }
 }
 
 /// What precedes a file's content.
@@ -112,14 +130,7 @@ pub(crate) fn scan(
         let end = end
             .filter(|_| name.len().max(link.len()) <= NAME_MAX_BYTES)
             .ok_or_else(damaged)?;
-        let member = match kind {
-            EntryType::Regular => Member::File { offset, size },
-            EntryType::Symlink => Member::Symlink(link),
-            EntryType::Link => Member::HardLink(link),
-            EntryType::Directory => Member::Directory,
-            _ => Member::Special,
-        };
-        visit(name, member)?;
+        visit(name, Member::of(&header, (offset, size), link))?;
         cursor.go_to(end).at(path)?;
         check_padding(cursor, path, size)?;
     }

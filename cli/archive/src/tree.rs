@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use oci::{Algorithm, Digest};
 
 use crate::encryption::Identities;
 use crate::error::At as _;
 use crate::parts::Part;
-use crate::stream::{Cursor, Stream};
+use crate::stream::{Cursor, Stream, digest_of};
 use crate::tarball::{self, Member};
 use crate::{ArchiveError, Result};
 
@@ -19,11 +22,13 @@ const LINKS_MAX: usize = 8;
 /// Directories of registries that hold nothing to import. No repository has such a name.
 const IGNORED: [&str; 4] = ["_layers", "_uploads", "_blobs", "lost+found"];
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
     File {
         offset: u64,
         size: u64,
+        /// The modification time.
+        unix_ms: u64,
     },
     /// To another name of the tree.
     Link(Box<str>),
@@ -36,6 +41,8 @@ pub(crate) struct Tree {
     /// `None`: a directory.
     stream: Option<Stream>,
     entries: BTreeMap<Box<str>, Entry>,
+    /// Later entries under a name that is taken.
+    repeated: Vec<(String, Entry)>,
     listed_bytes: usize,
 }
 
@@ -45,6 +52,7 @@ impl Tree {
             path: path.to_owned(),
             stream: None,
             entries: BTreeMap::new(),
+            repeated: Vec::new(),
             listed_bytes: 0,
         };
         if path.is_dir() {
@@ -54,6 +62,7 @@ impl Tree {
             tarball::scan(&mut stream.cursor()?, path, |name, member| {
                 tree.add(&name, member)
             })?;
+            tree.check_repeated(&stream)?;
             tree.stream = Some(stream);
         }
         Ok(tree)
@@ -87,6 +96,11 @@ impl Tree {
                     Member::File {
                         offset: 0,
                         size: metadata.len(),
+                        unix_ms: u64::try_from(
+                            metadata.mtime().saturating_mul(1000)
+                                + metadata.mtime_nsec() / 1_000_000,
+                        )
+                        .unwrap_or(0),
                     }
                 } else {
                     Member::Special
@@ -106,7 +120,15 @@ impl Tree {
         };
         let entry = match member {
             Member::Directory => return Ok(()),
-            Member::File { offset, size } => Entry::File { offset, size },
+            Member::File {
+                offset,
+                size,
+                unix_ms,
+            } => Entry::File {
+                offset,
+                size,
+                unix_ms,
+            },
             Member::Symlink(target) => link(
                 name.rsplit_once('/').map_or("", |(directory, _)| directory),
                 &target,
@@ -126,12 +148,51 @@ impl Tree {
                 "the archive has too many files (the limit is about 1.8 million)".to_owned(),
             ));
         }
-        match self.entries.insert(name.as_str().into(), entry) {
-            Some(_) => Err(ArchiveError::Damaged(format!(
-                "it has two files named {name:?}"
-            ))),
-            None => Ok(()),
+        if self.entries.contains_key(name.as_str()) {
+            self.repeated.push((name, entry));
+        } else {
+            self.entries.insert(name.into(), entry);
         }
+        Ok(())
+    }
+
+    /// Nix writes a repeated layer twice. Tools disagree on which of two different files counts, so those are refused.
+    fn check_repeated(&mut self, stream: &Stream) -> Result<()> {
+        let mut hashed = BTreeMap::new();
+        let mut hash = |offset: u64, size: u64| -> Result<Digest> {
+            if let Some(digest) = hashed.get(&offset) {
+                return Ok(*digest);
+            }
+            let mut cursor = stream.cursor()?;
+            cursor.go_to(offset).at(&self.path)?;
+            let digest = digest_of(Algorithm::Sha256, cursor.take(size), |_| {}).at(&self.path)?;
+            Ok(*hashed.entry(offset).or_insert(digest))
+        };
+        for (name, entry) in std::mem::take(&mut self.repeated) {
+            let is_equal = match (&self.entries[name.as_str()], &entry) {
+                (
+                    &Entry::File {
+                        offset: first,
+                        size,
+                        ..
+                    },
+                    &Entry::File {
+                        offset,
+                        size: other,
+                        ..
+                    },
+                ) => size == other && hash(first, size)? == hash(offset, size)?,
+                // GNU tar writes the second one as a hard link to the first.
+                (_, Entry::Link(target)) if **target == *name => true,
+                (first, entry) => first == entry,
+            };
+            if !is_equal {
+                return Err(ArchiveError::Damaged(format!(
+                    "it has two different files named {name:?}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn is_directory(&self) -> bool {
@@ -152,7 +213,7 @@ impl Tree {
         let mut found = self.entries.get_key_value(name)?;
         for _ in 0..LINKS_MAX {
             match found.1 {
-                Entry::File { offset, size } => return Some((found.0, *offset, *size)),
+                Entry::File { offset, size, .. } => return Some((found.0, *offset, *size)),
                 Entry::Link(target) => found = self.entries.get_key_value(target)?,
                 Entry::Unsafe => break,
             }

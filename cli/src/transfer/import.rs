@@ -53,6 +53,7 @@ pub(crate) async fn run(
                 .as_ref()
                 .map(|(file, _)| file.clone().into()),
             inventory_bytes: archive.inventory_bytes(),
+            tag_unix_ms: archive.tag_unix_ms.clone(),
             ..options
         },
         checked: RefCell::default(),
@@ -112,7 +113,8 @@ impl Import<'_> {
 
     async fn attempt(&self) -> Result<ImportReport, CommandError> {
         let mut report = self.ask(false).await?;
-        if !self.options.commit || report.status() != ImportStatus::Ready {
+        let repairs = report.status() == ImportStatus::AlreadyImported && !report.needed.is_empty();
+        if !self.options.commit || !(report.status() == ImportStatus::Ready || repairs) {
             return Ok(report);
         }
         report.tags = Vec::new();
@@ -136,6 +138,13 @@ impl Import<'_> {
                     "{} blobs lost a copy during the import",
                     report.needed.len()
                 )))
+            }
+            Some(mut report) if repairs => {
+                report.warnings.push(format!(
+                    "{} blobs had no intact copy and were sent again",
+                    self.sent.get().0
+                ));
+                Ok(report)
             }
             committed => Ok(committed.unwrap_or(report)),
         }

@@ -118,6 +118,7 @@ impl Draft<'_> {
                 tag,
                 digest,
                 exists: before.is_some(),
+                source_time: None,
             },
         );
         Ok(before)
@@ -150,61 +151,48 @@ impl Draft<'_> {
 
     /// An image with its platforms, referrers and cosign tags. Blobs are only linked.
     fn copy(&mut self, from: &RepositoryName, to: &RepositoryName, root: Digest) -> Result<()> {
-        let (view, mut pending) = (
-            self.view,
-            Vec::from_iter((from != to).then_some((root, false))),
-        );
+        let view = self.view;
         let topology = Topology::load(view)?;
         if !topology.covers(&[topology.rule_of(from)], topology.rule_of(to)) {
             return Err(AdminError::Precondition(format!(
                 "the placement rule of {from} keeps its blobs out of the regions of {to}"
             )));
         }
-        while let Some((digest, has_children)) = pending.pop() {
-            // Such as a platform that nobody pulled through the cache.
-            let record = query::manifest(view, from, &digest)?.ok_or_else(|| {
-                AdminError::Precondition(format!("{from} lacks {digest}, which {root} lists"))
-            })?;
-            if has_children {
-                self.put(from, to, digest, &record)?;
-            } else if self.copied.insert((to.clone(), digest)) {
+        // The target's own signatures stay.
+        let is_new = |tag: &Tag| Ok(query::tag(view, to, tag)?.is_none());
+        let roots = (from != to && !self.copied.contains(&(to.clone(), root))).then_some(root);
+        let closure = query::closure(
+            view,
+            from,
+            roots,
+            query::Attachments::With(&is_new),
+            MANIFESTS_MAX + 1,
+        )?;
+        // Such as a platform that nobody pulled through the cache.
+        if let Some(digest) = closure.absent.first() {
+            return Err(AdminError::Precondition(format!(
+                "{from} lacks {digest}, which {root} lists"
+            )));
+        }
+        for (digest, record, _) in closure.manifests {
+            if self.copied.insert((to.clone(), digest)) {
                 self.promoted.push(Promoted {
                     from: from.clone(),
                     digest,
                     reference: Reference::Digest(digest),
                     root,
                 });
-                pending.extend(
-                    query::manifest_digests(view, from, Some(&digest))?
-                        .into_iter()
-                        .map(|referrer| (referrer, false)),
-                );
-                for (tag, attached) in query::tags_with_prefix(
-                    view,
-                    from,
-                    &format!("{}-{:.64}", digest.algorithm(), digest.hex()),
-                )? {
-                    // The target's own signatures stay.
-                    if query::tag(view, to, &tag)?.is_none() {
-                        self.set(to, tag, Some(attached))?;
-                        pending.push((attached, false));
-                    }
-                }
-                pending.push((digest, true));
-                pending.extend(
-                    query::references(view, from, &digest)?
-                        .unwrap_or_default()
-                        .manifests
-                        .into_iter()
-                        .map(|child| (child, false)),
-                );
+                self.put(from, to, digest, &record)?;
             }
-            if self.copied.len() > MANIFESTS_MAX {
-                return Err(Invalid(format!(
-                    "a release promotes at most {MANIFESTS_MAX} manifests"
-                ))
-                .into());
-            }
+        }
+        for (tag, attached) in closure.tags {
+            self.set(to, tag, Some(attached))?;
+        }
+        if self.copied.len() > MANIFESTS_MAX {
+            return Err(Invalid(format!(
+                "a release promotes at most {MANIFESTS_MAX} manifests"
+            ))
+            .into());
         }
         Ok(())
     }
@@ -334,7 +322,9 @@ impl Governance {
     }
 
     /// By digest, after planning: a source tag may move, and a refused image may be attached to an accepted one.
-    async fn check_pull_rules(&self, promoted: Vec<Promoted>) -> Result<()> {
+    async fn check_pull_rules(&self, mut promoted: Vec<Promoted>) -> Result<()> {
+        // A source's own refusal says the most.
+        promoted.sort_by_key(|one| one.digest != one.root);
         for Promoted {
             from,
             digest,

@@ -62,18 +62,12 @@ fn any_matches(patterns: &[String], text: &str) -> bool {
 
 /// What the tags of cosign, and of the referrers fallback, start with for a subject.
 pub fn attachment_prefix(subject: &Digest) -> String {
-    let hex = subject.hex();
-    format!(
-        "{}-{}",
-        subject.algorithm().as_str(),
-        hex.get(..64).unwrap_or(&hex)
-    )
+    Tag::fallback(subject).to_string()
 }
 
 /// The subject that such a tag names.
 pub fn attached_to(tag: &Tag) -> Option<Digest> {
-    let hex = tag.as_str().strip_prefix("sha256-")?.get(..64)?;
-    Digest::parse(&format!("sha256:{hex}")).ok()
+    tag.attachment().map(|(subject, _)| subject)
 }
 
 /// Renames repositories by whole leading path components. The longest prefix wins.

@@ -23,7 +23,8 @@ pub const RESOURCES_LEVEL: u32 = 3;
 pub const BUCKET_LEVEL: u32 = 3;
 
 /// From this level on every node enforces exemptions, removals of users and bound sign-on names, keeps the media type of
-/// protected manifests, retains administrative events apart from those of pushes, and records the host of a push.
+/// protected manifests, retains administrative events apart from those of pushes, and records the host of a push and the time
+/// of an imported tag.
 pub const GUARDS_LEVEL: u32 = 4;
 
 /// Whether the cluster has activated `level`.
@@ -52,6 +53,7 @@ impl Command {
             {
                 BUCKET_LEVEL
             }
+            Command::Publish(publish) if publish.has_source_times() => GUARDS_LEVEL,
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::ChangeResources(change) => {
                 let levels = change.puts.iter().map(|put| put.feature_level);

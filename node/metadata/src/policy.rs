@@ -137,8 +137,7 @@ pub fn matching<K: Kind>(
 
 /// The subject of a fallback or cosign tag, and what follows it.
 pub fn attachment(tag: &Tag) -> Option<(Digest, &str)> {
-    let (subject, suffix) = tag.as_str().split_once('.').unwrap_or((tag.as_str(), ""));
-    Some((Digest::parse(&subject.replacen('-', ":", 1)).ok()?, suffix))
+    tag.attachment()
 }
 
 /// The rule among `rules` that makes a tag immutable. Cosign's tags never are: each new signature moves them.

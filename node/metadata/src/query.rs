@@ -17,6 +17,7 @@ use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
 pub mod browse;
+mod closure;
 mod content;
 mod copies;
 mod explain;
@@ -26,6 +27,7 @@ mod lists;
 mod loss;
 mod placement;
 
+pub use closure::{Attachments, Closure, closure};
 pub use content::{
     deleted_children, is_linked_by, manifest_digests, references, referencing, tags_with_prefix,
     was_purged,

@@ -255,6 +255,8 @@ pub struct TagChange {
     pub subject: String,
     /// Counts the changes of the tag, those no longer remembered included; the first is 1.
     pub number: u64,
+    /// When an imported tag was set at its source, if that is known.
+    pub source_time: Option<Timestamp>,
 }
 
 /// A manifest with a subject, as listed by the referrers API.

@@ -6,8 +6,10 @@
 //!
 //! This crate must not know: tasks, clocks, randomness, files, HTTP libraries, or anything about clusters.
 
+pub mod closure;
 mod descriptor;
 mod digest;
+pub mod distribution;
 mod error;
 mod error_code;
 mod glob;

@@ -46,6 +46,24 @@ impl Manifest {
     /// [`ParseError::ManifestSchemaOne`] for Docker schema 1, [`ParseError::Manifest`] for everything else that
     /// is not a manifest of a known type, and for bodies that two readers could understand differently.
     pub fn parse(content_type: Option<&MediaType>, body: &[u8]) -> Result<Manifest, ParseError> {
+        Manifest::read(content_type, body, false)
+    }
+
+    /// Reads a body from another store, which may have lost its type, as Docker's registry does, or give a wrong one.
+    ///
+    /// The media type is the one of the body, else `hint` if that is a manifest's, else the OCI type of its shape.
+    ///
+    /// # Errors
+    /// Those of [`Manifest::parse`].
+    pub fn parse_stored(hint: Option<&MediaType>, body: &[u8]) -> Result<Manifest, ParseError> {
+        Manifest::read(hint.filter(|hint| hint.is_manifest()), body, true)
+    }
+
+    fn read(
+        content_type: Option<&MediaType>,
+        body: &[u8],
+        is_stored: bool,
+    ) -> Result<Manifest, ParseError> {
         if content_type.is_some_and(MediaType::is_schema_one) {
             return Err(ParseError::ManifestSchemaOne);
         }
@@ -65,7 +83,11 @@ impl Manifest {
         if fields.schema_version != Some(2) {
             return Err(invalid("schemaVersion is not 2"));
         }
-        let media_type = agree(content_type, declared)?;
+        let media_type = match declared {
+            Some(declared) if is_stored => declared,
+            None if is_stored => fields.shaped_type(content_type),
+            declared => agree(content_type, declared)?,
+        };
         let kind = kind_of(&media_type)?;
         fields.into_manifest(media_type, kind)
     }
@@ -217,6 +239,17 @@ enum List {
 }
 
 impl Body {
+    fn shaped_type(&self, hint: Option<&MediaType>) -> MediaType {
+        let (kind, own) = if self.config.is_none() && self.manifests != List::Absent {
+            (ManifestKind::Index, MediaType::oci_index())
+        } else {
+            (ManifestKind::Image, MediaType::oci_manifest())
+        };
+        hint.filter(|hint| kind_of(hint) == Ok(kind))
+            .cloned()
+            .unwrap_or(own)
+    }
+
     fn into_manifest(
         self,
         media_type: MediaType,

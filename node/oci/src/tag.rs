@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::digest::Digest;
 use crate::error::{ParseError, excerpt};
 
 /// A valid tag, `[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}`. Cheap to clone; ordered by bytes, the order of `tags/list`.
@@ -29,6 +30,25 @@ impl Tag {
                 reason,
             }),
         }
+    }
+
+    /// The suffixes of cosign's tags.
+    pub const COSIGN_SUFFIXES: [&str; 3] = ["sig", "att", "sbom"];
+
+    /// The tag that lists a manifest's referrers in a registry without the API (distribution spec, "Referrers Tag Schema").
+    pub fn fallback(subject: &Digest) -> Tag {
+        Tag(format!("{}-{:.64}", subject.algorithm(), subject.hex()).into())
+    }
+
+    /// The tag that attaches something to a manifest. `suffix` is one of [`Tag::COSIGN_SUFFIXES`].
+    pub fn attached(subject: &Digest, suffix: &'static str) -> Tag {
+        Tag(format!("{}.{suffix}", Tag::fallback(subject)).into())
+    }
+
+    /// The subject and suffix of a tag of those two forms. Without a suffix it may also be an ordinary image's tag.
+    pub fn attachment(&self) -> Option<(Digest, &str)> {
+        let (subject, suffix) = self.0.split_once('.').unwrap_or((&self.0, ""));
+        Some((Digest::parse(&subject.replacen('-', ":", 1)).ok()?, suffix))
     }
 
     /// The tag as written in URLs.

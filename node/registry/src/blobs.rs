@@ -229,6 +229,23 @@ impl Registry {
         }
     }
 
+    /// Whether the cluster knows a blob and has no intact copy of it, so that only its bytes can repair it.
+    pub async fn needs_repair(&self, digest: &Digest) -> Result<bool> {
+        let found = self.look(|view| {
+            let blob = query::blob(view, digest)?;
+            blob.map(|blob| Ok((query::live_holders(view, &blob.holders)?, blob)))
+                .transpose()
+        })?;
+        let Some((live, blob)) = found.value else {
+            return Ok(false);
+        };
+        let info = BlobInfo {
+            digest: *digest,
+            size_bytes: blob.size_bytes,
+        };
+        Ok(blob.holders.is_empty() || self.is_last_copy_damaged(&info, &live).await)
+    }
+
     /// Whether a blob can be read from one node only, and that knows its copy to be damaged. With more copies nobody is asked:
     /// a bad one is replaced.
     async fn is_last_copy_damaged(&self, blob: &BlobInfo, live: &[NodeId]) -> bool {

@@ -102,10 +102,9 @@ fn fallback(
     view: &dyn MetadataView,
     wanted: &Wanted<'_>,
 ) -> std::result::Result<Vec<Descriptor>, ViewError> {
-    let Some(tag) = fallback_tag(wanted.subject) else {
-        return Ok(Vec::new());
-    };
-    let Some(record) = query::tag(view, wanted.repository, &tag)? else {
+    // An image may be tagged with its own digest.
+    let record = query::tag(view, wanted.repository, &Tag::fallback(wanted.subject))?;
+    let Some(record) = record.filter(|record| record.digest != *wanted.subject) else {
         return Ok(Vec::new());
     };
     let Some(manifest) = query::manifest(view, wanted.repository, &record.digest)? else {
@@ -187,13 +186,6 @@ fn referrer_of(descriptor: Descriptor) -> Referrer {
     }
 }
 
-/// `algorithm-hex`, the hex cut to 64 characters (distribution spec, "Referrers Tag Schema").
-fn fallback_tag(subject: &Digest) -> Option<Tag> {
-    let hex = subject.hex();
-    let hex = hex.get(..64).unwrap_or(&hex);
-    Tag::parse(&format!("{}-{hex}", subject.algorithm())).ok()
-}
-
 /// A page while it fills.
 struct Filling {
     items: Vec<Referrer>,
@@ -247,8 +239,8 @@ mod tests {
     fn the_fallback_tag_is_the_one_of_the_specification() {
         let sha256 = Digest::of(Algorithm::Sha256, b"");
         let expected = "sha256-e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-        assert_eq!(fallback_tag(&sha256).unwrap().as_str(), expected);
-        let sha512 = fallback_tag(&Digest::of(Algorithm::Sha512, b"")).unwrap();
+        assert_eq!(Tag::fallback(&sha256).as_str(), expected);
+        let sha512 = Tag::fallback(&Digest::of(Algorithm::Sha512, b""));
         assert_eq!(sha512.as_str().len(), "sha512-".len() + 64);
         assert!(sha512.as_str().starts_with("sha512-cf83e1357eefb8bd"));
     }

@@ -121,6 +121,7 @@ impl Snapshot for SnapshotService {
             maps: wanted.maps,
             prune: wanted.prune,
             allow_older: wanted.allow_older,
+            tag_unix_ms: wanted.tag_unix_ms,
         };
         let report = self
             .snapshots

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use airgap::{File, Inventory, ManifestEntry, Repository, Source, TagEntry};
+use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
+use oci::distribution;
 use oci::{Digest, Manifest, MediaType, RepositoryName, Tag};
 
-use super::{Found, Root, Selected, Skipped, Store, distribution};
+use super::{Found, Root, Selected, Skipped, Store};
 use crate::content::{Archive, Location};
 use crate::tree::{Files, Tree};
 use crate::{ArchiveError, Result, layout};
-
-const DEPTH_MAX: usize = 8;
 
 /// Where content is, and its size.
 type Stored = (Location, u64);
@@ -31,11 +31,12 @@ struct Contents {
     manifests: Vec<ManifestEntry>,
     /// Each manifest is read once, however many indexes list it.
     visited: BTreeMap<Digest, std::result::Result<(), Problem>>,
-    tags: BTreeMap<Tag, Digest>,
+    /// With the time when each was set.
+    tags: BTreeMap<Tag, (Digest, u64)>,
     reported: BTreeSet<Digest>,
 }
 
-struct Walk<'a> {
+struct Reader<'a> {
     files: Files<'a>,
     found: &'a Found,
     damaged: &'a BTreeSet<Digest>,
@@ -48,7 +49,7 @@ pub(super) fn select(
     found: &Found,
     damaged: &BTreeSet<Digest>,
 ) -> Result<Selected> {
-    let mut walk = Walk {
+    let mut reader = Reader {
         files: tree.files(),
         found,
         damaged,
@@ -65,7 +66,7 @@ pub(super) fn select(
     for root in tagged.into_iter().chain(untagged) {
         let contents = repositories.entry(&root.repository).or_default();
         let is_reported = root.tag.is_none() && contents.reported.contains(&root.digest);
-        let outcome = walk.visit(root, contents, root.digest, root.media_type.as_ref(), 0);
+        let outcome = reader.visit(root, contents);
         let name = root
             .tag
             .as_ref()
@@ -74,7 +75,12 @@ pub(super) fn select(
             });
         let reason = match (outcome, &root.tag) {
             (Ok(()), Some(tag))
-                if *contents.tags.entry(tag.clone()).or_insert(root.digest) != root.digest =>
+                if contents
+                    .tags
+                    .entry(tag.clone())
+                    .or_insert((root.digest, root.unix_ms))
+                    .0
+                    != root.digest =>
             {
                 format!("the archive gives this name to {} too", root.digest)
             }
@@ -84,8 +90,8 @@ pub(super) fn select(
         contents.reported.insert(root.digest);
         skipped.push(Skipped { name, reason });
     }
-    let warnings = walk.warnings;
-    let archive = assemble(tree, repositories, walk.content)?;
+    let warnings = reader.warnings;
+    let archive = assemble(tree, repositories, reader.content)?;
     Ok(Selected {
         archive,
         skipped,
@@ -98,12 +104,16 @@ fn assemble(
     repositories: BTreeMap<&RepositoryName, Contents>,
     content: BTreeMap<Digest, Stored>,
 ) -> Result<Archive> {
+    let tags = repositories
+        .values()
+        .flat_map(|contents| contents.tags.values());
+    let times = Some(Vec::from_iter(tags.map(|(_, unix_ms)| *unix_ms)));
     let repositories = repositories.into_iter().map(|(name, contents)| Repository {
         manifests: contents.manifests,
         tags: contents
             .tags
             .into_iter()
-            .map(|(name, digest)| TagEntry {
+            .map(|(name, (digest, _))| TagEntry {
                 name,
                 digest,
                 from: None,
@@ -134,6 +144,9 @@ fn assemble(
         inventory,
         signature: None,
         parts: Vec::new(),
+        tag_unix_ms: times
+            .filter(|times| times.iter().any(|unix_ms| *unix_ms > 0))
+            .unwrap_or_default(),
         tree: tree.clone(),
         locations: content
             .into_iter()
@@ -142,24 +155,23 @@ fn assemble(
     })
 }
 
-impl Walk<'_> {
-    /// Layers that need not be distributed come along if they are there.
+impl Reader<'_> {
     fn blobs(
         &self,
         store: &Store,
         manifest: &Manifest,
     ) -> std::result::Result<Vec<(Digest, Stored)>, Problem> {
-        let is_extra = |layer: &&oci::Descriptor| {
-            layer.media_type.is_nondistributable() && self.locate(store, &layer.digest).is_ok()
-        };
-        let blobs = manifest
-            .blobs()
-            .chain(manifest.layers().iter().filter(is_extra));
-        let located = blobs.map(|blob| match self.locate(store, &blob.digest)? {
-            (_, size) if size != blob.size_bytes => Err(Problem::Damaged(blob.digest)),
-            located => Ok((blob.digest, located)),
-        });
-        located.collect()
+        let mut located = Vec::new();
+        for (blob, is_required) in manifest.carried_blobs() {
+            match self.locate(store, &blob.digest) {
+                Err(Problem::Missing(_)) if !is_required => {}
+                Ok((_, size)) if size != blob.size_bytes => {
+                    return Err(Problem::Damaged(blob.digest));
+                }
+                stored => located.push((blob.digest, stored?)),
+            }
+        }
+        Ok(located)
     }
 
     fn locate(&self, store: &Store, digest: &Digest) -> std::result::Result<Stored, Problem> {
@@ -171,7 +183,7 @@ impl Walk<'_> {
                 format!("{prefix}{}", layout::blob_path(digest)).into(),
             )),
             Store::Distribution(prefix) => Some(Location::File(
-                distribution::blob_path(prefix, digest).into(),
+                format!("{prefix}{}", distribution::blob_path(digest)).into(),
             )),
             Store::Known => self.found.known.get(digest).cloned(),
         };
@@ -183,45 +195,69 @@ impl Walk<'_> {
 
     fn manifest(
         &mut self,
-        location: &Location,
+        store: &Store,
         digest: Digest,
         hint: Option<&MediaType>,
     ) -> std::result::Result<Manifest, Problem> {
         let invalid = |error: &dyn ToString| Problem::Invalid(digest, error.to_string());
-        let body = match location.manifest(&mut self.files, &digest) {
+        let body = match self
+            .locate(store, &digest)?
+            .0
+            .manifest(&mut self.files, &digest)
+        {
             Err(ArchiveError::DigestMismatch(_)) => return Err(Problem::Damaged(digest)),
             read => read.map_err(|error| invalid(&error))?,
         };
-        // The body need not name its type, and Docker's registry does not store it.
-        let guesses = [
-            hint.cloned(),
-            Some(MediaType::oci_manifest()),
-            Some(MediaType::oci_index()),
-        ];
-        Manifest::parse(None, &body)
-            .or_else(|error| {
-                guesses
-                    .iter()
-                    .find_map(|guess| Manifest::parse(guess.as_ref(), &body).ok())
-                    .ok_or(error)
-            })
-            .map_err(|error| invalid(&error))
+        Manifest::parse_stored(hint, &body).map_err(|error| invalid(&error))
     }
 
-    fn visit(
-        &mut self,
-        root: &Root,
-        contents: &mut Contents,
-        digest: Digest,
-        hint: Option<&MediaType>,
-        depth: usize,
-    ) -> std::result::Result<(), Problem> {
-        if let Some(outcome) = contents.visited.get(&digest) {
-            return outcome.clone();
+    /// An archive lists its attachments as roots of their own.
+    fn visit(&mut self, root: &Root, contents: &mut Contents) -> std::result::Result<(), Problem> {
+        let (mut walk, mut open) = (Walk::new([root.digest]), Vec::new());
+        let mut hints =
+            BTreeMap::from_iter(root.media_type.clone().map(|hint| (root.digest, hint)));
+        while let Some(step) = walk.step() {
+            match step {
+                Step::Read(digest) if contents.visited.contains_key(&digest) => {}
+                Step::Read(digest) if open.len() > DEPTH_MAX => {
+                    return Err(Problem::Invalid(
+                        digest,
+                        format!("indexes are nested deeper than {DEPTH_MAX}"),
+                    ));
+                }
+                Step::Read(digest) => {
+                    match self.manifest(&root.store, digest, hints.get(&digest)) {
+                        Ok(manifest) => {
+                            hints.extend(
+                                manifest
+                                    .manifests()
+                                    .map(|child| (child.digest, child.media_type.clone())),
+                            );
+                            let children = manifest.manifests().map(|child| child.digest).collect();
+                            walk.follow(
+                                digest,
+                                Links {
+                                    children,
+                                    ..Links::default()
+                                },
+                            );
+                            open.push(manifest);
+                        }
+                        Err(problem) => drop(contents.visited.insert(digest, Err(problem))),
+                    }
+                }
+                Step::Store(digest) => {
+                    let added = open
+                        .pop()
+                        .map(|manifest| self.add(root, contents, digest, &manifest));
+                    contents
+                        .visited
+                        .extend(added.map(|outcome| (digest, outcome)));
+                }
+                Step::Tag(..) => {}
+            }
         }
-        let outcome = self.add(root, contents, digest, hint, depth);
-        contents.visited.insert(digest, outcome.clone());
-        outcome
+        contents.outcome(root.digest)
     }
 
     fn add(
@@ -229,57 +265,41 @@ impl Walk<'_> {
         root: &Root,
         contents: &mut Contents,
         digest: Digest,
-        hint: Option<&MediaType>,
-        depth: usize,
+        manifest: &Manifest,
     ) -> std::result::Result<(), Problem> {
-        if depth > DEPTH_MAX {
-            return Err(Problem::Invalid(
-                digest,
-                format!("indexes are nested deeper than {DEPTH_MAX}"),
-            ));
-        }
-        let own = self.locate(&root.store, &digest)?;
-        let manifest = self.manifest(&own.0, digest, hint)?;
-        let mut content = self.blobs(&root.store, &manifest)?;
-        content.push((digest, own));
-        let (mut absent, mut has_image) = (Vec::new(), false);
+        let mut content = self.blobs(&root.store, manifest)?;
+        content.push((digest, self.locate(&root.store, &digest)?));
         for child in manifest.manifests() {
-            match self.visit(
-                root,
-                contents,
-                child.digest,
-                Some(&child.media_type),
-                depth + 1,
-            ) {
-                Err(problem @ Problem::Missing(_)) => absent.push(problem),
+            match contents.outcome(child.digest) {
+                Ok(()) | Err(Problem::Missing(_)) => {}
                 Err(problem) => return Err(problem),
-                // BuildKit's attestations are no images.
-                Ok(()) => {
-                    has_image |= child
-                        .platform
-                        .as_ref()
-                        .is_none_or(|platform| platform.os != "unknown")
-                }
             }
         }
-        // `docker save` writes the whole index, but only the platforms that were pulled.
-        if let Some(problem) = absent.first() {
-            let all = manifest.manifests().count();
-            if !has_image {
-                return Err(problem.clone());
-            }
-            self.warnings.push(format!(
-                "{}@{digest} lacks {} of its {all} manifests",
+        let completeness = manifest.completeness(|child| contents.outcome(*child).is_ok());
+        match completeness {
+            Completeness::Whole => {}
+            Completeness::Sparse(absent) => self.warnings.push(format!(
+                "{}@{digest} lacks {absent} of its {} manifests",
                 root.repository,
-                absent.len()
-            ));
+                manifest.manifests().count()
+            )),
+            Completeness::Hollow(child) => return contents.outcome(child),
         }
         self.content.extend(content);
         contents.manifests.push(ManifestEntry {
             digest,
             media_type: manifest.media_type().clone(),
-            sparse: !absent.is_empty(),
+            sparse: completeness != Completeness::Whole,
         });
         Ok(())
+    }
+}
+
+impl Contents {
+    fn outcome(&self, digest: Digest) -> std::result::Result<(), Problem> {
+        self.visited
+            .get(&digest)
+            .cloned()
+            .unwrap_or(Err(Problem::Missing(digest)))
     }
 }

@@ -1,60 +1,39 @@
 //! The storage directory of Docker's registry.
 
-use oci::{Digest, RepositoryName, Tag};
+use oci::distribution::{Link, blob_path};
 
 use super::{Found, Root, Store};
-use crate::tree::{Files, Tree};
+use crate::tree::{Entry, Tree};
 
-const LINK_MAX_BYTES: u64 = 1024;
-
-pub(super) fn blob_path(prefix: &str, digest: &Digest) -> String {
-    let hex = digest.hex();
-    format!(
-        "{prefix}blobs/{}/{}/{hex}/data",
-        digest.algorithm(),
-        &hex[..2]
-    )
-}
-
-/// Every tag, and every revision: people pull by digest too.
 pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
     let mut files = tree.files();
-    for (path, _) in tree.entries() {
-        let Some((prefix, repository, tag)) =
-            link(path).filter(|(_, name, _)| super::is_selected(selection, name))
+    for (path, entry) in tree.entries() {
+        let Some(link) =
+            Link::parse(path).filter(|link| super::is_selected(selection, link.repository))
         else {
             continue;
         };
-        match root(&mut files, path, prefix, repository, tag) {
-            Ok(root) => found.roots.push(root),
+        let content = files
+            .read(path, Link::MAX_BYTES)
+            .map_err(|error| error.to_string());
+        match content.and_then(|content| link.read(&content).map_err(|error| error.to_string())) {
+            Ok((.., digest))
+                if link.is_leftover(
+                    tree.size(&format!("{}{}", link.root, blob_path(&digest)))
+                        .is_some(),
+                ) => {}
+            Ok((repository, tag, digest)) => found.roots.push(Root {
+                repository,
+                tag,
+                digest,
+                media_type: None,
+                store: Store::Distribution(link.root.into()),
+                unix_ms: match entry {
+                    Entry::File { unix_ms, .. } => *unix_ms,
+                    Entry::Link(_) | Entry::Unsafe => 0,
+                },
+            }),
             Err(error) => found.skip(path, error),
         }
     }
-}
-
-/// The storage root, repository and tag of a link to a manifest.
-fn link(path: &str) -> Option<(&str, &str, Option<&str>)> {
-    let (directory, rest) = path.strip_suffix("/link")?.split_once("/_manifests/")?;
-    let (prefix, repository) = directory.split_once("repositories/")?;
-    match rest.split('/').collect::<Vec<_>>()[..] {
-        ["tags", tag, "current"] => Some((prefix, repository, Some(tag))),
-        ["revisions", _, _] => Some((prefix, repository, None)),
-        _ => None,
-    }
-}
-
-fn root(
-    files: &mut Files<'_>,
-    path: &str,
-    prefix: &str,
-    repository: &str,
-    tag: Option<&str>,
-) -> Result<Root, Box<dyn std::error::Error>> {
-    Ok(Root {
-        repository: RepositoryName::parse(repository)?,
-        tag: tag.map(Tag::parse).transpose()?,
-        digest: Digest::parse(String::from_utf8_lossy(&files.read(path, LINK_MAX_BYTES)?).trim())?,
-        media_type: None,
-        store: Store::Distribution(prefix.into()),
-    })
 }

@@ -88,6 +88,7 @@ pub(super) fn read(
             digest,
             media_type: None,
             store: Store::Known,
+            unix_ms: 0,
         };
         match repository {
             _ if !references.is_empty() => {}
@@ -173,6 +174,11 @@ impl Converter<'_> {
         let compression = Compression::of(&stream::peek(self.files.open(path)?).at(&tree.path)?.0);
         let (digest, suffix) = match compression {
             None => (diff_id, ""),
+            Some(Compression::Xz | Compression::Bzip2) => {
+                return Err(ArchiveError::Unusable(format!(
+                    "the layer {path:?} is compressed with xz or bzip2, which have no OCI media type; pass the image through `docker load` and `docker save`"
+                )));
+            }
             Some(kind) => {
                 let plain = Compression::decoder(compression, self.files.open(path)?);
                 if plain

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use airgap::Selection;
+use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL};
 use oci::{Digest, MediaType, RepositoryName, Tag};
 
 use crate::content::{Archive, Location};
@@ -46,6 +47,8 @@ struct Root {
     digest: Digest,
     media_type: Option<MediaType>,
     store: Store,
+    /// When the tag was set; 0: unknown.
+    unix_ms: u64,
 }
 
 #[derive(Default)]
@@ -110,6 +113,12 @@ impl Catalog {
         let tree = Tree::open(path, &[], &Identities::default())?;
         if tree.size(layout::INVENTORY).is_some() {
             return unusable("this is a signed snapshot; use `clusterctl snapshot import`");
+        }
+        if tree
+            .entries()
+            .any(|(name, _)| name.ends_with(DATABASE_MARKER))
+        {
+            return unusable(DATABASE_REFUSAL);
         }
         let mut found = Found::default();
         if tree.size(layout::INDEX).is_some() {

@@ -12,6 +12,7 @@ use crate::layout::{INDEX, MARKER, REF_NAME};
 use crate::tree::Tree;
 
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
+const COSIGN_KIND: &str = "dev.cosignproject.cosign/";
 
 #[derive(Deserialize)]
 struct Index {
@@ -32,6 +33,24 @@ impl Entry {
         annotations
             .get(CONTAINERD_NAME)
             .or(annotations.get(REF_NAME))
+    }
+
+    fn cosign_kind(&self) -> Option<&str> {
+        self.annotations
+            .as_ref()?
+            .get("kind")?
+            .strip_prefix(COSIGN_KIND)
+    }
+
+    /// `cosign save` marks signatures and attestations by their kind, and `cosign load` makes the tags of that.
+    fn cosign_tag(&self, image: Option<Digest>) -> Option<Tag> {
+        let suffix = match self.cosign_kind()? {
+            "sigs" => "sig",
+            "atts" => "att",
+            "sboms" => "sbom",
+            _ => return None,
+        };
+        Some(Tag::attached(&image?, suffix))
     }
 
     /// A reference may be a bare tag.
@@ -63,15 +82,21 @@ pub(super) fn read(
         .collect();
     let only = named.first().filter(|_| named.len() == 1);
     let store = Store::Layout(prefix.into());
+    let image = entries
+        .iter()
+        .find(|entry| matches!(entry.cosign_kind(), Some("image" | "imageIndex")));
+    let image = image.map(|entry| entry.digest);
     for entry in entries {
         let label = entry
             .reference()
             .cloned()
             .unwrap_or_else(|| entry.digest.to_string());
-        match entry
-            .name()
-            .map(|(named, tag)| (repository.cloned().or(named).or(only.cloned()), tag))
-        {
+        match entry.name().map(|(named, tag)| {
+            (
+                repository.cloned().or(named).or(only.cloned()),
+                tag.or(entry.cosign_tag(image)),
+            )
+        }) {
             Ok((Some(repository), tag)) => found.roots.push(Root {
                 repository,
                 tag,
@@ -80,6 +105,7 @@ pub(super) fn read(
                     .media_type
                     .and_then(|text| MediaType::parse(&text).ok()),
                 store: store.clone(),
+                unix_ms: 0,
             }),
             Ok((None, _)) => found.skip(
                 label,

@@ -17,7 +17,7 @@ use crate::transfer;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// A directory, or a tar file that may be compressed with gzip or zstd; - for standard input.
+    /// A directory, or a tar file that may be compressed with gzip, zstd, xz or bzip2; - for standard input.
     path: PathBuf,
     /// The repository for an OCI layout or a docker save archive, instead of the names in it.
     #[arg(long, value_name = "NAME")]

@@ -237,13 +237,10 @@ fn attachments(
     {
         digests.push(referrer.digest);
     }
-    for suffix in ["sig", "sbom", "att"] {
-        if let Ok(tag) = Tag::parse(&format!(
-            "{}.{suffix}",
-            digest.to_string().replace(':', "-")
-        )) {
-            digests.extend(query::tag(view, name, &tag)?.map(|record| record.digest));
-        }
+    for suffix in Tag::COSIGN_SUFFIXES {
+        digests.extend(
+            query::tag(view, name, &Tag::attached(digest, suffix))?.map(|record| record.digest),
+        );
     }
     digests.extend(
         manifest

@@ -12,6 +12,7 @@ use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName};
 use registry::Prepared;
 
+use super::Snapshots;
 use crate::Result;
 
 /// A blob that the archive has and the cluster lacks.
@@ -32,6 +33,8 @@ pub(super) struct Content<'a> {
     /// Where the signer may write. A blob that the archive lacks must be there: a digest alone must not open others' blobs.
     scope: &'a Selection,
     topology: Topology,
+    /// In the archive, and here without an intact copy.
+    damaged: BTreeSet<Digest>,
     /// The manifests so far of the repository that is being checked.
     seen: BTreeSet<Digest>,
     /// Its blobs so far, with the sizes that they were given: images share layers.
@@ -46,11 +49,13 @@ impl<'a> Content<'a> {
         inventory: &'a Inventory,
         scope: &'a Selection,
         topology: Topology,
+        damaged: BTreeSet<Digest>,
     ) -> Content<'a> {
         Content {
             inventory,
             scope,
             topology,
+            damaged,
             seen: BTreeSet::new(),
             checked: BTreeSet::new(),
             needed: BTreeMap::new(),
@@ -141,7 +146,10 @@ impl<'a> Content<'a> {
         }
         // Without the bytes at hand, repair makes the copies that are lacking; the commit waits for that.
         let has_copies = stored.is_some_and(|stored| match carried {
-            Some(_) => self.topology.acknowledged(rule, &stored.holders).is_met(),
+            Some(_) => {
+                self.topology.acknowledged(rule, &stored.holders).is_met()
+                    && !self.damaged.contains(&digest)
+            }
             None => !stored.holders.is_empty(),
         });
         if has_copies && (carried.is_some() || self.may_reuse(view, &digest)?) {
@@ -166,4 +174,43 @@ impl<'a> Content<'a> {
         Ok(self.scope.repositories.is_empty()
             || query::is_linked_by(view, digest, |name| self.scope.has_repository(name))?)
     }
+}
+
+impl Snapshots {
+    /// The blobs of an archive of which the cluster has no intact copy.
+    pub(super) async fn damaged(&self, inventory: &Inventory) -> Result<BTreeSet<Digest>> {
+        let mut damaged = BTreeSet::new();
+        for digest in Vec::from_iter(inventory.blobs().map(|file| file.digest)) {
+            damaged.extend(self.registry.needs_repair(&digest).await?.then_some(digest));
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(damaged)
+    }
+}
+
+/// Those of the `damaged` blobs that a repository in `scope` still has.
+pub(super) fn repairs(
+    view: &dyn MetadataView,
+    damaged: BTreeSet<Digest>,
+    scope: &Selection,
+) -> Result<Vec<NeededBlob>> {
+    let mut needed = Vec::new();
+    for digest in damaged {
+        let linker = std::cell::Cell::new(None);
+        let is_linked = query::is_linked_by(view, &digest, |name| {
+            linker.set(Some(name.clone()));
+            scope.has_repository(name)
+        })?;
+        if let (true, Some(repository), Some(blob)) =
+            (is_linked, linker.take(), query::blob(view, &digest)?)
+        {
+            needed.push(NeededBlob {
+                digest,
+                size_bytes: blob.size_bytes,
+                repository,
+                grpc_address: None,
+            });
+        }
+    }
+    Ok(needed)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, TagEntry};
 use metadata::placement::Topology;
-use metadata::query;
+use metadata::query::{self, Attachments};
 use metadata::record::{ManifestRecord, ReferencesRecord};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
@@ -143,34 +143,19 @@ impl<'a> Cut<'a> {
         selected
             .tags
             .extend(tags.filter(|(tag, _)| self.selection.has_tag(tag)));
-        let is_whole = self.selection.tags.is_empty();
-        let mut roots = if is_whole {
-            query::manifest_digests(view, name, None)?
+        let (roots, attachments) = if self.selection.tags.is_empty() {
+            (
+                query::manifest_digests(view, name, None)?,
+                Attachments::None,
+            )
         } else {
-            selected.tags.values().copied().collect()
+            (selected.tags.values().copied().collect(), Attachments::ALL)
         };
-        // A stack of its own: indexes nest without limit.
-        let mut stack = Vec::new();
-        while let Some((digest, has_children_done)) =
-            stack.pop().or_else(|| Some((roots.pop()?, false)))
-        {
-            if has_children_done {
-                selected.order.push(digest);
-            } else if !selected.manifests.contains_key(&digest)
-                && let Some(record) = query::manifest(view, name, &digest)?
-            {
-                let references = query::references(view, name, &digest)?.unwrap_or_default();
-                stack.push((digest, true));
-                stack.extend(references.manifests.iter().map(|child| (*child, false)));
-                selected.manifests.insert(digest, (record, references));
-                if !is_whole {
-                    roots.extend(query::manifest_digests(view, name, Some(&digest))?);
-                    let attached =
-                        query::tags_with_prefix(view, name, &airgap::attachment_prefix(&digest))?;
-                    roots.extend(attached.iter().map(|(_, digest)| digest));
-                    selected.tags.extend(attached);
-                }
-            }
+        let closure = query::closure(view, name, roots, attachments, usize::MAX)?;
+        selected.tags.extend(closure.tags);
+        for (digest, record, references) in closure.manifests {
+            selected.order.push(digest);
+            selected.manifests.insert(digest, (record, references));
         }
         Ok(selected)
     }

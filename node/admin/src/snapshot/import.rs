@@ -2,6 +2,7 @@
 //!
 //! Nothing is stored between the calls but those blobs, so an interrupted import resumes by starting over.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use proto::resource::SnapshotRecord;
 use registry::{BodyStream, Caller, Chunk};
 use runtime::Clock;
 
-use super::content::{Content, NeededBlob};
+use super::content::{self, Content, NeededBlob};
 use super::kinds::{self, Imports};
 use super::tags::{self, OnConflict, TagChange};
 use super::verdict::{self, Job, Standing, Verdict};
@@ -50,6 +51,8 @@ pub struct ImportOptions {
     pub prune: bool,
     /// Import although the same or a newer snapshot was.
     pub allow_older: bool,
+    /// When each tag of the inventory, in its order, was set at the source; 0 or absent: unknown.
+    pub tag_unix_ms: Vec<u64>,
 }
 
 /// How an import ended.
@@ -185,6 +188,7 @@ impl Snapshots {
             on_conflict: options.on_conflict,
             prune: options.prune,
             allow_older: options.allow_older,
+            tag_unix_ms: options.tag_unix_ms,
         })
     }
 
@@ -201,15 +205,13 @@ impl Snapshots {
     ) -> Result<ImportReport> {
         let verdict = self.judge(&job).await?;
         let obstacle = obstacle(&job, &verdict);
+        let damaged = self.damaged(&job.inventory).await?;
         if let Some(status) = obstacle.filter(|status| *status != ImportStatus::Conflicts) {
-            return Ok(ImportReport::of(&job, verdict, status));
+            return self.report_repairs(&job, verdict, status, damaged).await;
         }
         let (scope, subject) = (verdict.scope.clone(), verdict.subject());
-        let mut content = Content::new(
-            &job.inventory,
-            &scope,
-            self.admin.look(|view| Ok(Topology::load(view)?))?,
-        );
+        let topology = self.admin.look(|view| Ok(Topology::load(view)?))?;
+        let mut content = Content::new(&job.inventory, &scope, topology, damaged);
         let (commit, mut batch) = (commit && obstacle.is_none(), Batch::default());
         for repository in &job.inventory.repositories {
             let name = job.map.apply(&repository.name)?;
@@ -261,6 +263,24 @@ impl Snapshots {
             self.route(&mut report.needed).await?;
         }
         Ok(report)
+    }
+
+    /// A snapshot that changes nothing can still repair blobs.
+    async fn report_repairs(
+        &self,
+        job: &Job,
+        verdict: Verdict,
+        status: ImportStatus,
+        damaged: BTreeSet<Digest>,
+    ) -> Result<ImportReport> {
+        let mut needed = self
+            .admin
+            .look(|view| content::repairs(view, damaged, &verdict.scope))?;
+        self.route(&mut needed).await?;
+        Ok(ImportReport {
+            needed,
+            ..ImportReport::of(job, verdict, status)
+        })
     }
 
     /// Refuses early what would fill the disks, and says where each blob goes.

@@ -2,6 +2,8 @@
 
 use airgap::{Inventory, PrefixMap, Selection};
 use metadata::command::{TagUpdate, TagUpdates};
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::ids::Timestamp;
 use metadata::policy::{self, Immutables};
 use metadata::query;
 use metadata::view::MetadataView;
@@ -35,6 +37,8 @@ pub struct TagChange {
     pub is_conflict: bool,
     /// False for a conflict that is not overwritten, and for a deletion without pruning.
     pub is_applied: bool,
+    /// When it was set at the source, if that is known.
+    pub source_time: Option<Timestamp>,
 }
 
 pub(super) struct TagPlan<'a> {
@@ -43,6 +47,7 @@ pub(super) struct TagPlan<'a> {
     pub(super) subject: Option<&'a str>,
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
+    pub(super) tag_unix_ms: &'a [u64],
 }
 
 impl TagPlan<'_> {
@@ -52,16 +57,21 @@ impl TagPlan<'_> {
         map: &PrefixMap,
         scope: &Selection,
     ) -> Result<Vec<TagChange>> {
-        let mut changes = Vec::new();
+        let keeps_times = feature_level::is_active(self.view, GUARDS_LEVEL)?;
+        let (mut changes, mut times) = (Vec::new(), self.tag_unix_ms.iter());
         for repository in &inventory.repositories {
             let name = map.apply(&repository.name)?;
             for tag in &repository.tags {
-                changes.extend(self.change(
-                    &name,
-                    &tag.name,
-                    tag.from.as_deref(),
-                    Some(tag.digest),
-                )?);
+                let source_time = times
+                    .next()
+                    .filter(|ms| **ms > 0 && keeps_times)
+                    .map(|ms| Timestamp(*ms));
+                let change =
+                    self.change(&name, &tag.name, tag.from.as_deref(), Some(tag.digest))?;
+                changes.extend(change.map(|change| TagChange {
+                    source_time,
+                    ..change
+                }));
             }
             for tag in &repository.deleted {
                 changes.extend(self.change(&name, &tag.name, Some(&tag.from), None)?);
@@ -136,6 +146,7 @@ impl TagPlan<'_> {
             current,
             wanted,
             is_conflict,
+            source_time: None,
             is_applied: is_wanted
                 && !is_immutable
                 && (!is_conflict || self.on_conflict == OnConflict::Overwrite),
@@ -160,6 +171,7 @@ pub(super) fn updates(changes: &[TagChange]) -> Vec<TagUpdates> {
                 tag: change.tag.clone(),
                 digest: change.wanted,
                 exists: change.current.is_some(),
+                source_time: change.source_time,
             })
             .collect();
         let repository = changes.first()?.repository.clone();

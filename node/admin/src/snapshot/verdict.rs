@@ -25,6 +25,7 @@ pub(super) struct Job {
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
     pub(super) allow_older: bool,
+    pub(super) tag_unix_ms: Vec<u64>,
 }
 
 /// Where a snapshot stands among those imported before.
@@ -106,6 +107,7 @@ impl Job {
                 subject: subject.as_deref(),
                 on_conflict: self.on_conflict,
                 prune: self.prune,
+                tag_unix_ms: &self.tag_unix_ms,
             };
             verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.scope)?;
             self.check_replay(&history, &verdict.tags)?;

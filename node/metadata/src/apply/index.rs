@@ -340,6 +340,7 @@ fn remember_change(
         proposed_at: scope.entry.proposed_at,
         subject: scope.entry.subject.clone(),
         number: newest.map_or(0, |newest| newest.number) + 1,
+        source_time: None,
     };
     scope.save(key::tag_change(repository, tag, scope.at), &change);
     if change.number <= TAG_HISTORY_MAX as u64 || !change.number.is_multiple_of(TRIM_EVERY) {

@@ -5,13 +5,14 @@ use proto::log as pb;
 use super::command::{decode_put_manifest, encode_put_manifest};
 use super::{CodecError, optional_digest, optional_digest_bytes, repository, resource, tag};
 use crate::command::{Publish, TagUpdate, TagUpdates};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, Timestamp};
 
 pub(super) fn encode(command: &Publish) -> pb::Publish {
     let update = |update: &TagUpdate| pb::TagUpdate {
         tag: update.tag.to_string(),
         digest: optional_digest_bytes(update.digest.as_ref()),
         exists: update.exists,
+        source_unix_ms: update.source_time.map_or(0, |time| time.0),
     };
     let repositories = command.repositories.iter().map(|updates| pb::TagUpdates {
         repository: updates.repository.to_string(),
@@ -31,6 +32,7 @@ pub(super) fn decode(message: pb::Publish) -> Result<Publish, CodecError> {
             tag: tag(&update.tag)?,
             digest: optional_digest("digest", &update.digest)?,
             exists: update.exists,
+            source_time: (update.source_unix_ms > 0).then_some(Timestamp(update.source_unix_ms)),
         })
     };
     let repositories = message.repositories.iter().map(|updates| {

@@ -3,7 +3,7 @@
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{PutManifest, PutResource};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, Timestamp};
 
 /// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,13 @@ pub struct Publish {
     pub planned_at: LogIndex,
     /// Written with the rest. With it, no resource may have changed since `planned_at` either.
     pub record: Option<PutResource>,
+}
+
+impl Publish {
+    pub(crate) fn has_source_times(&self) -> bool {
+        let mut tags = self.repositories.iter().flat_map(|one| &one.tags);
+        tags.any(|tag| tag.source_time.is_some())
+    }
 }
 
 /// Changes to the tags of one repository.
@@ -36,4 +43,6 @@ pub struct TagUpdate {
     pub digest: Option<Digest>,
     /// Whether it existed at `planned_at`.
     pub exists: bool,
+    /// When an imported tag was set at its source. Needs feature level 4.
+    pub source_time: Option<Timestamp>,
 }

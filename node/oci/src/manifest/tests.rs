@@ -306,3 +306,26 @@ proptest! {
         prop_assert_eq!(serde_json::from_str::<Descriptor>(&text).unwrap(), descriptor);
     }
 }
+
+#[test]
+fn a_stored_manifest_has_its_own_type_else_a_fitting_hint_else_that_of_its_shape() {
+    let config = format!(
+        r#""config": {{"mediaType": "a/b", "size": 0, "digest": "sha256:{:064}"}}, "layers": []"#,
+        0
+    );
+    let typed = format!(r#""mediaType": "{DOCKER_MANIFEST}", {config}"#);
+    for (fields, hint, expected) in [
+        (config.as_str(), "text/plain", OCI_MANIFEST),
+        (&config, DOCKER_MANIFEST, DOCKER_MANIFEST),
+        (&config, OCI_INDEX, OCI_MANIFEST),
+        (&typed, OCI_MANIFEST, DOCKER_MANIFEST),
+        (r#""manifests": []"#, "application/json", OCI_INDEX),
+    ] {
+        let (hint, body) = (
+            MediaType::parse(hint).unwrap(),
+            format!(r#"{{"schemaVersion": 2, {fields}}}"#),
+        );
+        let manifest = Manifest::parse_stored(Some(&hint), body.as_bytes()).unwrap();
+        assert_eq!(manifest.media_type().as_str(), expected, "{hint} {fields}");
+    }
+}

@@ -75,7 +75,7 @@ impl Policies {
                     .look(|view| query::manifest(view, pull.repository, digest))
                     .map(|found| found.is_some())
             };
-            let tag = cosign_tag(&known.signed)?;
+            let tag = Tag::attached(&known.signed, "sig");
             let tagged = self
                 .local
                 .look(|view| query::tag(view, pull.repository, &tag))?
@@ -124,7 +124,10 @@ impl Policies {
                 .map(|left| *reads_left = left)
                 .is_some()
         };
-        for candidate in self.candidates(pull, signed, cosign_tag(&signed)?).await? {
+        for candidate in self
+            .candidates(pull, signed, Tag::attached(&signed, "sig"))
+            .await?
+        {
             if !may_read() {
                 break;
             }
@@ -161,12 +164,4 @@ impl Policies {
         }
         Ok(None)
     }
-}
-
-fn cosign_tag(signed: &Digest) -> Result<Tag> {
-    Ok(Tag::parse(&format!(
-        "{}-{:.64}.sig",
-        signed.algorithm(),
-        signed.hex()
-    ))?)
 }

@@ -23,6 +23,7 @@ fn publish(world: &World) -> Publish {
         tag: tag("v1"),
         digest: Some(digest("m")),
         exists: false,
+        source_time: None,
     };
     Publish {
         manifests: ["a", "b"]

@@ -385,6 +385,7 @@ fn repository_records() -> Vec<(&'static str, Vec<u8>)> {
         proposed_at: Timestamp(5),
         subject: "me".to_owned(),
         number: 7,
+        source_time: None,
     };
     let referrer = Referrer {
         digest: digest("blob"),

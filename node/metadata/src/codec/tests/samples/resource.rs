@@ -71,6 +71,7 @@ fn publish() -> Publish {
         tag: tag(name),
         digest,
         exists,
+        source_time: None,
     };
     Publish {
         manifests: vec![manifest("a", "m", &["l"], &[])],

@@ -1,0 +1,78 @@
+//! The closure of images in the state.
+
+use oci::closure::{Links, Step, Walk};
+use oci::{Digest, RepositoryName, Tag};
+
+use super::{
+    ManifestRecord, ReferencesRecord, manifest, manifest_digests, references, tags_with_prefix,
+};
+use crate::view::{MetadataView, ViewError};
+
+/// Manifests with all that belongs to them.
+#[derive(Clone, Debug, Default)]
+pub struct Closure {
+    /// Children before their indexes.
+    pub manifests: Vec<(Digest, ManifestRecord, ReferencesRecord)>,
+    /// The attached tags that were followed.
+    pub tags: Vec<(Tag, Digest)>,
+    /// Named, but not in the repository.
+    pub absent: Vec<Digest>,
+}
+
+/// Which links a closure follows besides the children of indexes.
+#[derive(Clone, Copy)]
+pub enum Attachments<'a> {
+    /// No others.
+    None,
+    /// Referrers, and the attached tags that the function accepts.
+    With(&'a dyn Fn(&Tag) -> Result<bool, ViewError>),
+}
+
+impl Attachments<'_> {
+    /// Referrers and every attached tag.
+    pub const ALL: Attachments<'static> = Attachments::With(&|_| Ok(true));
+}
+
+/// The closure of `roots` in a repository. It stops after `limit` manifests.
+pub fn closure(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    roots: impl IntoIterator<Item = Digest>,
+    attachments: Attachments<'_>,
+    limit: usize,
+) -> Result<Closure, ViewError> {
+    let (mut walk, mut open, mut closure) = (Walk::new(roots), Vec::new(), Closure::default());
+    while let Some(step) = walk.step().filter(|_| closure.manifests.len() < limit) {
+        let digest = match step {
+            Step::Read(digest) => digest,
+            Step::Store(_) => {
+                closure.manifests.extend(open.pop());
+                continue;
+            }
+            Step::Tag(tag, digest) => {
+                closure.tags.push((tag, digest));
+                continue;
+            }
+        };
+        let Some(record) = manifest(view, name, &digest)? else {
+            closure.absent.push(digest);
+            continue;
+        };
+        let named = references(view, name, &digest)?.unwrap_or_default();
+        let mut links = Links {
+            children: named.manifests.clone(),
+            ..Links::default()
+        };
+        if let Attachments::With(is_wanted) = attachments {
+            links.referrers = manifest_digests(view, name, Some(&digest))?;
+            for (tag, target) in tags_with_prefix(view, name, Tag::fallback(&digest).as_str())? {
+                if is_wanted(&tag)? {
+                    links.tags.push((tag, target));
+                }
+            }
+        }
+        walk.follow(digest, links);
+        open.push((digest, record, named));
+    }
+    Ok(closure)
+}
