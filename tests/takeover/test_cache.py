@@ -4,6 +4,7 @@ import http.client
 import json
 import random
 import threading
+from urllib.parse import unquote
 from urllib.request import urlopen
 
 import pytest
@@ -15,7 +16,7 @@ from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.logins import PASSWORD, add_user, bearer, caller
 from harness.probes import admin, attempt, samples
 from harness.registry import expect, in_parallel, sha256
-from harness.remotes import client, tap
+from harness.remotes import client, distribution, tap
 from harness.shell import run
 
 
@@ -111,6 +112,74 @@ def test_blobs_stream_and_are_verified(origin):
         run(binary("clusterctl"), "--endpoints", node.grpc, *add, stdin="secret\r\n")
         pull(registry, "up/app", artifacts.image(source, "app", "v1")["digest"])
         assert {(one.authorization, one.path.partition("?")[2]) for one in storage.seen} == {(None, "sig=a%2Fb")}
+
+
+def test_ranges_do_not_wait_and_a_broken_download_resumes(origin):
+    source, data, gate = client(origin), random.randbytes(12 << 20), threading.Event()
+    digest = source.push_blob("app", data)
+
+    def stall_and_break(exchange):
+        if exchange.status == 200:
+            exchange.body, exchange.gate = exchange.body[: 2 << 20], gate
+
+    with Cluster(1) as cluster, tap(origin) as upstream:
+        node, registry, upstream.after = cluster.nodes[0], cluster.registry(), stall_and_break
+        admin(node, "upstream", "add", "up", upstream.url)
+        for wanted, part in (("5-9", data[5:10]), ("-100", data[-100:])):
+            assert expect(registry.blob("up/app", digest, headers={"Range": f"bytes={wanted}"}), 206).body == part
+        gate.set()
+        assert expect(registry.blob("up/app", digest, headers={"Range": "bytes=0-"}), 206).body == data
+        assert [(one.status, len(one.body)) for one in upstream.seen] == [(200, 2 << 20), (206, 100), (206, 10 << 20)]
+
+
+def test_a_full_disk_still_serves_and_verifies(origin):
+    image = artifacts.image(client(origin), "app", "v1", 600_000)["digest"]
+    with Cluster(1, '[storage]\nmin_free_bytes = "900TiB"\n') as cluster, tap(origin) as upstream:
+        node, registry = cluster.nodes[0], cluster.registry()
+        admin(node, "upstream", "add", "up", upstream.url)
+        assert pull(registry, "up/app", "v1") == image
+        url = f"{node.url}/v2/up/app/blobs/{registry.manifest('up/app', 'v1').json()['layers'][0]['digest']}"
+        upstream.after = lambda exchange: setattr(exchange, "body", exchange.body[::-1])
+        with pytest.raises((http.client.HTTPException, OSError)), urlopen(url, timeout=60) as response:
+            response.read()
+
+
+def test_a_redirect_to_a_registry_that_names_its_own_scope_gets_no_login(origin):
+    image = artifacts.image(client(origin), "app", "v1")["digest"]
+
+    def challenge(exchange):
+        scope = "repository:app:metadata_read" if exchange.path.endswith("/tags/list") else "repository:app:pull"
+        if exchange.path.startswith("/token"):
+            exchange.status, exchange.body = 200, json.dumps({"token": unquote(exchange.path)}).encode()
+        elif scope not in (exchange.authorization or ""):
+            exchange.status = 401
+            exchange.headers = {"WWW-Authenticate": f'Bearer realm="{back.url}/token",scope="{scope}"'}
+
+    def redirect(exchange):
+        exchange.status, exchange.headers = 307, {"Location": f"{back.url}{exchange.path}"}
+
+    with Cluster(1) as cluster, tap(origin) as front, tap(origin) as back:
+        front.before, back.before = redirect, challenge
+        add = ["upstream", "add", "up", front.url, "--username", "me", "--password-stdin"]
+        run(binary("clusterctl"), "--endpoints", cluster.nodes[0].grpc, *add, stdin="secret")
+        assert pull(cluster.registry(), "up/app", "v1") == image
+        assert cluster.registry().tag_names("up/app") == ["v1"]
+        assert back.count("GET", "/token") == 2
+        assert not any((one.authorization or "").startswith("Basic") for one in back.seen)
+
+
+def test_the_usual_self_signed_certificate(tmp_path):
+    key, certificate = tmp_path / "domain.key", tmp_path / "domain.crt"
+    names = ["-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate, *names)
+    with distribution(tmp_path) as origin:
+        image = artifacts.image(client(origin), "app", "v1")["digest"]
+    tls = {"REGISTRY_HTTP_TLS_CERTIFICATE": str(certificate), "REGISTRY_HTTP_TLS_KEY": str(key)}
+    with Cluster(1) as cluster, distribution(tmp_path, **tls) as origin:
+        admin(cluster.nodes[0], "upstream", "add", "untrusted", origin.replace("http:", "https:"))
+        admin(cluster.nodes[0], "upstream", "add", "up", origin.replace("http:", "https:"), "--ca-file", certificate)
+        expect(cluster.registry().manifest("untrusted/app", "v1"), 503)
+        assert pull(cluster.registry(), "up/app", "v1") == image
 
 
 def test_logins_on_both_sides(tmp_path):

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ldap3::asn1::StructureTag;
 use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, ResultEntry, Scope, ldap_escape};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
 use crate::error::{AccessError, SourceError};
 use crate::options::LdapOptions;
@@ -22,15 +22,11 @@ pub(crate) struct Ldap {
 
 impl Ldap {
     pub(crate) fn new(options: &LdapOptions) -> Result<Ldap, SourceError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &options.ca_file {
-            Some(path) => trust::pem::read_certificates(path)?,
-            None => trust::web::roots().to_vec(),
-        });
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| SourceError::Tls(error.to_string()))?;
+        let tls = match &options.ca_file {
+            Some(path) => trust::web::tls_config(&[], &trust::pem::read_certificates(path)?),
+            None => trust::web::tls_config(trust::web::roots(), &[]),
+        };
+        let tls = tls.map_err(|error| SourceError::Tls(error.to_string()))?;
         let bind = options.bind.as_ref().map(|(dn, path)| {
             let text = String::from_utf8_lossy(&trust::pem::read(path)?).into_owned();
             match text
@@ -43,7 +39,7 @@ impl Ldap {
         });
         Ok(Ldap {
             options: options.clone(),
-            tls: Arc::new(tls.with_root_certificates(roots).with_no_client_auth()),
+            tls: Arc::new(tls),
             bind: bind.transpose()?,
         })
     }

@@ -8,12 +8,14 @@ use input::cloud;
 use metadata::resource::Invalid;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::signer::Signer;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use trust::web::CertificateDer;
 
 use crate::Result;
 
@@ -55,7 +57,7 @@ pub struct Store {
 
 /// The three builders have the same methods and no common trait.
 macro_rules! build {
-    ($builder:ty, $key:ty, $scheme:expr, $bucket:expr, $options:expr, $client:expr) => {{
+    ($builder:ty, $key:ty, $scheme:expr, $bucket:expr, $options:expr, $own:expr) => {{
         for (key, _) in &$options.settings {
             key.parse::<$key>()?;
         }
@@ -68,8 +70,11 @@ macro_rules! build {
             .map_err(|error| Invalid(error.to_string()))?;
         let mut builder = <$builder>::new()
             .with_url($bucket)
-            .with_client_options($client)
+            .with_client_options(client(&$own))
             .with_retry(RETRY);
+        if $own.iter().any(trust::web::names_a_host) {
+            builder = builder.with_http_connector(SelfSigned($own.clone()));
+        }
         for (key, value) in settings {
             builder = builder.with_config(key, value);
         }
@@ -81,9 +86,9 @@ impl Store {
     /// Checks the settings. Sends nothing.
     pub fn open(options: &BucketOptions) -> Result<Store> {
         let (scheme, path) = options.url.split_once("://").unwrap_or_default();
-        let (bucket, client) = (
+        let (bucket, own) = (
             format!("{scheme}://{}", path.split('/').next().unwrap_or_default()),
-            client(options)?,
+            own_certificates(options)?,
         );
         Ok(match scheme {
             "s3" => build!(
@@ -92,7 +97,7 @@ impl Store {
                 scheme,
                 bucket,
                 options,
-                client
+                own
             ),
             "gs" => build!(
                 GoogleCloudStorageBuilder,
@@ -100,7 +105,7 @@ impl Store {
                 scheme,
                 bucket,
                 options,
-                client
+                own
             ),
             "az" => build!(
                 MicrosoftAzureBuilder,
@@ -108,7 +113,7 @@ impl Store {
                 scheme,
                 bucket,
                 options,
-                client
+                own
             ),
             _ => {
                 return Err(Invalid(
@@ -146,27 +151,49 @@ impl Store {
     }
 }
 
-fn client(options: &BucketOptions) -> Result<ClientOptions> {
+fn own_certificates(options: &BucketOptions) -> Result<Vec<CertificateDer<'static>>> {
     let own = options.ca_file.as_ref().map(|path| {
         let pem = std::fs::read(path).map_err(|error| error.to_string());
         let parsed =
             pem.and_then(|pem| trust::pem::certificates(&pem).map_err(|error| error.to_string()));
         parsed.map_err(|error| Invalid(format!("{}: {error}", path.display())))
     });
+    Ok(own.transpose()?.unwrap_or_default())
+}
+
+fn client(own: &[CertificateDer<'static>]) -> ClientOptions {
     // Whoever writes http:// as the endpoint means it.
     let client = ClientOptions::new()
         .with_allow_http(true)
         .with_timeout_disabled()
         .with_read_timeout(READ_TIMEOUT);
-    let own = own.transpose()?.unwrap_or_default();
     let roots = trust::web::roots()
         .iter()
-        .chain(&own)
+        .chain(own)
         .flat_map(|der| Certificate::from_der(der));
-    Ok(roots.fold(
+    roots.fold(
         client.with_no_system_certificates(true),
         ClientOptions::with_root_certificate,
-    ))
+    )
+}
+
+/// The library's own client takes CAs only, and `ca_file` may be the server's certificate itself.
+#[derive(Debug)]
+struct SelfSigned(Vec<CertificateDer<'static>>);
+
+impl HttpConnector for SelfSigned {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = trust::web::client(&self.0)
+            .connect_timeout(READ_TIMEOUT)
+            .read_timeout(READ_TIMEOUT)
+            .build();
+        client
+            .map(HttpClient::new)
+            .map_err(|error| object_store::Error::Generic {
+                store: "bucket",
+                source: error.into(),
+            })
+    }
 }
 
 #[cfg(test)]

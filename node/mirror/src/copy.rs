@@ -9,7 +9,7 @@ use oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
 
 use crate::error::optional;
-use crate::store::{Destination, Document, Source, fallback_tag};
+use crate::store::{Destination, Document, Source};
 use crate::{MirrorError, Result};
 
 const BLOBS_AT_ONCE: usize = 4;
@@ -167,7 +167,7 @@ impl<'a> Copier<'a> {
             }
         }
         for suffix in COSIGN_SUFFIXES {
-            let tag = Tag::parse(&format!("{}.{suffix}", fallback_tag(subject)))?;
+            let tag = Tag::attached(subject, suffix);
             let exists = match &pair.tags {
                 Some(tags) => tags.binary_search(&tag).is_ok(),
                 None => optional(

@@ -1,5 +1,7 @@
 //! The two ends of a copy.
 
+use std::ops::Range;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -35,7 +37,9 @@ impl Document {
                 "the manifest {expected} does not match its digest"
             )));
         }
-        let media_type = Manifest::parse(content_type, &body)?.media_type().clone();
+        let media_type = Manifest::parse_stored(content_type, &body)?
+            .media_type()
+            .clone();
         Ok(Document {
             digest,
             media_type,
@@ -109,7 +113,12 @@ pub trait Destination: Source {
     ) -> Result<()>;
 }
 
-/// The tag under which clients list referrers where a registry has no API for them. Cosign's tags start with it.
-pub(crate) fn fallback_tag(subject: &Digest) -> String {
-    format!("{}-{:.64}", subject.algorithm(), subject.hex())
+/// The part of `chunk`, which starts at `offset`, that lies in `wanted`.
+pub(crate) fn part(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
+    let index = |position: u64| {
+        usize::try_from(position.saturating_sub(offset))
+            .unwrap_or(usize::MAX)
+            .min(chunk.len())
+    };
+    chunk.slice(index(wanted.start)..index(wanted.end.max(wanted.start)))
 }

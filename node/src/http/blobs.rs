@@ -54,7 +54,7 @@ pub(super) fn not_modified(head: &Head, digest: &Digest) -> bool {
 }
 
 /// What part of the blob the client asks for. `If-Range` with another validator means: everything.
-fn wanted(head: &Head, digest: &Digest, size_bytes: u64) -> RangeSet {
+pub(super) fn wanted(head: &Head, digest: &Digest, size_bytes: u64) -> RangeSet {
     let headers = &head.parts.headers;
     let Some(range) = headers::text(headers, RANGE) else {
         return RangeSet::Full;

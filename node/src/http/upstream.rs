@@ -4,21 +4,21 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{CONTENT_LENGTH, RANGE, RETRY_AFTER};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE, RETRY_AFTER};
 use http::{Method, StatusCode};
 use mirror::MirrorError;
 use mirror::cache::{Blob, Cache, Target};
-use oci::{Digest, ErrorCode, Page, RepositoryName, Route, Tag, media_type};
+use oci::{Digest, ErrorCode, Page, RangeSet, RepositoryName, Route, Tag, media_type};
 use registry::Seen;
 use serde_json::json;
 
 use super::access::Need;
-use super::blobs::{blob_headers, finish};
+use super::blobs::{blob_headers, finish, wanted};
 use super::error::HttpError;
 use super::headers::OCI_FILTERS_APPLIED;
 use super::lists::{json_response, with_link};
 use super::request::Head;
-use super::{Front, manifests};
+use super::{Front, manifests, ranges};
 
 /// `missing` is the code for content that the upstream does not have.
 pub(super) fn refusal(error: MirrorError, missing: ErrorCode) -> HttpError {
@@ -166,20 +166,38 @@ impl Front {
             Err(error) if error.status() == StatusCode::NOT_FOUND => {}
             outcome => return outcome,
         }
-        // A part cannot be verified by itself.
-        let blob = cache
-            .blob(target, digest, head.parts.headers.contains_key(RANGE))
-            .await;
-        match blob.map_err(|error| refusal(error, ErrorCode::BlobUnknown))? {
-            Blob::Arriving(size_bytes, bytes) => {
-                arriving(head, digest, size_bytes, Body::from_stream(bytes))
+        let refused = |error| refusal(error, ErrorCode::BlobUnknown);
+        let mut waits = false;
+        let revision = loop {
+            let (size_bytes, bytes) =
+                match cache.blob(target, digest, waits).await.map_err(refused)? {
+                    Blob::Stored(revision) => break revision,
+                    Blob::Arriving(size_bytes, bytes) => (size_bytes, bytes),
+                };
+            match size_bytes.map(|size_bytes| (wanted(head, digest, size_bytes), size_bytes)) {
+                Some((RangeSet::Parts(parts), size_bytes)) if parts.len() == 1 => {
+                    let range = parts[0].start..parts[0].end_inclusive + 1;
+                    let bytes = cache
+                        .blob_range(target, digest, range, bytes)
+                        .await
+                        .map_err(refused)?;
+                    let builder = blob_headers(
+                        StatusCode::PARTIAL_CONTENT,
+                        digest,
+                        head.caller.seen.revision().unwrap_or_default(),
+                    )
+                    .header(CONTENT_RANGE, ranges::content_range(&parts[0], size_bytes))
+                    .header(CONTENT_LENGTH, parts[0].len_bytes());
+                    return finish(builder, Body::from_stream(bytes));
+                }
+                // Several ranges, or one that needs the size, are served from the stored blob.
+                _ if head.parts.headers.contains_key(RANGE) && !waits => waits = true,
+                _ => return arriving(head, digest, size_bytes, Body::from_stream(bytes)),
             }
-            Blob::Stored(revision) => {
-                head.caller.min_revision = Some(revision);
-                self.get_blob(head.renewed(self), &target.local, digest)
-                    .await
-            }
-        }
+        };
+        head.caller.min_revision = Some(revision);
+        self.get_blob(head.renewed(self), &target.local, digest)
+            .await
     }
 
     fn referrer_list(

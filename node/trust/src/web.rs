@@ -1,9 +1,12 @@
 //! What clients of other people's HTTPS servers share: identity providers, webhooks and collectors.
 
+mod verifier;
+
 use std::sync::LazyLock;
 
 pub use rustls_pki_types::CertificateDer;
 use rustls_pki_types::TrustAnchor;
+pub use verifier::{names_a_host, tls_config};
 
 /// The system's CAs, or Mozilla's where it has none, as in the container image.
 static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
@@ -38,12 +41,19 @@ pub fn certificates(more: &[CertificateDer<'static>]) -> Vec<reqwest::Certificat
         .collect()
 }
 
-/// A client that also trusts `more`, and follows no redirect.
+/// A client that also trusts `more`, as CAs or as a server's own certificate, and follows no redirect.
 pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
+    let builder = reqwest::Client::builder()
         .user_agent(concat!("argosy/", env!("CARGO_PKG_VERSION")))
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_certs_only(certificates(more))
+        .redirect(reqwest::redirect::Policy::none());
+    match more
+        .iter()
+        .any(names_a_host)
+        .then(|| tls_config(&ROOTS, more))
+    {
+        Some(Ok(tls)) => builder.tls_backend_preconfigured(tls),
+        _ => builder.tls_certs_only(certificates(more)),
+    }
 }
 
 /// An error with its causes: libraries keep those, such as an unknown CA, out of their own message.

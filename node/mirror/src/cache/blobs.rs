@@ -1,6 +1,7 @@
 //! Blobs: one download for the whole cluster, streamed to its clients and stored at the same time.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,11 +12,11 @@ use metadata::query;
 use oci::{Digest, RepositoryName};
 use proto::mirror::blob_frame::{Frame, Start};
 use proto::mirror::{BlobFrame, FetchRequest};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use super::spool::Spool;
+use super::spool::{self, Spool};
 use super::{Cache, Target};
-use crate::store::ByteStream;
+use crate::store::{ByteStream, part};
 use crate::{MirrorError, Result};
 
 const DOWNLOADS_AT_ONCE: usize = 64;
@@ -23,6 +24,8 @@ const DOWNLOADS_AT_ONCE: usize = 64;
 const FILLS_MAX: usize = 4096;
 /// Clients of downloads under way; further ones wait until their blob is stored.
 const READERS_MAX: usize = 256;
+/// A range that starts within this is read from the download of the whole; a later one is requested by itself.
+const NEAR_BYTES: u64 = 4 << 20;
 
 /// A blob of an upstream.
 pub enum Blob {
@@ -36,7 +39,8 @@ pub enum Blob {
 enum Stage {
     Starting,
     Arriving(Option<u64>, Spool),
-    Done(Result<LogIndex>),
+    /// `None`: it could not be stored.
+    Done(Result<Option<LogIndex>>),
 }
 
 #[derive(Clone)]
@@ -177,10 +181,78 @@ impl Cache {
                     });
                     return Ok(Blob::Arriving(size_bytes, bytes.boxed()));
                 }
-                Stage::Done(outcome) if is_own => return outcome.map(Blob::Stored),
+                Stage::Done(Ok(None)) if waits => {
+                    return Err(MirrorError::unavailable(
+                        "the blob cannot be cached; check the disks and quotas",
+                    ));
+                }
+                Stage::Done(Ok(None)) => return self.pass_through(target, digest, reader).await,
+                Stage::Done(Ok(Some(index))) if is_own => return Ok(Blob::Stored(index)),
+                Stage::Done(Err(error)) if is_own => return Err(error),
                 _ => {}
             }
         }
+    }
+
+    /// Serves a blob without storing it.
+    async fn pass_through(
+        &self,
+        target: &Target,
+        digest: &Digest,
+        reader: Option<OwnedSemaphorePermit>,
+    ) -> Result<Blob> {
+        let reader =
+            reader.ok_or_else(|| MirrorError::unavailable("too many blobs are being fetched"))?;
+        let (size_bytes, bytes) = self
+            .remote(&target.upstream)?
+            .download(&target.remote, digest)
+            .await?;
+        let bytes = spool::verified(*digest, bytes).inspect_ok(move |_| {
+            let _held = &reader;
+        });
+        Ok(Blob::Arriving(size_bytes, bytes.boxed()))
+    }
+
+    /// A range of a blob whose bytes are `arriving`. A part cannot be verified; the client checks the whole.
+    pub async fn blob_range(
+        &self,
+        target: &Target,
+        digest: &Digest,
+        wanted: Range<u64>,
+        arriving: ByteStream,
+    ) -> Result<ByteStream> {
+        if wanted.start > NEAR_BYTES
+            && let Ok(reader) = self.blobs.readers.clone().try_acquire_owned()
+            && let Ok(Some(bytes)) = self
+                .remote(&target.upstream)?
+                .download_range(&target.remote, digest, wanted.clone())
+                .await
+        {
+            return Ok(bytes
+                .inspect_ok(move |_| {
+                    let _held = &reader;
+                })
+                .boxed());
+        }
+        let parts = stream::try_unfold(
+            (arriving, 0, wanted),
+            async |(mut bytes, offset, wanted)| {
+                let chunk = if offset < wanted.end {
+                    bytes.try_next().await?
+                } else {
+                    None
+                };
+                Ok(chunk.map(|chunk| {
+                    (
+                        part(&chunk, offset, &wanted),
+                        (bytes, offset + chunk.len() as u64, wanted),
+                    )
+                }))
+            },
+        );
+        Ok(parts
+            .try_filter(|part| std::future::ready(!part.is_empty()))
+            .boxed())
     }
 
     fn join_fill(self: &Arc<Self>, target: &Target, digest: &Digest) -> Result<Fill> {
@@ -213,13 +285,13 @@ impl Cache {
         target: &Target,
         digest: &Digest,
         stage: &watch::Sender<Stage>,
-    ) -> Result<LogIndex> {
+    ) -> Result<Option<LogIndex>> {
         let (local, remote) = (
             self.writer(&target.upstream.name),
             self.remote(&target.upstream)?,
         );
         if let Some(index) = local.has_blob(&target.local, digest).await? {
-            return Ok(index);
+            return Ok(Some(index));
         }
         // Only from the same upstream: another could claim the digest of a private blob.
         let prefix = format!("{}/", target.upstream.name);
@@ -228,15 +300,36 @@ impl Cache {
         })? {
             remote.blob_size(&target.remote, digest).await?;
             if let Some(index) = local.mount(None, &target.local, digest).await? {
-                return Ok(index);
+                return Ok(Some(index));
             }
         }
         let _turn = self.blobs.downloads.acquire().await;
+        if !local.registry.has_room_for(1).await {
+            return Ok(None);
+        }
         let (size_bytes, bytes) = remote.download(&target.remote, digest).await?;
+        // The spool and the stored copy.
+        if !local
+            .registry
+            .has_room_for(size_bytes.unwrap_or(0).saturating_mul(2))
+            .await
+        {
+            return Ok(None);
+        }
         let (spool, download) = Spool::new(self.blobs.directory.clone(), *digest, bytes).await?;
         stage.send_replace(Stage::Arriving(size_bytes, spool.clone()));
-        // Its size limit and its check for free space bound the spool, too: a failure ends the download.
         let store = local.store_blob(&target.local, digest, size_bytes, spool.read());
-        Ok(tokio::try_join!(download, store)?.1)
+        if size_bytes.is_none() {
+            // Then only the store's size limit and its check for free space bound the spool.
+            return Ok(Some(tokio::try_join!(download, store)?.1));
+        }
+        // Its readers get all of it, also if a quota or another node's full disk keeps it out of the cache.
+        match tokio::join!(download, store) {
+            (Ok(()), Err(error)) => {
+                tracing::warn!(repository = %target.local, %digest, %error, "failed to cache a blob");
+                Ok(None)
+            }
+            (downloaded, stored) => downloaded.and(stored).map(Some),
+        }
     }
 }

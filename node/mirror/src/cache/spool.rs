@@ -116,10 +116,32 @@ async fn fill(
         progress
             .send_modify(|progress| progress.readable_bytes = written.saturating_sub(HELD_BYTES));
     }
-    if hasher.finish() != digest {
+    verify(hasher, &digest).map(|()| written)
+}
+
+fn verify(hasher: Hasher, digest: &Digest) -> Result<()> {
+    if hasher.finish() != *digest {
         return Err(MirrorError::Invalid(format!(
             "the upstream's blob {digest} does not match its digest"
         )));
     }
-    Ok(written)
+    Ok(())
+}
+
+/// For one reader and without a file: the last chunk is kept back until the digest is verified.
+pub(super) fn verified(digest: Digest, bytes: ByteStream) -> ByteStream {
+    let state = Some((bytes, Hasher::new(digest.algorithm()), Bytes::new()));
+    let chunks = futures::stream::try_unfold(state, move |state| async move {
+        let Some((mut bytes, mut hasher, held)) = state else {
+            return Ok(None);
+        };
+        let Some(chunk) = bytes.try_next().await? else {
+            return verify(hasher, &digest).map(|()| Some((held, None)));
+        };
+        hasher.update(&chunk);
+        Ok(Some((held, Some((bytes, hasher, chunk)))))
+    });
+    chunks
+        .try_filter(|chunk| std::future::ready(!chunk.is_empty()))
+        .boxed()
 }

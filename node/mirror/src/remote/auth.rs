@@ -1,7 +1,7 @@
 //! Answers Basic and Bearer challenges.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -16,6 +16,8 @@ use super::http;
 use crate::{MirrorError, Result};
 
 const CHALLENGE_MAX_BYTES: usize = 16 << 10;
+const SCOPES_MAX: usize = 8;
+const SCOPE_MAX_BYTES: usize = 512;
 const TOKENS_MAX: usize = 256;
 const TOKEN_MAX_BYTES: usize = 64 << 10;
 /// What the token specification assumes, and how long a helper's password is used.
@@ -40,6 +42,8 @@ pub enum Challenge {
         realm: Url,
         /// Their audience.
         service: String,
+        /// What the refused request needs, separated by spaces. Azure names actions of its own.
+        scope: String,
     },
 }
 
@@ -67,6 +71,7 @@ impl Challenge {
                 chosen = Some(Challenge::Bearer {
                     realm: http::follow(base, &parameter("realm"))?,
                     service: parameter("service"),
+                    scope: parameter("scope"),
                 });
             } else if offer.scheme.eq_ignore_ascii_case("basic") {
                 chosen.get_or_insert(Challenge::Basic);
@@ -74,6 +79,17 @@ impl Challenge {
         }
         Ok(chosen)
     }
+}
+
+/// Each scope once, the first ones first.
+fn merge_scopes(lists: &[&str]) -> String {
+    let mut merged = Vec::new();
+    for scope in lists.iter().flat_map(|list| list.split_whitespace()) {
+        if merged.len() < SCOPES_MAX && scope.len() <= SCOPE_MAX_BYTES && !merged.contains(&scope) {
+            merged.push(scope);
+        }
+    }
+    merged.join(" ")
 }
 
 #[derive(Deserialize)]
@@ -88,6 +104,8 @@ pub(super) struct Authenticator {
     base: Url,
     /// The last one, so that later requests need no 401 first.
     challenge: Mutex<Option<Challenge>>,
+    /// The scopes that challenges have named, by those that the requests had asked for.
+    named: Cache<String, String>,
     /// `Authorization` by scopes, and until when it is used.
     tokens: Cache<String, Arc<(HeaderValue, Instant)>>,
 }
@@ -98,6 +116,7 @@ impl Authenticator {
             login,
             base,
             challenge: Mutex::default(),
+            named: Cache::new(TOKENS_MAX),
             tokens: Cache::new(TOKENS_MAX),
         }
     }
@@ -109,12 +128,36 @@ impl Authenticator {
             Challenge::choose(&self.base, values.flat_map(HeaderValue::to_str))?.filter(|chosen| {
                 !matches!((chosen, &self.login), (Challenge::Basic, Login::Anonymous))
             });
+        if let Some(Challenge::Bearer { scope, .. }) = &chosen {
+            let before = self.named.get(scopes).unwrap_or_default();
+            self.named
+                .insert(scopes.to_owned(), merge_scopes(&[scope, &before]));
+        }
         self.tokens.remove(scopes);
+        let may_repeat = chosen.is_some();
+        if may_repeat {
+            *self.challenge() = chosen;
+        }
+        Ok(may_repeat)
+    }
+
+    fn challenge(&self) -> MutexGuard<'_, Option<Challenge>> {
         self.challenge
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .clone_from(&chosen);
-        Ok(chosen.is_some())
+    }
+
+    pub(super) fn was_challenged(&self) -> bool {
+        self.challenge().is_some()
+    }
+
+    pub(super) fn has_login(&self) -> bool {
+        !matches!(self.login, Login::Anonymous)
+    }
+
+    /// For a registry that serves strangers too, and shows them less.
+    pub(super) fn offer_password(&self) {
+        self.challenge().get_or_insert(Challenge::Basic);
     }
 
     /// `None` until the registry has challenged a request. `scopes` are separated by spaces.
@@ -123,18 +166,14 @@ impl Authenticator {
         client: &Client,
         scopes: &str,
     ) -> Result<Option<HeaderValue>> {
-        let Some(challenge) = self
-            .challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-        else {
+        let Some(challenge) = self.challenge().clone() else {
             return Ok(None);
         };
         self.tokens
             .remove_if(scopes, |token| token.1 < Instant::now());
         let issue = async {
-            let (text, seconds) = self.issue(client, &challenge, scopes).await?;
+            let wanted = merge_scopes(&[scopes, &self.named.get(scopes).unwrap_or_default()]);
+            let (text, seconds) = self.issue(client, &challenge, &wanted).await?;
             let mut value = HeaderValue::from_str(&text)
                 .map_err(|_| MirrorError::Invalid("the token is malformed".to_owned()))?;
             value.set_sensitive(true);
@@ -167,7 +206,7 @@ impl Authenticator {
         scopes: &str,
     ) -> Result<(String, u64)> {
         let credentials = self.credentials().await?;
-        let Challenge::Bearer { realm, service } = challenge else {
+        let Challenge::Bearer { realm, service, .. } = challenge else {
             let pair = credentials.map(|login| format!("{}:{}", login.username, login.secret));
             return Ok((
                 format!("Basic {}", STANDARD.encode(pair.unwrap_or_default())),
@@ -177,7 +216,7 @@ impl Authenticator {
         let mut url = realm.clone();
         url.query_pairs_mut()
             .append_pair("service", service)
-            .extend_pairs(scopes.split(' ').map(|scope| ("scope", scope)));
+            .extend_pairs(scopes.split_whitespace().map(|scope| ("scope", scope)));
         let request = match credentials {
             None => client.get(url),
             Some(login) if login.username == IDENTITY_TOKEN => {

@@ -57,6 +57,13 @@ pub(super) fn header(response: &Response, name: impl AsHeaderName) -> Option<&st
     response.headers().get(name)?.to_str().ok()
 }
 
+pub(super) fn retry_after(response: &Response) -> Option<Duration> {
+    header(response, RETRY_AFTER)?
+        .parse()
+        .ok()
+        .map(Duration::from_secs)
+}
+
 pub(super) fn next_page(response: &Response) -> Result<Option<Url>> {
     let next = header(response, LINK).and_then(next_link);
     next.map(|link| follow(response.url(), link)).transpose()
@@ -90,7 +97,7 @@ pub(super) async fn success(response: Response, what: &str) -> Result<Response> 
     if status.is_success() {
         return Ok(response);
     }
-    let wait = header(&response, RETRY_AFTER).and_then(|seconds| seconds.parse().ok());
+    let wait = retry_after(&response);
     let body = read(response, ERROR_MAX_BYTES).await.unwrap_or_default();
     let body: serde_json::Value = input::Limits::SMALL.json(&body).unwrap_or_default();
     let reason = body["errors"][0]["message"]
@@ -103,7 +110,8 @@ pub(super) async fn success(response: Response, what: &str) -> Result<Response> 
     Err(match status {
         StatusCode::NOT_FOUND => MirrorError::NotFound(format!("{what} at {host}")),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => MirrorError::Denied(message),
-        StatusCode::TOO_MANY_REQUESTS => MirrorError::RateLimited(wait.map(Duration::from_secs)),
+        StatusCode::TOO_MANY_REQUESTS => MirrorError::RateLimited(wait),
+        StatusCode::NOT_IMPLEMENTED => MirrorError::Invalid(message),
         status if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
             MirrorError::Unavailable(message)
         }

@@ -1,33 +1,34 @@
 //! A client of the distribution API.
 
 mod auth;
+mod blobs;
 mod connect;
 mod helper;
 mod http;
 mod push;
 mod resolve;
+mod send;
 
-use std::sync::LazyLock;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt as _;
 use input::Limits;
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
-use runtime::metrics::Counter;
+use quick_cache::sync::Cache;
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::{Client, Method, RequestBuilder, Response, Url};
 use serde::Deserialize;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{OnceCell, Semaphore};
 
 pub use auth::Challenge;
 pub use connect::{Connector, normalize_endpoint};
+pub(crate) use send::Throttle;
 
 use self::auth::{Authenticator, Login};
 use crate::error::optional;
-use crate::store::{ByteStream, Document, Source, fallback_tag};
+use crate::store::{ByteStream, Document, Source};
 use crate::{MirrorError, Result};
 
 /// For everything but the bytes of a blob.
@@ -36,6 +37,7 @@ const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Manifests and lists being read from one registry.
 const READS_AT_ONCE: usize = 16;
+const OTHER_ORIGINS_MAX: usize = 16;
 const PAGE_MAX_BYTES: usize = 16 << 20;
 const PAGES_MAX: usize = 10_000;
 const NAMES_MAX: usize = 1_000_000;
@@ -60,20 +62,19 @@ const MANIFEST_TYPES: [&str; 4] = [
 ];
 const DIGEST_HEADER: &str = "docker-content-digest";
 
-static REQUESTS: LazyLock<Counter<3>> = LazyLock::new(|| {
-    Counter::new(
-        "argosy_remote_requests_total",
-        "Requests to upstreams and sync targets.",
-        ["registry", "method", "status"],
-    )
-});
-
+/// Clones share the connections, the tokens and the limits.
+#[derive(Clone)]
 pub(crate) struct Remote {
     client: Client,
     base: Url,
-    authenticator: Authenticator,
+    authenticator: Arc<Authenticator>,
+    /// Of the registries that it redirects to, by origin.
+    others: Arc<Cache<String, Arc<Authenticator>>>,
+    pinged: Arc<OnceCell<()>>,
     manifest_max_bytes: usize,
-    reads: Semaphore,
+    reads: Arc<Semaphore>,
+    /// False where a client waits, which is better served with the 429.
+    waits_for_rate_limits: bool,
 }
 
 /// A page of tags or of the catalog.
@@ -94,11 +95,22 @@ fn timed_out(_: tokio::time::error::Elapsed) -> MirrorError {
 impl Remote {
     fn new(client: Client, base: Url, login: Login, manifest_max_bytes: usize) -> Remote {
         Remote {
-            authenticator: Authenticator::new(login, base.clone()),
+            authenticator: Arc::new(Authenticator::new(login, base.clone())),
+            others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
+            pinged: Arc::default(),
+            waits_for_rate_limits: false,
             client,
             base,
             manifest_max_bytes,
-            reads: Semaphore::new(READS_AT_ONCE),
+            reads: Arc::new(Semaphore::new(READS_AT_ONCE)),
+        }
+    }
+
+    /// After a 429 it waits, and repeats that request.
+    pub(crate) fn waiting_for_rate_limits(self) -> Remote {
+        Remote {
+            waits_for_rate_limits: true,
+            ..self
         }
     }
 
@@ -106,47 +118,6 @@ impl Remote {
         let mut url = self.base.clone();
         url.set_path(&format!("/v2/{path}"));
         url
-    }
-
-    /// Logs in when challenged, and then repeats the request unless its body is a stream.
-    async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
-        let (mut request, mut may_repeat) = (request.build()?, true);
-        loop {
-            let (again, method) = (
-                request.try_clone().filter(|_| may_repeat),
-                request.method().clone(),
-            );
-            // Upload locations and page links may name any host.
-            if request.url().origin() == self.base.origin()
-                && let Some(value) = self
-                    .authenticator
-                    .authorization(&self.client, scopes)
-                    .await?
-            {
-                request.headers_mut().insert(AUTHORIZATION, value);
-            }
-            let outcome = http::execute(&self.client, request).await;
-            let status = outcome.as_ref().ok().map(Response::status);
-            REQUESTS.add(
-                [
-                    self.base.authority(),
-                    method.as_str(),
-                    status.as_ref().map_or("none", StatusCode::as_str),
-                ],
-                1,
-            );
-            let response = outcome?;
-            let is_challenge = response.status() == StatusCode::UNAUTHORIZED
-                && response.url().origin() == self.base.origin();
-            match again {
-                Some(again)
-                    if is_challenge && self.authenticator.challenged(&response, scopes)? =>
-                {
-                    (request, may_repeat) = (again, false)
-                }
-                _ => return Ok(response),
-            }
-        }
     }
 
     fn small(&self, method: Method, url: Url) -> RequestBuilder {
@@ -171,65 +142,6 @@ impl Remote {
             .await?;
         let separator = if reference.tag().is_some() { ':' } else { '@' };
         http::success(response, &format!("{repository}{separator}{reference}")).await
-    }
-
-    async fn blob_response(
-        &self,
-        method: Method,
-        repository: &RepositoryName,
-        digest: &Digest,
-        scopes: &str,
-    ) -> Result<(Option<u64>, Response)> {
-        let request = self
-            .client
-            .request(method, self.url(&format!("{repository}/blobs/{digest}")));
-        let response = timeout(IDLE_TIMEOUT, self.send(request, scopes))
-            .await
-            .map_err(timed_out)??;
-        let response = http::success(response, &format!("the blob {digest}")).await?;
-        Ok((
-            http::header(&response, CONTENT_LENGTH).and_then(|length| length.parse().ok()),
-            response,
-        ))
-    }
-
-    /// Without downloading it.
-    pub(crate) async fn blob_size(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<u64>> {
-        let scope = pull_scope(repository);
-        match self
-            .blob_response(Method::HEAD, repository, digest, &scope)
-            .await
-        {
-            // ECR Public refuses every HEAD, and so do URLs that were signed for GET.
-            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {
-                self.blob_response(Method::GET, repository, digest, &scope)
-                    .await
-            }
-            outcome => outcome,
-        }
-        .map(|(size_bytes, _)| size_bytes)
-    }
-
-    /// The announced size and the unverified bytes.
-    pub(crate) async fn download(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<(Option<u64>, ByteStream)> {
-        let (size_bytes, response) = self
-            .blob_response(Method::GET, repository, digest, &pull_scope(repository))
-            .await?;
-        let chunks = futures::stream::try_unfold(response, |mut response| async move {
-            let chunk = timeout(IDLE_TIMEOUT, response.chunk())
-                .await
-                .map_err(timed_out)??;
-            Ok(chunk.map(|chunk| (chunk, response)))
-        });
-        Ok((size_bytes, chunks.boxed()))
     }
 
     async fn pages(
@@ -277,48 +189,67 @@ impl Remote {
         Ok(names)
     }
 
-    /// From the referrers API, or else from the fallback tag.
+    /// From the referrers API, or else from the fallback tag. `Denied` if a refusal may hide some.
     pub(crate) async fn referrer_descriptors(
         &self,
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Vec<Descriptor>> {
-        let (url, mut found) = (
+        let (url, mut listed) = (
             self.url(&format!("{repository}/referrers/{subject}")),
-            Vec::new(),
+            Referrers::default(),
         );
-        let mut take = |index: Bytes| {
-            // Not `Invalid`, which stands for a registry without this API.
-            REFERRERS_PAGE.check_json(&index).map_err(|error| {
-                MirrorError::Denied(format!("the referrers of {subject} are refused: {error}"))
-            })?;
-            found.extend(
-                Manifest::parse(Some(&MediaType::oci_index()), &index)?
-                    .manifests()
-                    .cloned(),
-            );
-            if found.len() > REFERRERS_MAX {
-                return Err(MirrorError::Denied(format!(
-                    "{subject} has more than {REFERRERS_MAX} referrers"
-                )));
-            }
-            Ok(())
+        let asked = self
+            .pages(url, &pull_scope(repository), "the referrers", |page| {
+                listed.add(&page)
+            })
+            .await;
+        let refusal = match asked {
+            // Registries without the API also respond with 400, 405 or 406, and an old Harbor with 401.
+            Err(MirrorError::NotFound(_) | MirrorError::Invalid(_)) if !listed.has_api => None,
+            Err(error @ MirrorError::Denied(_)) if !listed.has_api => Some(error),
+            outcome => return outcome.map(|()| listed.found),
         };
-        match self
-            .pages(url, &pull_scope(repository), "the referrers", &mut take)
-            .await
+        let tagged = optional(
+            self.manifest(repository, &Reference::Tag(Tag::fallback(subject)))
+                .await,
+        )?;
+        // An image may be tagged with its own digest.
+        match tagged
+            .filter(|index| index.media_type == MediaType::oci_index() && index.digest != *subject)
         {
-            // Registries without the API also respond with 400, 405 or 406.
-            Err(MirrorError::NotFound(_) | MirrorError::Invalid(_)) => {
-                let tag = Reference::parse(&fallback_tag(subject))?;
-                let index = optional(self.manifest(repository, &tag).await)?;
-                index
-                    .filter(|index| index.media_type == MediaType::oci_index())
-                    .map_or(Ok(()), |index| take(index.body))?;
-            }
-            outcome => outcome?,
+            Some(index) => listed.add(&index.body).map(|()| listed.found),
+            None => refusal.map_or(Ok(Vec::new()), Err),
         }
-        Ok(found)
+    }
+}
+
+#[derive(Default)]
+struct Referrers {
+    found: Vec<Descriptor>,
+    /// A page was an index or too large, so a failure is no sign of a registry without the API.
+    has_api: bool,
+}
+
+impl Referrers {
+    fn add(&mut self, index: &[u8]) -> Result<()> {
+        let checked = REFERRERS_PAGE.check_json(index);
+        self.has_api |= checked.is_err();
+        checked.map_err(|error| {
+            MirrorError::Invalid(format!("the list of referrers is refused: {error}"))
+        })?;
+        self.found.extend(
+            Manifest::parse(Some(&MediaType::oci_index()), index)?
+                .manifests()
+                .cloned(),
+        );
+        self.has_api = true;
+        if self.found.len() > REFERRERS_MAX {
+            return Err(MirrorError::Invalid(format!(
+                "a manifest has more than {REFERRERS_MAX} referrers"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -344,9 +275,16 @@ impl Source for Remote {
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
-        let response = self
+        let response = match self
             .manifest_response(Method::HEAD, repository, reference)
-            .await?;
+            .await
+        {
+            // Some registries refuse every HEAD, and only a GET says why it is refused.
+            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {
+                return Ok(self.manifest(repository, reference).await?.digest);
+            }
+            response => response?,
+        };
         let named =
             http::header(&response, DIGEST_HEADER).and_then(|text| Digest::parse(text).ok());
         match reference.digest().copied().or(named) {
@@ -367,11 +305,7 @@ impl Source for Remote {
         let content_type =
             http::header(&response, CONTENT_TYPE).and_then(|text| MediaType::parse(text).ok());
         let body = http::read(response, self.manifest_max_bytes).await?;
-        Document::check(
-            reference.digest(),
-            content_type.filter(MediaType::is_manifest).as_ref(),
-            body,
-        )
+        Document::check(reference.digest(), content_type.as_ref(), body)
     }
 
     async fn referrers(

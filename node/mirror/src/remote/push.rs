@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{IDLE_TIMEOUT, Remote, http, pull_scope};
 use crate::error::optional;
-use crate::store::{ByteStream, Destination, Document, Source as _, fallback_tag};
+use crate::store::{ByteStream, Destination, Document, Source as _};
 use crate::{MirrorError, Result};
 
 /// An upload that averages less has stalled.
@@ -76,8 +76,18 @@ impl Remote {
         document: &Document,
         manifest: &Manifest,
     ) -> Result<()> {
-        let tag = fallback_tag(subject);
-        let index = optional(self.manifest(repository, &Reference::parse(&tag)?).await)?;
+        let tag = Tag::fallback(subject);
+        let index = optional(
+            self.manifest(repository, &Reference::Tag(tag.clone()))
+                .await,
+        )?;
+        if index.as_ref().is_some_and(|index| {
+            index.digest == *subject || index.media_type != MediaType::oci_index()
+        }) {
+            return Err(MirrorError::Invalid(format!(
+                "the destination has no referrers API, and its tag {tag} names an image instead of a list of referrers"
+            )));
+        }
         let index = index.map(|index| index.parse()).transpose()?;
         let mut listed: Vec<Descriptor> = index
             .iter()
@@ -105,7 +115,7 @@ impl Remote {
         let body =
             json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": listed });
         let index = Document::check(None, Some(&MediaType::oci_index()), body.to_string().into())?;
-        self.put(repository, &tag, &index).await.map(drop)
+        self.put(repository, tag.as_str(), &index).await.map(drop)
     }
 }
 
@@ -134,13 +144,10 @@ impl Destination for Remote {
         sibling: Option<&RepositoryName>,
     ) -> Result<bool> {
         let scope = push_scope(repository);
-        if optional(
-            self.blob_response(Method::HEAD, repository, digest, &scope)
-                .await,
-        )?
-        .is_some()
-        {
-            return Ok(true);
+        match self.probe_blob(repository, digest, &scope).await {
+            // As for a manifest.
+            Err(MirrorError::NotFound(_) | MirrorError::Denied(_)) => {}
+            outcome => return outcome.map(|_| true),
         }
         let Some(sibling) = sibling else {
             return Ok(false);

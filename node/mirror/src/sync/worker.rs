@@ -64,10 +64,15 @@ impl Worker {
         };
         let remote = match remote {
             Some(remote) => &*remote,
-            none => none.insert(self.cache.connector().connect_stored(
-                &self.rule.endpoint.clone().unwrap_or_default(),
-                &secret_name(&self.name),
-            )?),
+            none => none.insert(
+                self.cache
+                    .connector()
+                    .connect_stored(
+                        &self.rule.endpoint.clone().unwrap_or_default(),
+                        &secret_name(&self.name),
+                    )?
+                    .waiting_for_rate_limits(),
+            ),
         };
         let copier = || {
             if self.rule.is_push {

@@ -1,0 +1,199 @@
+//! Reading blobs. A broken download resumes where it ended.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use oci::{ContentRange, Digest, RepositoryName};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use tokio::time::timeout;
+
+use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
+use crate::store::ByteStream;
+use crate::{MirrorError, Result};
+
+/// Without a new byte in between.
+const RESUMES_MAX: u32 = 3;
+const RESUME_DELAY: Duration = Duration::from_millis(200);
+
+fn length(response: &Response) -> Option<u64> {
+    http::header(response, CONTENT_LENGTH)?.parse().ok()
+}
+
+/// The offset of a response's first byte. A server may ignore `Range`.
+fn offset(response: &Response) -> Result<u64> {
+    if response.status() != StatusCode::PARTIAL_CONTENT {
+        return Ok(0);
+    }
+    Ok(ContentRange::parse(http::header(response, CONTENT_RANGE).unwrap_or_default())?.start)
+}
+
+struct Download {
+    remote: Remote,
+    repository: RepositoryName,
+    digest: Digest,
+    /// What is still to be yielded. An end of `u64::MAX` is that of the blob.
+    wanted: Range<u64>,
+    /// With the offset of its next byte; `None` after a failure.
+    response: Option<(Response, u64)>,
+}
+
+impl Download {
+    async fn request(&self) -> Result<(Response, u64)> {
+        let last = Some(self.wanted.end)
+            .filter(|end| *end < u64::MAX)
+            .map(|end| (end - 1).to_string());
+        let range = format!("bytes={}-{}", self.wanted.start, last.unwrap_or_default());
+        let request = self
+            .remote
+            .blob_request(Method::GET, &self.repository, &self.digest)
+            .header(RANGE, range);
+        let response = self
+            .remote
+            .blob_response(request, &self.digest, &pull_scope(&self.repository))
+            .await?;
+        match offset(&response)? {
+            offset if offset <= self.wanted.start => Ok((response, offset)),
+            _ => Err(MirrorError::Invalid(format!(
+                "the remote registry sent another range of {}",
+                self.digest
+            ))),
+        }
+    }
+
+    async fn read(&mut self) -> Result<Option<Bytes>> {
+        while !self.wanted.is_empty() {
+            let (mut response, offset) = match self.response.take() {
+                Some(open) => open,
+                None => self.request().await?,
+            };
+            let Some(chunk) = timeout(IDLE_TIMEOUT, response.chunk())
+                .await
+                .map_err(timed_out)??
+            else {
+                break;
+            };
+            self.response = Some((response, offset + chunk.len() as u64));
+            let part = crate::store::part(&chunk, offset, &self.wanted);
+            if !part.is_empty() {
+                self.wanted.start += part.len() as u64;
+                return Ok(Some(part));
+            }
+        }
+        Ok(None)
+    }
+
+    fn stream(self) -> ByteStream {
+        let next = async |mut download: Download| {
+            let mut resumes = 0;
+            loop {
+                match download.read().await {
+                    Err(MirrorError::Unavailable(_)) if resumes < RESUMES_MAX => resumes += 1,
+                    read => return Ok(read?.map(|chunk| (chunk, download))),
+                }
+                tokio::time::sleep(RESUME_DELAY * resumes).await;
+            }
+        };
+        futures::stream::try_unfold(self, next).boxed()
+    }
+}
+
+impl Remote {
+    fn blob_request(
+        &self,
+        method: Method,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> RequestBuilder {
+        self.client
+            .request(method, self.url(&format!("{repository}/blobs/{digest}")))
+    }
+
+    async fn blob_response(
+        &self,
+        request: RequestBuilder,
+        digest: &Digest,
+        scopes: &str,
+    ) -> Result<Response> {
+        http::success(
+            self.send(request, scopes).await?,
+            &format!("the blob {digest}"),
+        )
+        .await
+    }
+
+    pub(super) async fn probe_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        scopes: &str,
+    ) -> Result<Option<u64>> {
+        let ask = |method| {
+            self.blob_response(
+                self.blob_request(method, repository, digest),
+                digest,
+                scopes,
+            )
+        };
+        match ask(Method::HEAD).await {
+            // ECR Public refuses every HEAD, and so do URLs that were signed for GET.
+            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => ask(Method::GET).await,
+            outcome => outcome,
+        }
+        .map(|response| length(&response))
+    }
+
+    /// Without downloading it.
+    pub(crate) async fn blob_size(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<u64>> {
+        self.probe_blob(repository, digest, &pull_scope(repository))
+            .await
+    }
+
+    fn start(&self, repository: &RepositoryName, digest: &Digest, wanted: Range<u64>) -> Download {
+        Download {
+            remote: self.clone(),
+            repository: repository.clone(),
+            digest: *digest,
+            wanted,
+            response: None,
+        }
+    }
+
+    /// The announced size and the unverified bytes.
+    pub(crate) async fn download(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(Option<u64>, ByteStream)> {
+        let request = self.blob_request(Method::GET, repository, digest);
+        let response = self
+            .blob_response(request, digest, &pull_scope(repository))
+            .await?;
+        let (size_bytes, mut download) = (
+            length(&response),
+            self.start(repository, digest, 0..u64::MAX),
+        );
+        download.response = Some((response, 0));
+        Ok((size_bytes, download.stream()))
+    }
+
+    /// Unverified bytes of a range that is not empty; `None` if the registry serves no ranges.
+    pub(crate) async fn download_range(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        wanted: Range<u64>,
+    ) -> Result<Option<ByteStream>> {
+        let mut download = self.start(repository, digest, wanted);
+        let (response, offset) = download.request().await?;
+        let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
+        download.response = Some((response, offset));
+        Ok(is_partial.then(|| download.stream()))
+    }
+}

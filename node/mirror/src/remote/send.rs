@@ -1,0 +1,187 @@
+//! Sends one request: logs in, answers challenges, and waits out rate limits.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use reqwest::header::AUTHORIZATION;
+use reqwest::{Method, Request, RequestBuilder, Response, StatusCode, Url};
+use runtime::metrics::Counter;
+use tokio::time::timeout;
+
+use super::auth::{Authenticator, Login};
+use super::{IDLE_TIMEOUT, Remote, http, timed_out};
+use crate::{MirrorError, Result};
+
+/// Challenges and redirects to other registries, for one request.
+const ROUNDS_MAX: usize = 6;
+const WAITS_MAX: u32 = 10;
+const WAIT_FIRST: Duration = Duration::from_millis(250);
+/// A longer wait is left to the caller, which shows it.
+const WAIT_LONGEST: Duration = Duration::from_secs(60);
+
+static REQUESTS: LazyLock<Counter<3>> = LazyLock::new(|| {
+    Counter::new(
+        "argosy_remote_requests_total",
+        "Requests to upstreams and sync targets.",
+        ["registry", "method", "status"],
+    )
+});
+
+/// The waits of one request after 429.
+#[derive(Default)]
+pub(crate) struct Throttle {
+    waits: u32,
+}
+
+impl Throttle {
+    /// `None` when the request should fail instead.
+    fn next(&mut self, retry_after: Option<Duration>) -> Option<Duration> {
+        let backoff = (WAIT_FIRST * 2_u32.pow(self.waits)).min(WAIT_LONGEST);
+        self.waits += 1;
+        let wait = retry_after.unwrap_or(backoff).max(WAIT_FIRST);
+        (self.waits <= WAITS_MAX && wait <= WAIT_LONGEST).then_some(wait)
+    }
+
+    /// Waits if `error` is a rate limit that is worth it, and otherwise returns it.
+    pub(crate) async fn wait(&mut self, error: MirrorError) -> Result<()> {
+        let wait = match error {
+            MirrorError::RateLimited(retry_after) => self.next(retry_after),
+            _ => None,
+        };
+        tokio::time::sleep(wait.ok_or(error)?).await;
+        Ok(())
+    }
+}
+
+impl Remote {
+    /// Repeats the request as needed, unless its body is a stream.
+    pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
+        let (request, mut throttle) = (request.build()?, Throttle::default());
+        loop {
+            let Some(copy) = request.try_clone().filter(|_| self.waits_for_rate_limits) else {
+                return self.authorized(request, scopes).await;
+            };
+            match self.authorized(copy, scopes).await {
+                Err(error) => throttle.wait(error).await?,
+                response => return response,
+            }
+        }
+    }
+
+    /// A registry with public repositories challenges only `/v2/`, and gives a stranger a shorter catalog.
+    async fn learn_challenge(&self) -> Result<()> {
+        let ping = async || {
+            let response = self
+                .execute(self.small(Method::GET, self.url("")).build()?)
+                .await?;
+            if response.status().is_server_error() {
+                return http::success(response, "/v2/").await.map(drop);
+            } else if response.url().origin() != self.base.origin()
+                || !self.authenticator.challenged(&response, "")?
+            {
+                self.authenticator.offer_password();
+            }
+            Ok(())
+        };
+        if self.authenticator.has_login() {
+            self.pinged.get_or_try_init(ping).await?;
+        }
+        Ok(())
+    }
+
+    /// The login is for this registry alone. Another one, to which it redirects, gets an anonymous token of its own.
+    fn authenticator_of(&self, url: &Url) -> Arc<Authenticator> {
+        if url.origin() == self.base.origin() {
+            return self.authenticator.clone();
+        }
+        let origin = url.origin().ascii_serialization();
+        self.others.get(&origin).unwrap_or_else(|| {
+            let authenticator = Arc::new(Authenticator::new(Login::Anonymous, url.clone()));
+            self.others.insert(origin, authenticator.clone());
+            authenticator
+        })
+    }
+
+    async fn authorized(&self, mut request: Request, scopes: &str) -> Result<Response> {
+        self.learn_challenge().await?;
+        let (mut challenged, mut rounds) = (Vec::new(), 0);
+        loop {
+            let again = request.try_clone().filter(|_| rounds < ROUNDS_MAX);
+            if let Some(value) = self
+                .authenticator_of(request.url())
+                .authorization(&self.client, scopes)
+                .await?
+            {
+                request.headers_mut().insert(AUTHORIZATION, value);
+            }
+            let response = self.execute(request).await?;
+            let Some(mut again) = again.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
+            else {
+                return Ok(response);
+            };
+            let (origin, authenticator) = (
+                response.url().origin(),
+                self.authenticator_of(response.url()),
+            );
+            let is_redirected = origin != again.url().origin();
+            if is_redirected {
+                again.url_mut().clone_from(response.url());
+            }
+            // The redirect dropped the token that may be at hand.
+            if !(is_redirected && authenticator.was_challenged()) {
+                if challenged.contains(&origin) || !authenticator.challenged(&response, scopes)? {
+                    return Ok(response);
+                }
+                challenged.push(origin);
+            }
+            (request, rounds) = (again, rounds + 1);
+        }
+    }
+
+    /// Fails on 429.
+    async fn execute(&self, request: Request) -> Result<Response> {
+        let (method, limit) = (
+            request.method().clone(),
+            request.timeout().map_or(IDLE_TIMEOUT, |_| Duration::MAX),
+        );
+        let outcome = timeout(limit, http::execute(&self.client, request))
+            .await
+            .map_err(timed_out)
+            .flatten();
+        let status = outcome.as_ref().ok().map(Response::status);
+        REQUESTS.add(
+            [
+                self.base.authority(),
+                method.as_str(),
+                status.as_ref().map_or("none", StatusCode::as_str),
+            ],
+            1,
+        );
+        match outcome? {
+            response if response.status() == StatusCode::TOO_MANY_REQUESTS => {
+                Err(MirrorError::RateLimited(http::retry_after(&response)))
+            }
+            response => Ok(response),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_follow_the_hint_or_grow_and_end() {
+        let mut throttle = Throttle::default();
+        let waits = Vec::from_iter(std::iter::from_fn(|| throttle.next(None)));
+        assert_eq!(
+            (waits.len(), waits[1], waits[9]),
+            (10, 2 * WAIT_FIRST, WAIT_LONGEST)
+        );
+        let hinted = |seconds| Throttle::default().next(Some(Duration::from_secs(seconds)));
+        assert_eq!(
+            [0, 7, 3600].map(hinted),
+            [Some(WAIT_FIRST), Some(Duration::from_secs(7)), None]
+        );
+    }
+}
