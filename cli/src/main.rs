@@ -32,8 +32,8 @@ use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
     audit, backup, bucket, certs, check, events, gc, health, help, init, leader, manifest, member,
-    placement, policy, rebalance, recover, repair, repo, scrub, snapshot, status, sync, tag,
-    upstream, webhook,
+    placement, policy, rebalance, recover, repair, repo, scrub, skipped, snapshot, status, sync,
+    tag, upstream, webhook,
 };
 use output::Format;
 
@@ -108,6 +108,9 @@ enum Command {
     /// Replicate images from or to other registries.
     #[command(subcommand)]
     Sync(sync::Command),
+    /// List and dismiss the images that imports and sync rules have left out.
+    #[command(subcommand)]
+    Skipped(skipped::Command),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
@@ -199,6 +202,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Policy(command) => policy::run(&nodes()?, output, command).await,
         Command::Upstream(command) => upstream::run(&nodes()?, output, command).await,
         Command::Sync(command) => sync::run(&nodes()?, output, command).await,
+        Command::Skipped(command) => skipped::run(&nodes()?, output, command).await,
         Command::Repo(command) => repo::run(&nodes()?, output, command).await,
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use consensus::{Formation, MembershipError, RaftNode};
 use metadata::ids::{LogIndex, NodeId};
-use metadata::log;
+use metadata::log::{self, LogError, MetadataLog as _};
 use metadata::query;
 use metadata::record::BlobGroupRecord;
+use metadata::resource;
 use metadata::view::ViewError;
+use mirror::sync::{Progress, Rules};
 use trust::Dialer;
 
 use crate::assemble::{self, StartupError};
@@ -31,6 +33,9 @@ pub enum RecoverError {
     /// The state cannot be read.
     #[error(transparent)]
     View(#[from] ViewError),
+    /// The sync rules could not be paused. The command may be repeated.
+    #[error(transparent)]
+    Log(#[from] LogError),
 }
 
 /// What goes on.
@@ -44,6 +49,8 @@ pub struct Recovered {
     pub elsewhere: BlobGroupRecord,
     /// The nodes that were lost and are still registered.
     pub lost: Vec<NodeId>,
+    /// The sync rules, which are all paused.
+    pub paused_rules: Vec<String>,
 }
 
 /// Makes the node of this configuration, which does not run, a cluster of its own. May be repeated after an error.
@@ -69,6 +76,7 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
         .await
         .map_err(StartupError::from)?;
     raft.join().await.map_err(StartupError::from)?;
+    let paused_rules = pause_sync_rules(&raft).await?;
     let cluster_id = raft.rename_cluster(Instant::now() + RECOVERY_TIME).await?;
     // At once: a node whose directory has the old name does not start.
     stores
@@ -87,6 +95,26 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
         cluster_id,
         applied,
         elsewhere,
+        paused_rules,
         lost: nodes.filter(|node| *node != me).collect(),
     })
+}
+
+/// This node may have missed pushes of which a rule's destination has the only copy, and a run would overwrite them.
+async fn pause_sync_rules(raft: &RaftNode) -> Result<Vec<String>, RecoverError> {
+    let deadline = Instant::now() + RECOVERY_TIME;
+    raft.barrier(deadline).await?;
+    let rules = log::read(raft, |view| {
+        resource::list::<Rules>(view, "", None, usize::MAX)
+    })?;
+    for rule in &rules {
+        // It is rejected if the rule is paused already.
+        raft.propose(
+            resource::delete::<Progress>(&rule.name, None),
+            metadata::entry::OPERATOR,
+            deadline,
+        )
+        .await?;
+    }
+    Ok(rules.into_iter().map(|rule| rule.name).collect())
 }

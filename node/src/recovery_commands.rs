@@ -17,6 +17,11 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
         config.raw.node.id, recovered.cluster_id, recovered.applied
     );
     println!("start the node.");
+    for rule in &recovered.paused_rules {
+        println!(
+            "the sync {rule} is paused. Compare both sides with `clusterctl sync verify {rule}` before `sync run` resumes it."
+        );
+    }
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(

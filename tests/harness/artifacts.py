@@ -37,7 +37,7 @@ def image(
     return {**pushed, "platform": {"os": "linux", "architecture": architecture}}
 
 
-def index(registry: Registry, name: str, tag: str, size: int = 1000) -> dict[str, Any]:
+def index(registry: Registry, name: str, tag: str | None, size: int = 1000) -> dict[str, Any]:
     children = [image(registry, name, None, size, architecture=one) for one in ("amd64", "arm64")]
     body = encode({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": children})
     registry.push_manifest(name, tag, body, OCI_INDEX)

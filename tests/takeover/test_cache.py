@@ -121,6 +121,10 @@ def test_ranges_do_not_wait_and_a_broken_download_resumes(origin):
     def stall_and_break(exchange):
         if exchange.status == 200:
             exchange.body, exchange.gate = exchange.body[: 2 << 20], gate
+        elif len(exchange.body) > 100:
+            # More than was announced at first.
+            exchange.body += bytes(1 << 20)
+            exchange.headers["Content-Length"] = str(len(exchange.body))
 
     with Cluster(1) as cluster, tap(origin) as upstream:
         node, registry, upstream.after = cluster.nodes[0], cluster.registry(), stall_and_break
@@ -129,7 +133,7 @@ def test_ranges_do_not_wait_and_a_broken_download_resumes(origin):
             assert expect(registry.blob("up/app", digest, headers={"Range": f"bytes={wanted}"}), 206).body == part
         gate.set()
         assert expect(registry.blob("up/app", digest, headers={"Range": "bytes=0-"}), 206).body == data
-        assert [(one.status, len(one.body)) for one in upstream.seen] == [(200, 2 << 20), (206, 100), (206, 10 << 20)]
+        assert [(one.status, len(one.body)) for one in upstream.seen] == [(200, 2 << 20), (206, 100), (206, 11 << 20)]
 
 
 def test_a_full_disk_still_serves_and_verifies(origin):

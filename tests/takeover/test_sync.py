@@ -1,14 +1,17 @@
 """Replication from and to Docker's registry, which has no referrers API."""
 
+import itertools
 import json
 import subprocess
 import threading
 
 from harness import artifacts
 from harness.cluster import Cluster, binary, wait_for
+from harness.logins import PASSWORD, add_user, basic, caller
 from harness.probes import admin, attempt, leader_of
 from harness.registry import expect, sha256
 from harness.remotes import client, tap
+from harness.shell import run
 
 SBOM = "application/spdx+json"
 
@@ -97,11 +100,97 @@ def test_the_next_leader_resumes_and_a_broken_image_holds_up_no_other(origin):
                 reached.set()
                 leader.kill()
                 resume.set()
-                run = json.loads(waiting.communicate(timeout=120)[0])
+                done = json.loads(waiting.communicate(timeout=120)[0])
             finally:
                 waiting.kill()
-        assert (waiting.returncode, run["copied_tags"], run["failed_tags"]) == (1, 5, 1)
-        assert run["failures"][0].startswith("app:v4: ")
+        assert (waiting.returncode, done["copied_tags"], done["failed_tags"]) == (1, 5, 1)
+        assert done["failures"][0].startswith("app:v4: ")
         assert source.count("HEAD", "/manifests/v0") == 1
         assert node.registry().tag_names("app") == ["v0", "v1", "v2", "v3", "v5"]
         expect(node.registry().blob("app", sha256(images[5].layers[0])), 200)
+
+
+def test_a_source_that_refuses_probes_hides_signatures_and_limits_requests(origin):
+    far, requests = client(origin), itertools.count()
+    index = artifacts.index(far, "app", "v1")
+    signature = index["digest"].replace(":", "-") + ".sig"
+    artifacts.image(far, "app", signature)
+
+    def limit(exchange):
+        if next(requests) % 12 == 11:
+            exchange.status, exchange.headers = 429, {"Content-Length": "0", "Retry-After": "0"}
+        elif exchange.method == "HEAD":
+            exchange.status, exchange.headers = 405, {"Content-Length": "0"}
+
+    def disguise(exchange):
+        if exchange.status == 404:
+            exchange.status = 401 if "/referrers/" in exchange.path else 403
+        elif exchange.path.endswith("/tags/list"):
+            exchange.body = b'{"tags": ["v1", "not a tag"]}'
+            exchange.headers["Content-Length"] = str(len(exchange.body))
+
+    with Cluster(1) as cluster, tap(origin) as source:
+        node, source.before, source.after = cluster.nodes[0], limit, disguise
+        admin(node, "sync", "add", "in", "--from", source.url, "--repos", "app")
+        done = json.loads(attempt(node, "--output", "json", "sync", "run", "in").stdout)
+        assert (done["copied_tags"], done["failed_tags"]) == (1, 1)
+        assert done["failures"][0].startswith("app:not a tag: ")
+        assert done["warnings"][0].startswith("app may have signatures or referrers that are not copied")
+        assert node.registry().tag_names("app") == [signature, "v1"]
+        served = [one.path for one in source.seen if one.status == 200]
+        assert len(served) == len(set(served))
+        admin(node, "skipped", "dismiss", "sync:in")
+        assert attempt(node, "sync", "run", "in").returncode == 1
+        assert admin(node, "health")["healthy"]
+
+
+def test_a_login_is_used_where_strangers_get_less_and_a_failed_event_stays_in_health():
+    with Cluster(1) as far, Cluster(1) as cluster:
+        other, node = far.nodes[0], cluster.nodes[0]
+        for name in ("public/base", "team/app"):
+            other.registry().image(name, "v1")
+        add_user(other, "mover", "push")
+        admin(other, "immutable", "add", "*", "v1")
+        admin(other, "grant", "add", "anonymous", "pull", "public/*")
+        admin(other, "auth", "enable")
+        add = [binary("clusterctl"), "--endpoints", node.grpc, "sync", "add", "--username", "mover", "--password-stdin"]
+        run(*add, "in", "--from", other.url, "--repos", "*", stdin=PASSWORD)
+        assert admin(node, "sync", "run", "in")["copied_tags"] == 2
+
+        run(*add, "out", "--to", other.url, "--repos", "team/*", stdin=PASSWORD)
+        admin(node, "sync", "run", "out")
+        node.registry().image("team/app", "v1")
+        later = node.registry().image("team/app", "v2")
+        there = caller(basic("mover"), other)
+        wait_for(lambda: digest_of(there, "team/app", "v2") == later.digest, "the next push", 30)
+        wait_for(
+            lambda: "sync:out skipped 1 images, such as team/app:v1" in attempt(node, "health").stdout, "health", 30
+        )
+
+
+def test_a_recovery_pauses_the_rules(origin):
+    with Cluster(2) as cluster:
+        node = cluster.nodes[0]
+        admin(node, "sync", "add", "out", "--to", origin, "--repos", "*", "--every", "1s")
+        for one in cluster.nodes:
+            one.stop()
+        said = run(binary(), "recover", "--config", node.directory / "config.toml", "--without", "2")
+        assert "the sync out is paused" in said
+        node.start()
+        node.wait_ready()
+        assert admin(node, "sync", "status")[0]["progress"] is None
+        assert "sync:out is paused" in attempt(node, "health").stdout
+
+
+def test_a_tag_list_whose_next_page_is_missing_fails_the_run(origin):
+    client(origin).image("app", "v1")
+
+    def link(exchange):
+        if exchange.path.endswith("/tags/list"):
+            exchange.headers["Link"] = '</elsewhere>; rel="next"'
+
+    with Cluster(1) as cluster, tap(origin) as source:
+        node, source.after = cluster.nodes[0], link
+        admin(node, "sync", "add", "in", "--from", source.url, "--repos", "*")
+        done = attempt(node, "sync", "run", "in")
+        assert (done.returncode, "a further page" in done.stdout) == (1, True)

@@ -19,6 +19,16 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         problems.extend(overview::broken_lines(endpoints, &broken));
     }
     let mut warnings = overview::differing_settings(&rows);
+    if let Some(node) = overview::with_quorum(&first, &rows) {
+        let asked = if node.node_id == first.node_id {
+            endpoints.clone()
+        } else {
+            endpoints.at(&node.grpc_address)
+        };
+        let (failed, paused) = super::skipped::findings(&asked).await;
+        problems.extend(failed);
+        warnings.extend(paused);
+    }
     // Not a problem: every push leaves a copy missing for a moment.
     let missing_copies = first.totals.unwrap_or_default().missing_copies;
     if missing_copies > 0 {

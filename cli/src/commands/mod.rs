@@ -24,6 +24,7 @@ mod removal;
 pub(crate) mod repair;
 pub(crate) mod repo;
 pub(crate) mod scrub;
+pub(crate) mod skipped;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod sync;

@@ -30,6 +30,13 @@ pub(crate) enum Command {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Compare source and destination, with all manifests, referrers and blobs. Exits with 1 if they differ.
+    ///
+    /// It copies nothing. Tags that only the destination has do not count.
+    Verify {
+        /// Rule name.
+        name: String,
+    },
     /// Show rules with their progress and last run.
     #[command(alias = "list")]
     Status {
@@ -108,6 +115,7 @@ pub(crate) async fn run(
                 Format::Table => println!("requested a run of {name}"),
             }
         }
+        Command::Verify { name } => verify(endpoints, format, name).await?,
         Command::Status { name } => {
             let rules = statuses(endpoints, name.as_deref()).await?;
             output::list(
@@ -125,10 +133,16 @@ pub(crate) async fn run(
                 |one| json!(one),
             );
             if name.is_some() && format == Format::Table {
-                rules
-                    .iter()
-                    .filter_map(|rule| rule.progress.as_ref()?.last.as_ref())
-                    .for_each(print_failures);
+                for progress in rules.iter().flat_map(|rule| &rule.progress) {
+                    progress
+                        .last
+                        .iter()
+                        .for_each(|run| print_failures("failed", run));
+                    progress
+                        .event_failures
+                        .iter()
+                        .for_each(|failure| println!("failed: {}", output::printable(failure)));
+                }
             }
         }
         Command::Remove { name } => {
@@ -239,7 +253,7 @@ async fn wait(
         Format::Json => println!("{:#}", json!(last)),
         Format::Table => {
             println!("{}", counts(&last));
-            print_failures(&last);
+            print_failures("failed", &last);
         }
     }
     match last.failed_tags {
@@ -260,9 +274,38 @@ fn counts(run: &SyncRun) -> String {
     )
 }
 
-fn print_failures(run: &SyncRun) {
+fn print_failures(label: &str, run: &SyncRun) {
     for failure in &run.failures {
-        println!("failed: {}", output::printable(failure));
+        println!("{label}: {}", output::printable(failure));
+    }
+    let unnamed = run.failed_tags.saturating_sub(run.failures.len() as u64);
+    if unnamed > 0 {
+        println!("{label}: {unnamed} more, which the node's log names");
+    }
+    for warning in &run.warnings {
+        eprintln!("clusterctl: warning: {}", output::printable(warning));
+    }
+}
+
+async fn verify(endpoints: &Endpoints, format: Format, name: String) -> Result<(), CommandError> {
+    // No deadline: it reads every manifest.
+    let run = RemotesClient::new(endpoints.channel().await?)
+        .verify_sync(RemoteName { name })
+        .await?
+        .into_inner();
+    let (equal, different) = (run.unchanged_tags, run.failed_tags);
+    if format == Format::Json {
+        let result = json!({ "equal_tags": equal, "different_tags": different, "differences": run.failures, "warnings": run.warnings });
+        println!("{result:#}");
+    } else {
+        println!("tags: {equal} equal, {different} different");
+        print_failures("differs", &run);
+    }
+    match different {
+        0 => Ok(()),
+        _ => Err(CommandError::Refused(
+            "source and destination differ".to_owned(),
+        )),
     }
 }
 
@@ -290,11 +333,14 @@ fn row(one: &SyncStatus) -> [String; 6] {
             .unwrap_or_else(|| "manual".to_owned()),
         match &progress.current {
             _ if one.progress.is_none() => {
-                "paused since the restore; `sync run` resumes it".to_owned()
+                "paused since a restore or recovery; `sync run` resumes it".to_owned()
             }
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),
             Some(run) => format!("at {}; {}", run.repository, counts(run)),
             None if progress.requested > progress.finished => "starting".to_owned(),
+            None if !progress.event_failures.is_empty() => {
+                format!("failing: {}", progress.event_failures[0])
+            }
             None => "idle".to_owned(),
         },
         progress.last.map_or_else(

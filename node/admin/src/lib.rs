@@ -23,6 +23,7 @@ mod releases;
 mod remotes;
 mod removal;
 mod self_service;
+mod skipped;
 pub mod snapshot;
 mod webhooks;
 

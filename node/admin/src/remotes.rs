@@ -26,7 +26,7 @@ const REMOTES_MAX: usize = 64;
 /// The service. Clones share everything.
 #[derive(Clone)]
 pub struct Remotes {
-    admin: Admin,
+    pub(crate) admin: Admin,
     cache: Arc<Cache>,
 }
 
@@ -361,6 +361,23 @@ impl Remotes {
                 outcome => return outcome.map(|_| run),
             }
         }
+    }
+
+    /// Compares both sides of a rule. The differences are the run's failures.
+    pub async fn verify_sync(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<proto::resource::SyncRun> {
+        let name = Name::account(name)?;
+        let rule = self
+            .admin
+            .read(principal, |view| {
+                Ok(resource::get::<Rules>(view, name.as_str())?)
+            })
+            .await?;
+        let rule = rule.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+        Ok(Box::pin(sync::verify(&self.cache, rule)).await?)
     }
 
     /// Every sync rule with its progress.

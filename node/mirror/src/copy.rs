@@ -1,39 +1,64 @@
-//! Copies an image with everything that it needs, and with what refers to it.
+//! Copies the closure of an image from one store to another, or finds what the other lacks of it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
+use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
 
 use crate::error::optional;
+use crate::remote::Throttle;
 use crate::store::{Destination, Document, Source};
 use crate::{MirrorError, Result};
 
 const BLOBS_AT_ONCE: usize = 4;
-/// Indexes in indexes, and referrers of referrers.
-const DEPTH_MAX: usize = 16;
 const MANIFESTS_MAX: usize = 10_000;
 const REMEMBERED_BLOBS: usize = 50_000;
-const COSIGN_SUFFIXES: [&str; 3] = ["sig", "att", "sbom"];
+pub(crate) const WARNINGS_MAX: usize = 20;
 
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
     pub(crate) destination: &'a dyn Destination,
-    /// Where a blob of this source went, so that another repository can mount it.
+    /// Write nothing, and fail on the first difference.
+    pub(crate) only_compares: bool,
+    /// Where a blob of this source is, so that another repository can mount it.
     placed: Cache<Digest, RepositoryName>,
     bytes: AtomicU64,
+    /// The first of each topic.
+    warnings: Mutex<HashMap<String, String>>,
 }
 
 /// One repository on both sides.
 pub(crate) struct Pair {
     pub(crate) from: RepositoryName,
     pub(crate) to: RepositoryName,
-    /// The source's tags, sorted, if they are known. They save looking for cosign's tags one by one.
-    pub(crate) tags: Option<Vec<Tag>>,
+    /// The attached tags in the source's tag list, by subject. Without any, the source is asked for each manifest's:
+    /// some registries serve signatures that they do not list.
+    pub(crate) attached: HashMap<Digest, Vec<Tag>>,
     pub(crate) overwrites: bool,
+}
+
+/// What became of a tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Copied {
+    Moved,
+    Unchanged,
+    /// It lists referrers. They were copied, and the destination lists them in its own way.
+    Fallback,
+}
+
+/// A manifest whose children are being copied.
+struct Open {
+    document: Document,
+    manifest: Manifest,
+    is_new: bool,
+}
+
+fn lacking(what: impl std::fmt::Display) -> MirrorError {
+    MirrorError::Invalid(format!("the destination lacks {what}"))
 }
 
 impl<'a> Copier<'a> {
@@ -41,8 +66,10 @@ impl<'a> Copier<'a> {
         Copier {
             source,
             destination,
+            only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
             bytes: AtomicU64::new(0),
+            warnings: Mutex::default(),
         }
     }
 
@@ -51,155 +78,310 @@ impl<'a> Copier<'a> {
         self.bytes.swap(0, Ordering::Relaxed)
     }
 
-    /// False if the destination's tag stayed as it was.
-    pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<bool> {
-        self.tagged(pair, tag, &mut HashSet::new(), 0).await
+    /// What may be incomplete although nothing failed.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.values().cloned().collect()
     }
 
-    pub(crate) async fn untagged(&self, pair: &Pair, digest: Digest) -> Result<()> {
-        self.manifest(pair, digest, &mut HashSet::new(), 0).await
+    pub(crate) fn warn(&self, topic: String, detail: impl std::fmt::Display) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if !warnings.contains_key(&topic) {
+            let warning = format!("{topic:.400}: {:.300}", detail.to_string());
+            tracing::warn!("{warning}");
+            if warnings.len() < WARNINGS_MAX {
+                warnings.insert(topic, warning);
+            }
+        }
     }
 
     /// The tag moves last, so that a client never sees an image without its signatures.
-    async fn tagged(
+    pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<Copied> {
+        let digest = self
+            .source
+            .resolve(&pair.from, &Reference::Tag(tag.clone()))
+            .await?;
+        if let Some(referrers) = self.fallback_list(pair, tag, digest).await? {
+            return self
+                .closure(pair, referrers)
+                .await
+                .map(|_| Copied::Fallback);
+        }
+        let Some(current) = self.replaceable(pair, tag, digest).await? else {
+            return Ok(Copied::Unchanged);
+        };
+        if self.only_compares && current != Some(digest) {
+            return self.set_tag(pair, tag, digest, current).await;
+        }
+        self.untagged(pair, digest).await?;
+        self.set_tag(pair, tag, digest, current).await
+    }
+
+    pub(crate) async fn untagged(&self, pair: &Pair, digest: Digest) -> Result<()> {
+        let stored = self.closure(pair, vec![digest]).await?;
+        stored
+            .contains(&digest)
+            .then_some(())
+            .ok_or_else(|| MirrorError::NotFound(format!("the manifest {digest}")))
+    }
+
+    /// The referrers that a tag lists, if that is what it is for. Its name does not tell: oc-mirror gives it to images.
+    pub(crate) async fn fallback_list(
         &self,
         pair: &Pair,
         tag: &Tag,
-        seen: &mut HashSet<Digest>,
-        depth: usize,
-    ) -> Result<bool> {
-        let reference = Reference::Tag(tag.clone());
-        let digest = self.source.resolve(&pair.from, &reference).await?;
-        let current = self.destination.current(&pair.to, &reference).await?;
-        if !pair.overwrites && current.is_some_and(|current| current != digest) {
-            return Ok(false);
+        digest: Digest,
+    ) -> Result<Option<Vec<Digest>>> {
+        let Some((subject, "")) = tag.attachment().filter(|(subject, _)| *subject != digest) else {
+            return Ok(None);
+        };
+        let read = async |digest| {
+            self.source
+                .manifest(&pair.from, &Reference::Digest(digest))
+                .await?
+                .parse()
+        };
+        let index = read(digest).await?;
+        let listed = Vec::from_iter(index.manifests().map(|child| child.digest));
+        if *index.media_type() != MediaType::oci_index() || index.blobs().next().is_some() {
+            return Ok(None);
         }
-        self.manifest(pair, digest, seen, depth).await?;
-        if current != Some(digest) {
-            let document = self.read(pair, digest, true).await?;
-            self.destination
-                .put_manifest(&pair.to, &document, Some(tag))
-                .await?;
+        for child in &listed {
+            if let Some(child) = optional(read(*child).await)? {
+                return Ok(child
+                    .subject()
+                    .is_some_and(|own| own.digest == subject)
+                    .then_some(listed));
+            }
         }
-        Ok(current != Some(digest))
+        Ok(Some(listed))
+    }
+
+    /// What the destination's tag points to; `None` if it differs and must stay.
+    async fn replaceable(
+        &self,
+        pair: &Pair,
+        tag: &Tag,
+        digest: Digest,
+    ) -> Result<Option<Option<Digest>>> {
+        let current = self
+            .destination
+            .current(&pair.to, &Reference::Tag(tag.clone()))
+            .await?;
+        if pair.overwrites || self.only_compares || current.is_none_or(|current| current == digest)
+        {
+            return Ok(Some(current));
+        }
+        self.warn(
+            format!("{}:{tag}", pair.from),
+            "it differs at the destination, and is not overwritten",
+        );
+        Ok(None)
+    }
+
+    async fn set_tag(
+        &self,
+        pair: &Pair,
+        tag: &Tag,
+        digest: Digest,
+        current: Option<Digest>,
+    ) -> Result<Copied> {
+        match current {
+            Some(current) if current == digest => Ok(Copied::Unchanged),
+            Some(current) if self.only_compares => Err(MirrorError::Invalid(format!(
+                "the tag {tag} is {digest} at the source and {current} at the destination"
+            ))),
+            None if self.only_compares => Err(lacking(format_args!("the tag {tag}"))),
+            _ => {
+                let document = self.read(pair, digest, true).await?;
+                self.destination
+                    .put_manifest(&pair.to, &document, Some(tag))
+                    .await
+                    .map(|()| Copied::Moved)
+            }
+        }
     }
 
     /// From the side where it costs less.
     async fn read(&self, pair: &Pair, digest: Digest, is_copied: bool) -> Result<Document> {
+        let reference = Reference::Digest(digest);
         if is_copied && !self.destination.is_metered() {
-            self.destination
-                .manifest(&pair.to, &Reference::Digest(digest))
-                .await
+            self.destination.manifest(&pair.to, &reference).await
         } else {
-            self.source
-                .manifest(&pair.from, &Reference::Digest(digest))
-                .await
+            self.source.manifest(&pair.from, &reference).await
         }
     }
 
-    fn manifest<'f>(
-        &'f self,
-        pair: &'f Pair,
-        digest: Digest,
-        seen: &'f mut HashSet<Digest>,
-        depth: usize,
-    ) -> BoxFuture<'f, Result<()>> {
-        async move {
-            if !seen.insert(digest) {
-                return Ok(());
-            } else if depth > DEPTH_MAX || seen.len() > MANIFESTS_MAX {
-                return Err(MirrorError::Invalid(format!(
-                    "more than {MANIFESTS_MAX} manifests, or nested deeper than {DEPTH_MAX}"
-                )));
-            }
-            let is_new = self
-                .destination
-                .current(&pair.to, &Reference::Digest(digest))
-                .await?
-                .is_none();
-            let document = self.read(pair, digest, !is_new).await?;
-            let parsed = document.parse()?;
-            for child in parsed.manifests() {
-                // An index may name platforms that the source never had.
-                let child = Reference::Digest(child.digest);
-                if let Some(child) = optional(self.source.resolve(&pair.from, &child).await)? {
-                    self.manifest(pair, child, seen, depth + 1).await?;
+    /// Returns the manifests that the destination has now. An index or a fallback tag may list what the source lacks.
+    async fn closure(&self, pair: &Pair, roots: Vec<Digest>) -> Result<HashSet<Digest>> {
+        let (mut walk, mut open, mut stored) = (Walk::new(roots), Vec::new(), HashSet::new());
+        while let Some(step) = walk.step() {
+            match step {
+                Step::Read(_) if open.len() > DEPTH_MAX || walk.size() > MANIFESTS_MAX => {
+                    return Err(MirrorError::Invalid(format!(
+                        "more than {MANIFESTS_MAX} manifests, or nested deeper than {DEPTH_MAX}"
+                    )));
+                }
+                Step::Read(digest) => {
+                    let is_new = self
+                        .destination
+                        .current(&pair.to, &Reference::Digest(digest))
+                        .await?
+                        .is_none();
+                    if let Some(document) = optional(self.read(pair, digest, !is_new).await)? {
+                        let manifest = document.parse()?;
+                        walk.follow(digest, self.links(pair, &digest, &manifest).await?);
+                        open.push(Open {
+                            document,
+                            manifest,
+                            is_new,
+                        });
+                    }
+                }
+                Step::Store(digest) => {
+                    if let Some(open) = open.pop() {
+                        self.store(pair, &open, &stored).await?;
+                    }
+                    stored.insert(digest);
+                }
+                Step::Tag(tag, digest) => {
+                    if let Some(current) = self.replaceable(pair, &tag, digest).await? {
+                        self.set_tag(pair, &tag, digest, current).await?;
+                    }
                 }
             }
-            if is_new {
-                let mut digests = HashSet::new();
-                let blobs = parsed
-                    .config()
-                    .into_iter()
-                    .chain(parsed.layers())
-                    .filter(|blob| digests.insert(blob.digest));
-                let copies: Vec<_> = blobs.map(|blob| self.blob(pair, blob)).collect();
-                stream::iter(copies)
-                    .buffer_unordered(BLOBS_AT_ONCE)
-                    .try_collect::<()>()
-                    .await?;
-                self.destination
-                    .put_manifest(&pair.to, &document, None)
-                    .await?;
-            }
-            self.attachments(pair, &digest, seen, depth + 1).await
         }
-        .boxed()
+        Ok(stored)
     }
 
-    async fn attachments(
-        &self,
-        pair: &Pair,
-        subject: &Digest,
-        seen: &mut HashSet<Digest>,
-        depth: usize,
-    ) -> Result<()> {
-        for referrer in self.source.referrers(&pair.from, subject).await? {
-            // A fallback tag may list what was deleted.
-            if optional(
-                self.source
-                    .resolve(&pair.from, &Reference::Digest(referrer))
-                    .await,
-            )?
-            .is_some()
-            {
-                self.manifest(pair, referrer, seen, depth).await?;
+    /// Some registries refuse a request for what does not exist, so a refused probe is only a warning.
+    fn probed<T>(&self, pair: &Pair, outcome: Result<Vec<T>>) -> Result<Vec<T>> {
+        if let Err(error @ MirrorError::Denied(_)) = &outcome {
+            self.warn(
+                format!(
+                    "{} may have signatures or referrers that are not copied",
+                    pair.from
+                ),
+                error,
+            );
+            return Ok(Vec::new());
+        }
+        outcome
+    }
+
+    async fn links(&self, pair: &Pair, digest: &Digest, manifest: &Manifest) -> Result<Links> {
+        let (mut tags, referrers) = (Vec::new(), self.source.referrers(&pair.from, digest).await);
+        let referrers = self.probed(pair, referrers)?;
+        if pair.attached.is_empty() {
+            for found in self.source.attached_tags(&pair.from, digest).await {
+                let found = found.map_err(|error| match error {
+                    MirrorError::Invalid(reason) => MirrorError::Denied(reason),
+                    error => error,
+                });
+                tags.extend(self.probed(pair, found.map(|found| vec![found]))?);
             }
         }
-        for suffix in COSIGN_SUFFIXES {
-            let tag = Tag::attached(subject, suffix);
-            let exists = match &pair.tags {
-                Some(tags) => tags.binary_search(&tag).is_ok(),
-                None => optional(
-                    self.source
-                        .resolve(&pair.from, &Reference::Tag(tag.clone()))
-                        .await,
-                )?
-                .is_some(),
-            };
-            if exists {
-                self.tagged(pair, &tag, seen, depth).await?;
+        for tag in pair.attached.get(digest).into_iter().flatten() {
+            let target = self
+                .source
+                .resolve(&pair.from, &Reference::Tag(tag.clone()))
+                .await;
+            tags.extend(optional(target)?.map(|target| (tag.clone(), target)));
+        }
+        Ok(Links {
+            children: manifest.manifests().map(|child| child.digest).collect(),
+            referrers,
+            tags,
+        })
+    }
+
+    /// The blobs of a manifest that is there already are checked too, which repairs a damaged or lost one.
+    async fn store(&self, pair: &Pair, open: &Open, stored: &HashSet<Digest>) -> Result<()> {
+        let Open {
+            document,
+            manifest,
+            is_new,
+        } = open;
+        match manifest.completeness(|child| stored.contains(child)) {
+            Completeness::Whole => {}
+            Completeness::Sparse(absent) => self.warn(
+                format!("{}@{}", pair.from, document.digest),
+                format_args!("the source lacks {absent} of its manifests"),
+            ),
+            Completeness::Hollow(child) => {
+                return Err(MirrorError::NotFound(format!(
+                    "the listed manifest {child}"
+                )));
             }
+        }
+        let is_missing = *is_new || !self.is_listed(pair, open).await?;
+        if is_missing && self.only_compares {
+            return Err(lacking(format_args!(
+                "the manifest or referrer {}",
+                document.digest
+            )));
+        }
+        let copies = Vec::from_iter(
+            manifest
+                .carried_blobs()
+                .into_iter()
+                .map(|(blob, is_required)| self.blob(pair, blob, is_required)),
+        );
+        stream::iter(copies)
+            .buffer_unordered(BLOBS_AT_ONCE)
+            .try_collect::<()>()
+            .await?;
+        if is_missing {
+            self.destination
+                .put_manifest(&pair.to, document, None)
+                .await?;
         }
         Ok(())
     }
 
-    async fn blob(&self, pair: &Pair, blob: &Descriptor) -> Result<()> {
-        let sibling = self.placed.get(&blob.digest);
-        if self
+    /// Without the referrers API, storing a referrer and listing it are two requests, and the second may have failed.
+    async fn is_listed(&self, pair: &Pair, open: &Open) -> Result<bool> {
+        let Some(subject) = open
+            .manifest
+            .subject()
+            .filter(|_| self.destination.is_metered())
+        else {
+            return Ok(true);
+        };
+        match self.destination.referrers(&pair.to, &subject.digest).await {
+            Err(MirrorError::Denied(_)) => Ok(false),
+            listed => Ok(listed?.contains(&open.document.digest)),
+        }
+    }
+
+    async fn blob(&self, pair: &Pair, blob: &Descriptor, is_required: bool) -> Result<()> {
+        let sibling = self
+            .placed
+            .get(&blob.digest)
+            .filter(|_| !self.only_compares);
+        let mut throttle = Throttle::default();
+        while !self
             .destination
             .claim_blob(&pair.to, &blob.digest, sibling.as_ref())
             .await?
         {
-            return Ok(());
+            let bytes = match self.source.blob(&pair.from, &blob.digest).await {
+                Err(MirrorError::NotFound(_)) if !is_required => return Ok(()),
+                Ok(_) if self.only_compares => {
+                    return Err(lacking(format_args!("the blob {}", blob.digest)));
+                }
+                bytes => bytes?,
+            };
+            // The remote registry cannot repeat an upload by itself, since its bytes are a stream.
+            match self.destination.put_blob(&pair.to, blob, bytes).await {
+                Ok(()) => {
+                    self.bytes.fetch_add(blob.size_bytes, Ordering::Relaxed);
+                    self.placed.insert(blob.digest, pair.to.clone());
+                    return Ok(());
+                }
+                Err(error) => throttle.wait(error).await?,
+            }
         }
-        let bytes = match self.source.blob(&pair.from, &blob.digest).await {
-            Err(MirrorError::NotFound(_)) if blob.media_type.is_nondistributable() => return Ok(()),
-            bytes => bytes?,
-        };
-        self.destination.put_blob(&pair.to, blob, bytes).await?;
-        self.placed.insert(blob.digest, pair.to.clone());
-        self.bytes.fetch_add(blob.size_bytes, Ordering::Relaxed);
         Ok(())
     }
 }

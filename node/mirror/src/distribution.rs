@@ -6,27 +6,36 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
+use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
+use crate::error::optional;
 use crate::store::{ByteStream, Document, Source};
 use crate::{MirrorError, Result};
 
-const LINK_MAX_BYTES: u64 = 256;
 const MANIFEST_MAX_BYTES: u64 = 32 << 20;
+const LINKS_AT_ONCE: usize = 16;
 
 pub(crate) struct Storage(pub(crate) Arc<dyn ObjectStore>);
 
+/// A tag or a revision.
+pub(crate) struct Root {
+    /// As it is reported.
+    pub(crate) name: String,
+    pub(crate) target: Result<(Option<Tag>, Digest)>,
+    /// When its link was written.
+    pub(crate) unix_ms: u64,
+}
+
 fn path(below_root: &str) -> Path {
-    Path::from(format!("docker/registry/v2/{below_root}"))
+    let text = format!("{ROOT}{below_root}");
+    // `from` would escape a name that is not valid, and hide what is below it.
+    Path::parse(&text).unwrap_or_else(|_| Path::from(text))
 }
 
 fn data(digest: &Digest) -> Path {
-    path(&format!(
-        "blobs/{0}/{1:.2}/{1}/data",
-        digest.algorithm(),
-        digest.hex()
-    ))
+    path(&blob_path(digest))
 }
 
 impl From<object_store::Error> for MirrorError {
@@ -63,36 +72,30 @@ impl Storage {
         Ok(object.bytes().await?)
     }
 
-    /// Every manifest that the repository has or had, tagged or not.
-    pub(crate) async fn revisions(&self, repository: &RepositoryName) -> Result<Vec<Digest>> {
-        let (revisions, mut found) = (
-            format!("repositories/{repository}/_manifests/revisions"),
-            Vec::new(),
-        );
-        for algorithm in self.directories(&revisions).await? {
-            let names = self
-                .directories(&format!("{revisions}/{algorithm}"))
-                .await?;
-            found.extend(
-                names
-                    .iter()
-                    .flat_map(|hex| Digest::parse(&format!("{algorithm}:{hex}"))),
-            );
+    pub(crate) async fn check_kind(&self) -> Result<()> {
+        match optional(
+            self.0
+                .head(&Path::from(DATABASE_MARKER))
+                .await
+                .map_err(MirrorError::from),
+        )? {
+            Some(_) => Err(MirrorError::Denied(format!(
+                "the storage cannot be imported: {DATABASE_REFUSAL}"
+            ))),
+            None => Ok(()),
         }
-        Ok(found)
     }
-}
 
-#[async_trait]
-impl Source for Storage {
-    async fn repositories(&self) -> Result<Vec<RepositoryName>> {
+    /// Valid or not.
+    pub(crate) async fn repository_names(&self) -> Result<Vec<String>> {
         let (mut pending, mut found) = (vec![String::new()], Vec::new());
         while let Some(name) = pending.pop() {
             for child in self.directories(&format!("repositories/{name}")).await? {
                 if child == "_manifests" {
-                    let parsed = RepositoryName::parse(name.trim_end_matches('/'));
-                    found.extend(parsed.inspect_err(|error| tracing::error!(name, %error, "failed to import a repository; it is skipped")));
-                } else if !child.starts_with('_') && name.len() < RepositoryName::MAX_BYTES {
+                    found.push(name.trim_end_matches('/').to_owned());
+                } else if !matches!(child.as_str(), "_layers" | "_uploads")
+                    && name.len() <= 2 * RepositoryName::MAX_BYTES
+                {
                     pending.push(format!("{name}{child}/"));
                 }
             }
@@ -100,46 +103,81 @@ impl Source for Storage {
         Ok(found)
     }
 
-    async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>> {
-        let names = self
-            .directories(&format!("repositories/{repository}/_manifests/tags"))
-            .await?;
-        Ok(names.iter().flat_map(|name| Tag::parse(name)).collect())
+    /// Every tag, and every revision: people pull by digest too.
+    pub(crate) async fn roots(&self, repository: &str) -> Result<Vec<Root>> {
+        let files = self.0.list(Some(&path(&format!(
+            "repositories/{repository}/_manifests"
+        ))));
+        let roots = files
+            .map_err(MirrorError::unavailable)
+            .map_ok(|file| self.root(file));
+        let roots = roots
+            .try_buffered(LINKS_AT_ONCE)
+            .try_filter_map(|root| std::future::ready(Ok(root)));
+        roots.try_collect().await
+    }
+
+    async fn root(&self, file: ObjectMeta) -> Result<Option<Root>> {
+        let Some(link) = Link::parse(file.location.as_ref()) else {
+            return Ok(None);
+        };
+        let content = self.read(&file.location, Link::MAX_BYTES).await;
+        let target = content
+            .and_then(|content| Ok(link.read(&content)?))
+            .map(|(_, tag, digest)| (tag, digest));
+        let name = match (&target, link.tag) {
+            (Err(error), _) if error.is_retryable() => return Err(error.clone()),
+            (_, Some(tag)) => format!("{}:{tag}", link.repository),
+            (Ok((_, digest)), None) => {
+                let exists = optional(self.0.head(&data(digest)).await.map_err(MirrorError::from))?
+                    .is_some();
+                if link.is_leftover(exists) {
+                    return Ok(None);
+                }
+                format!("{}@{digest}", link.repository)
+            }
+            (Err(_), None) => file.location.to_string(),
+        };
+        let unix_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
+        Ok(Some(Root {
+            name,
+            target,
+            unix_ms,
+        }))
+    }
+}
+
+/// Serves manifests by digest. Tags and attachments are among the [roots](Storage::roots).
+#[async_trait]
+impl Source for Storage {
+    async fn repositories(&self) -> Result<Vec<RepositoryName>> {
+        Ok(self
+            .repository_names()
+            .await?
+            .iter()
+            .flat_map(|name| RepositoryName::parse(name))
+            .collect())
+    }
+
+    async fn tags(&self, _: &RepositoryName) -> Result<Vec<Tag>> {
+        Ok(Vec::new())
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
-        let link = match reference {
-            Reference::Tag(tag) => format!("tags/{tag}/current"),
-            Reference::Digest(digest) => {
-                format!("revisions/{}/{}", digest.algorithm(), digest.hex())
-            }
-        };
-        let link = self
-            .read(
-                &path(&format!("repositories/{repository}/_manifests/{link}/link")),
-                LINK_MAX_BYTES,
-            )
-            .await?;
-        let digest = Digest::parse(String::from_utf8_lossy(&link).trim())?;
-        // Its garbage collection leaves links behind.
-        self.0.head(&data(&digest)).await?;
-        Ok(digest)
+        Ok(self.manifest(repository, reference).await?.digest)
     }
 
-    async fn manifest(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-    ) -> Result<Document> {
-        let digest = self.resolve(repository, reference).await?;
+    async fn manifest(&self, _: &RepositoryName, reference: &Reference) -> Result<Document> {
+        let digest = reference
+            .digest()
+            .ok_or_else(|| MirrorError::NotFound(format!("the tag {reference}")))?;
         Document::check(
-            Some(&digest),
+            Some(digest),
             None,
-            self.read(&data(&digest), MANIFEST_MAX_BYTES).await?,
+            self.read(&data(digest), MANIFEST_MAX_BYTES).await?,
         )
     }
 
-    /// It has no index of them; they are among the revisions.
     async fn referrers(&self, _: &RepositoryName, _: &Digest) -> Result<Vec<Digest>> {
         Ok(Vec::new())
     }

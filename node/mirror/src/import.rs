@@ -1,40 +1,56 @@
 //! The one-time import of the storage that Docker's registry left behind.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::command::{Command, Publish, TagUpdate, TagUpdates};
+use metadata::feature_level::GUARDS_LEVEL;
+use metadata::ids::Timestamp;
 use metadata::log::MetadataLog;
-use metadata::resource::{self, Kind};
+use metadata::{query, resource};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
-use oci::{Reference, RepositoryName};
-use proto::resource::StorageImport;
+use oci::{Digest, RepositoryName, Tag};
+use proto::resource::{SkippedImage, StorageImport};
 use registry::Registry;
 use runtime::Backoff;
 use tokio::sync::watch;
 
 use crate::copy::{Copier, Pair};
 use crate::distribution::Storage;
-use crate::error::optional;
 use crate::local::Local;
-use crate::store::Source as _;
 use crate::{MirrorError, Result};
 
+/// Who sets the imported tags, in their histories and in the audit log.
+pub const SUBJECT: &str = "import";
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(15);
 const REPOSITORIES_AT_ONCE: usize = 4;
+const TAGS_PER_ENTRY: usize = 1000;
 
-struct Imports;
-
-impl Kind for Imports {
-    type Body = StorageImport;
-    const NAME: &'static str = "storage-import";
-
-    fn redact(body: StorageImport) -> StorageImport {
-        body
-    }
-
+metadata::plain_kind! {
+    /// Finished imports with what they skipped: of a storage by its location, and of an archive by [`ARCHIVE_PREFIX`].
+    pub Imports(StorageImport) = "storage-import",
     fn summary(body: &StorageImport) -> String {
         format!("{} tags, {} skipped", body.tags, body.skipped)
+    }
+}
+
+/// Precedes the path of an archive in the name of its record.
+pub const ARCHIVE_PREFIX: &str = "archive:";
+/// A record names at most this many skipped images.
+pub const SKIPPED_LISTED_MAX: usize = 200;
+
+/// Counts a skipped image, and names it if there is room.
+pub fn note_skipped(record: &mut StorageImport, name: &str, reason: &str) {
+    let cut = |text: &str, bytes| text[..text.floor_char_boundary(bytes)].to_owned();
+    record.skipped += 1;
+    if record.images.len() < SKIPPED_LISTED_MAX {
+        record.images.push(SkippedImage {
+            name: cut(name, 512),
+            reason: cut(reason, 512),
+        });
     }
 }
 
@@ -57,7 +73,7 @@ impl Import {
             local: Local {
                 log,
                 registry,
-                subject: "import".to_owned(),
+                subject: SUBJECT.to_owned(),
             },
             storage: Storage(store),
             location,
@@ -90,10 +106,14 @@ impl Import {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
         while let Err(error) = self.attempt(pending).await {
             if self.local.log.has_quorum() {
-                pending.send_replace(Some(
-                    "retrying the import of the previous registry's storage; see the node's log"
-                        .to_owned(),
-                ));
+                // Other errors may name paths and hosts.
+                pending.send_replace(Some(match &error {
+                    MirrorError::Denied(reason) => reason.clone(),
+                    _ => {
+                        "retrying the import of the previous registry's storage; see the node's log"
+                            .to_owned()
+                    }
+                }));
                 tracing::warn!(%error, location = self.location, "failed to import the previous registry's storage; retrying");
             }
             tokio::time::sleep(backoff.next_delay()).await;
@@ -113,17 +133,27 @@ impl Import {
         if self.is_done()? {
             return Ok(());
         }
+        self.storage.check_kind().await?;
+        let keeps_times = self
+            .local
+            .log
+            .require_level(GUARDS_LEVEL, Instant::now() + LEVEL_TIMEOUT)
+            .await
+            .is_ok();
         let (names, copier) = (
-            self.storage.repositories().await?,
+            self.storage.repository_names().await?,
             Copier::new(&self.storage, &self.local),
         );
         let (count, mut done, mut total) = (names.len(), 0, StorageImport::default());
         let mut imports = stream::iter(names)
-            .map(|name| self.repository(&copier, name))
+            .map(|name| self.repository(&copier, name, keeps_times))
             .buffer_unordered(REPOSITORIES_AT_ONCE);
-        while let Some(one) = imports.try_next().await? {
-            (total.tags, total.skipped, done) =
-                (total.tags + one.tags, total.skipped + one.skipped, done + 1);
+        while let Some((tags, skipped)) = imports.try_next().await? {
+            (total.tags, done) = (total.tags + tags, done + 1);
+            for (name, error) in skipped {
+                tracing::error!(image = name, %error, "failed to import an image; it is skipped");
+                note_skipped(&mut total, &name, &error.to_string());
+            }
             pending.send_replace(Some(format!(
                 "importing the previous registry's storage: {done} of {count} repositories"
             )));
@@ -134,51 +164,114 @@ impl Import {
             skipped = total.skipped,
             "imported the previous registry's storage"
         );
+        // Another node with the same storage may have finished first.
         self.local
-            .propose(resource::put::<Imports>(&self.location, total, None)?)
+            .propose(resource::put::<Imports>(
+                &self.location,
+                total,
+                Some(resource::ABSENT),
+            )?)
             .await
             .map(drop)
     }
 
-    async fn repository(&self, copier: &Copier<'_>, name: RepositoryName) -> Result<StorageImport> {
-        let mut counts = StorageImport::default();
-        let mut skip = |reference: String, outcome: Result<()>| match outcome {
-            Err(error) if !error.is_retryable() => {
-                tracing::error!(repository = %name, reference, %error, "failed to import an image; it is skipped");
-                counts.skipped += 1;
-                Ok(false)
-            }
-            outcome => outcome.map(|()| true),
+    /// Returns how many tags it has, and what it skipped.
+    async fn repository(
+        &self,
+        copier: &Copier<'_>,
+        name: String,
+        keeps_times: bool,
+    ) -> Result<(u64, Vec<(String, MirrorError)>)> {
+        let mut roots = self.storage.roots(&name).await?;
+        let Ok(valid) = RepositoryName::parse(&name) else {
+            return Ok((
+                0,
+                roots
+                    .into_iter()
+                    .filter_map(|root| Some((root.name, root.target.err()?)))
+                    .collect(),
+            ));
         };
-        // No tag is an attachment here: all are copied anyway.
         let pair = Pair {
-            from: name.clone(),
-            to: name.clone(),
-            tags: Some(Vec::new()),
+            from: valid.clone(),
+            to: valid,
+            attached: HashMap::new(),
             overwrites: false,
         };
-        let mut tags = 0;
-        for tag in self.storage.tags(&name).await? {
-            // Another node with the same storage has finished, and clients may be deleting by now.
+        // Tags first, so that a broken image is reported once, and by its tag.
+        roots.sort_by_key(|root| matches!(root.target, Ok((None, _))));
+        let (mut tags, mut skipped, mut tagged) = (Vec::new(), Vec::new(), HashSet::new());
+        for root in roots {
+            // Another node has finished, and clients may be deleting by now.
             if self.is_done()? {
-                return Ok(StorageImport::default());
+                return Ok((0, Vec::new()));
             }
-            tags += u64::from(skip(
-                tag.to_string(),
-                copier.tag(&pair, &tag).await.map(drop),
-            )?);
-        }
-        for digest in self.storage.revisions(&name).await? {
-            let exists = optional(
-                self.storage
-                    .resolve(&name, &Reference::Digest(digest))
-                    .await,
-            );
-            if !matches!(exists, Ok(None)) && !self.is_done()? {
-                skip(digest.to_string(), copier.untagged(&pair, digest).await)?;
+            let copied = match root.target {
+                Ok((None, digest)) if tagged.contains(&digest) => continue,
+                Ok((tag, digest)) => {
+                    tagged.insert(digest);
+                    let time =
+                        Some(Timestamp(root.unix_ms)).filter(|time| keeps_times && time.0 > 0);
+                    copier
+                        .untagged(&pair, digest)
+                        .await
+                        .map(|()| tag.map(|tag| (tag, digest, time)))
+                }
+                Err(error) => Err(error),
+            };
+            match copied {
+                Ok(tag) => tags.extend(tag),
+                Err(error) if error.is_retryable() => return Err(error),
+                Err(error) => skipped.push((root.name, error)),
             }
         }
-        tracing::info!(repository = %name, tags, "imported a repository");
-        Ok(StorageImport { tags, ..counts })
+        for batch in tags.chunks(TAGS_PER_ENTRY) {
+            self.set_tags(&pair.to, batch).await?;
+        }
+        tracing::info!(
+            repository = name,
+            tags = tags.len(),
+            "imported a repository"
+        );
+        Ok((tags.len() as u64, skipped))
+    }
+
+    /// A tag that exists stays as it is.
+    async fn set_tags(
+        &self,
+        repository: &RepositoryName,
+        batch: &[(Tag, Digest, Option<Timestamp>)],
+    ) -> Result<()> {
+        let (mut tags, planned_at) = (Vec::new(), self.local.barrier().await?);
+        for (tag, digest, source_time) in batch.iter().cloned() {
+            if self
+                .local
+                .look(|view| query::tag(view, repository, &tag))?
+                .is_none()
+            {
+                tags.push(TagUpdate {
+                    tag,
+                    digest: Some(digest),
+                    exists: false,
+                    source_time,
+                });
+            }
+        }
+        if tags.is_empty() || self.is_done()? {
+            return Ok(());
+        }
+        let publish = Publish {
+            repositories: vec![TagUpdates {
+                repository: repository.clone(),
+                tags,
+            }],
+            planned_at,
+            ..Publish::default()
+        };
+        self.local
+            .propose(Command::Publish(publish))
+            .await?
+            .map(drop)
+            .map_err(MirrorError::unavailable)
     }
 }

@@ -198,6 +198,19 @@ impl Source for Local {
         }
     }
 
+    async fn attached_tags(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Vec<Result<(Tag, Digest)>> {
+        match self.look(|view| {
+            query::tags_with_prefix(view, repository, &format!("{}.", Tag::fallback(subject)))
+        }) {
+            Ok(tags) => tags.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        }
+    }
+
     async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream> {
         let blob = self
             .registry

@@ -71,6 +71,42 @@ pub trait Source: Send + Sync {
     /// The manifests whose subject it is.
     async fn referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<Vec<Digest>>;
+    /// Cosign's tags for a manifest, with what they point to. Each may fail by itself.
+    async fn attached_tags(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Vec<Result<(Tag, Digest)>> {
+        let probes = Tag::COSIGN_SUFFIXES.map(async |suffix| {
+            let tag = Tag::attached(subject, suffix);
+            let found = optional(self.resolve(repository, &Reference::Tag(tag.clone())).await);
+            found
+                .map(|found| found.map(|digest| (tag, digest)))
+                .transpose()
+        });
+        futures::future::join_all(probes)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+    /// The tags of a repository, or else all repositories, with the names that are not valid here.
+    async fn names(&self, repository: Option<&RepositoryName>) -> Result<Vec<String>> {
+        Ok(match repository {
+            Some(repository) => self
+                .tags(repository)
+                .await?
+                .iter()
+                .map(Tag::to_string)
+                .collect(),
+            None => self
+                .repositories()
+                .await?
+                .iter()
+                .map(RepositoryName::to_string)
+                .collect(),
+        })
+    }
     /// Unverified: the destination checks it.
     async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream>;
 }

@@ -62,6 +62,43 @@ impl remotes_server::Remotes for RemotesService {
         )
     }
 
+    async fn verify_sync(
+        &self,
+        request: Request<wire::RemoteName>,
+    ) -> Reply<proto::resource::SyncRun> {
+        reply(self.0.verify_sync(OPERATOR, &request.get_ref().name).await)
+    }
+
+    async fn list_skipped(
+        &self,
+        _: Request<wire::ListRemotesRequest>,
+    ) -> Reply<wire::ListSkippedReply> {
+        reply(
+            self.0
+                .skipped(OPERATOR)
+                .await
+                .map(|sources| wire::ListSkippedReply { sources }),
+        )
+    }
+
+    async fn report_skipped(
+        &self,
+        request: Request<wire::SkippedImages>,
+    ) -> Reply<wire::AccessChange> {
+        changed(self.0.report_skipped(OPERATOR, request.into_inner()).await)
+    }
+
+    async fn dismiss_skipped(
+        &self,
+        request: Request<wire::RemoteName>,
+    ) -> Reply<wire::AccessChange> {
+        changed(
+            self.0
+                .dismiss_skipped(OPERATOR, &request.get_ref().name)
+                .await,
+        )
+    }
+
     async fn list_syncs(
         &self,
         _: Request<wire::ListRemotesRequest>,

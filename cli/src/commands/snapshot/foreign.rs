@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use airgap::Selection;
+use airgap::{PrefixMap, Selection};
 use archive::foreign::Catalog;
 use clap::Args;
 use oci::RepositoryName;
@@ -62,6 +62,11 @@ pub(crate) async fn run(
         );
     }
     report::print(format, &outcome, None, &skipped, arguments.options.dry_run)?;
+    if outcome.report.status() == ImportStatus::Imported {
+        let map = PrefixMap::parse(&options.maps).unwrap_or_default();
+        crate::commands::skipped::record(endpoints, (&arguments.path, &selection, &map), &skipped)
+            .await?;
+    }
     match outcome.report.missing.first() {
         Some(digest) if outcome.report.status() == ImportStatus::ContentMissing => Err(refused(
             format!("nothing was imported: {digest} is missing"),

@@ -129,6 +129,10 @@ impl Cache {
         &self.connector
     }
 
+    pub(crate) fn local(&self) -> &Local {
+        &self.local
+    }
+
     /// The upstream in the node's configuration, with its name.
     pub fn configured(&self) -> Option<(&str, &Upstream)> {
         self.configured

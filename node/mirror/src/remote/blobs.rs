@@ -175,10 +175,9 @@ impl Remote {
         let response = self
             .blob_response(request, digest, &pull_scope(repository))
             .await?;
-        let (size_bytes, mut download) = (
-            length(&response),
-            self.start(repository, digest, 0..u64::MAX),
-        );
+        // The announced size also bounds what a resumed response may bring.
+        let size_bytes = length(&response);
+        let mut download = self.start(repository, digest, 0..size_bytes.unwrap_or(u64::MAX));
         download.response = Some((response, 0));
         Ok((size_bytes, download.stream()))
     }

@@ -10,6 +10,7 @@ mod resolve;
 mod send;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,7 +21,7 @@ use quick_cache::sync::Cache;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Client, Method, RequestBuilder, Response, Url};
 use serde::Deserialize;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 
 pub use auth::Challenge;
 pub use connect::{Connector, normalize_endpoint};
@@ -70,7 +71,7 @@ pub(crate) struct Remote {
     authenticator: Arc<Authenticator>,
     /// Of the registries that it redirects to, by origin.
     others: Arc<Cache<String, Arc<Authenticator>>>,
-    pinged: Arc<OnceCell<()>>,
+    is_pinged: Arc<AtomicBool>,
     manifest_max_bytes: usize,
     reads: Arc<Semaphore>,
     /// False where a client waits, which is better served with the 429.
@@ -97,7 +98,7 @@ impl Remote {
         Remote {
             authenticator: Arc::new(Authenticator::new(login, base.clone())),
             others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
-            pinged: Arc::default(),
+            is_pinged: Arc::default(),
             waits_for_rate_limits: false,
             client,
             base,
@@ -151,10 +152,18 @@ impl Remote {
         what: &str,
         mut take: impl FnMut(Bytes) -> Result<()>,
     ) -> Result<()> {
-        for _ in 0..PAGES_MAX {
+        for number in 0..PAGES_MAX {
             let _turn = self.reads.acquire().await;
-            let response =
-                http::success(self.send(self.small(Method::GET, url), scopes).await?, what).await?;
+            let response = self.send(self.small(Method::GET, url), scopes).await?;
+            let response = http::success(response, what)
+                .await
+                .map_err(|error| match error {
+                    // It must not pass for a list that does not exist.
+                    MirrorError::NotFound(what) if number > 0 => {
+                        MirrorError::Invalid(format!("a further page of {what} does not exist"))
+                    }
+                    error => error,
+                })?;
             let next = http::next_page(&response)?;
             take(http::read(response, PAGE_MAX_BYTES).await?)?;
             let Some(next) = next else { return Ok(()) };
@@ -165,18 +174,18 @@ impl Remote {
         )))
     }
 
-    async fn names(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
+    async fn list(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
         self.pages(self.url(path), scopes, what, |page| {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
                 MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
             })?;
-            // Longer ones are no names.
+            // A longer one is cut, and stays invalid.
             names.extend(
                 page.tags
                     .into_iter()
                     .flatten()
-                    .filter(|name| name.len() <= RepositoryName::MAX_BYTES),
+                    .map(|name| format!("{name:.0$}", RepositoryName::MAX_BYTES + 1)),
             );
             if names.len() > NAMES_MAX {
                 return Err(MirrorError::Invalid(format!(
@@ -255,23 +264,35 @@ impl Referrers {
 
 #[async_trait]
 impl Source for Remote {
+    async fn names(&self, repository: Option<&RepositoryName>) -> Result<Vec<String>> {
+        let Some(repository) = repository else {
+            return self
+                .list("_catalog", "registry:catalog:*", "the catalog")
+                .await;
+        };
+        let (path, what) = (
+            format!("{repository}/tags/list"),
+            format!("the tag list of {repository}"),
+        );
+        self.list(&path, &pull_scope(repository), &what).await
+    }
+
     async fn repositories(&self) -> Result<Vec<RepositoryName>> {
-        let names = self
-            .names("_catalog", "registry:catalog:*", "the catalog")
-            .await?;
-        Ok(names
+        Ok(self
+            .names(None)
+            .await?
             .iter()
             .flat_map(|name| RepositoryName::parse(name))
             .collect())
     }
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>> {
-        let (path, what) = (
-            format!("{repository}/tags/list"),
-            format!("the tag list of {repository}"),
-        );
-        let names = self.names(&path, &pull_scope(repository), &what).await?;
-        Ok(names.iter().flat_map(|name| Tag::parse(name)).collect())
+        Ok(self
+            .names(Some(repository))
+            .await?
+            .iter()
+            .flat_map(|name| Tag::parse(name))
+            .collect())
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {

@@ -1,5 +1,6 @@
 //! Sends one request: logs in, answers challenges, and waits out rate limits.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -70,22 +71,20 @@ impl Remote {
 
     /// A registry with public repositories challenges only `/v2/`, and gives a stranger a shorter catalog.
     async fn learn_challenge(&self) -> Result<()> {
-        let ping = async || {
-            let response = self
-                .execute(self.small(Method::GET, self.url("")).build()?)
-                .await?;
-            if response.status().is_server_error() {
-                return http::success(response, "/v2/").await.map(drop);
-            } else if response.url().origin() != self.base.origin()
-                || !self.authenticator.challenged(&response, "")?
-            {
-                self.authenticator.offer_password();
-            }
-            Ok(())
-        };
-        if self.authenticator.has_login() {
-            self.pinged.get_or_try_init(ping).await?;
+        if !self.authenticator.has_login() || self.is_pinged.load(Ordering::Acquire) {
+            return Ok(());
         }
+        let response = self
+            .execute(self.small(Method::GET, self.url("")).build()?)
+            .await?;
+        if response.status().is_server_error() {
+            return http::success(response, "/v2/").await.map(drop);
+        } else if response.url().origin() != self.base.origin()
+            || !self.authenticator.challenged(&response, "")?
+        {
+            self.authenticator.offer_password();
+        }
+        self.is_pinged.store(true, Ordering::Release);
         Ok(())
     }
 

@@ -1,11 +1,11 @@
 //! Pushes what the event table says has changed.
 
 use metadata::event::{self, Event};
-use metadata::policy::attachment;
 use metadata::query;
 use oci::{Digest, Reference, Tag};
 
-use super::worker::Worker;
+use super::FAILURES_LISTED;
+use super::worker::{Worker, failure};
 use crate::copy::Copier;
 use crate::{MirrorError, Result};
 
@@ -25,7 +25,7 @@ impl Worker {
     ) -> Result<()> {
         let is_wanted = |event: &Event| {
             ACTIONS.contains(&event.action.as_str())
-                && event::repository(event).is_some_and(|name| self.wants(&name))
+                && event::repository(event).is_some_and(|name| self.wants(name.as_str()))
         };
         let (chain, batch) = self.local.look(|view| {
             Ok((
@@ -44,35 +44,39 @@ impl Worker {
         } else if batch.cursor == cursor {
             return Ok(());
         }
-        let (copier, mut failure) = (copier(), None);
+        let (copier, mut failures) = (copier(), Vec::new());
         for event in &batch.events {
-            failure = self.handle(&copier, event).await?.or(failure);
+            failures.extend(self.handle(&copier, event).await?);
         }
         self.update(|progress| {
             progress.event_cursor = batch.cursor;
-            if !batch.events.is_empty() {
-                progress.error = failure.clone().unwrap_or_default();
+            progress.error.clear();
+            for failure in &failures {
+                if progress.event_failures.len() < FAILURES_LISTED
+                    && !progress.event_failures.contains(failure)
+                {
+                    progress.event_failures.push(failure.clone());
+                }
             }
         })
         .await
     }
 
     /// Returns what went wrong for good.
-    async fn handle(&self, copier: &Copier<'_>, event: &Event) -> Result<Option<String>> {
+    async fn handle(&self, copier: &Copier<'_>, event: &Event) -> Result<Vec<String>> {
         let Some(name) = event::repository(event) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
-        let pair = match self.pair(&name, None) {
+        let pair = match self.pair(&name) {
             Ok(pair) => pair,
-            Err(error) => return Ok(Some(format!("{name}: {error}"))),
+            Err(error) => return Ok(vec![failure(name.as_str(), &error)]),
         };
         // Each with the manifest that must be there for it to be wanted.
         let mut references: Vec<(Reference, Option<Digest>)> = Vec::new();
         for tag in event.tags.iter().flat_map(|tag| Tag::parse(tag)) {
-            match attachment(&tag) {
-                Some((_, "")) => {}
+            match tag.attachment().filter(|(_, suffix)| !suffix.is_empty()) {
+                _ if self.wants_tag(tag.as_str()) => references.push((Reference::Tag(tag), None)),
                 Some((subject, _)) => references.push((Reference::Tag(tag), Some(subject))),
-                None if self.wants_tag(&tag) => references.push((Reference::Tag(tag), None)),
                 None => {}
             }
         }
@@ -83,7 +87,7 @@ impl Worker {
                 .and_then(|manifest| manifest.subject);
             references.extend(subject.map(|subject| (Reference::Digest(digest), Some(subject))));
         }
-        let mut failure = None;
+        let mut failures = Vec::new();
         for (reference, subject) in references {
             if let Some(subject) = subject {
                 match copier
@@ -101,9 +105,10 @@ impl Worker {
                 && copier.source.resolve(&name, &reference).await.is_ok()
             {
                 tracing::warn!(rule = self.name, repository = %name, %reference, %error, "failed to sync an image");
-                failure = Some(format!("{name}:{reference}: {error}"));
+                let separator = if reference.tag().is_some() { ':' } else { '@' };
+                failures.push(failure(&format!("{name}{separator}{reference}"), &error));
             }
         }
-        Ok(failure)
+        Ok(failures)
     }
 }

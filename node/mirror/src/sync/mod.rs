@@ -11,7 +11,7 @@ use metadata::log::MetadataLog;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
 use oci::{RepositoryName, Tag};
-use proto::resource::{SyncProgress, SyncRule};
+use proto::resource::{SyncProgress, SyncRule, SyncRun};
 use registry::Registry;
 use runtime::Shutdown;
 
@@ -19,6 +19,10 @@ use crate::cache::Cache;
 use crate::local::Local;
 
 const PATTERNS_MAX: usize = 1000;
+/// Of a run, and of pushes on events.
+const FAILURES_LISTED: usize = 100;
+/// Precedes the name of a rule where it sets tags: in their histories and in the audit log.
+pub const SUBJECT_PREFIX: &str = "sync:";
 
 /// Sync rules, by name.
 pub struct Rules;
@@ -85,7 +89,7 @@ impl Kind for Progress {
     type Body = SyncProgress;
     const NAME: &'static str = "sync-progress";
     const IS_BOOKKEEPING: bool = true;
-    /// Without it a rule is paused, so a restored cluster does not push old tags over newer ones.
+    /// Without it a rule is paused, so a restored or recovered cluster does not push old tags over newer ones.
     const IN_BACKUPS: bool = false;
 
     fn redact(body: SyncProgress) -> SyncProgress {
@@ -96,6 +100,16 @@ impl Kind for Progress {
 /// The name of a rule's secret in the vault.
 pub fn secret_name(name: &str) -> String {
     format!("sync/{name}")
+}
+
+/// Compares both sides of a rule from this node, and writes nothing. The differences are the run's failures.
+pub async fn verify(
+    cache: &Arc<Cache>,
+    rule: resource::Stored<SyncRule>,
+) -> crate::Result<SyncRun> {
+    worker::Worker::new(cache.local(), cache.clone(), rule)
+        .verify()
+        .await
 }
 
 /// Runs one task for each rule while this node leads, until `work` closes.
@@ -110,16 +124,7 @@ pub fn start(
         registry,
         subject: String::new(),
     };
-    let run = move |rule: resource::Stored<SyncRule>| {
-        worker::Worker {
-            local: local.acting_as(format!("sync:{}", rule.name)),
-            cache: cache.clone(),
-            name: rule.name,
-            rule: rule.body,
-            revision: rule.revision,
-        }
-        .work()
-    };
+    let run = move |rule| worker::Worker::new(&local, cache.clone(), rule).work();
     let wanted = move || {
         let rules = resource::while_leading::<Rules>(&*log);
         rules

@@ -1,19 +1,21 @@
 //! A full run: every matching tag, in order.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use metadata::policy::attachment;
-use oci::{Reference, RepositoryName};
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::query;
+use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRun};
 use runtime::Clock;
 
-use super::worker::Worker;
-use crate::copy::Copier;
+use super::FAILURES_LISTED;
+use super::worker::{Worker, failure};
+use crate::copy::{Copied, Copier, WARNINGS_MAX};
 use crate::{MirrorError, Result};
 
 /// The next leader repeats at most this much checking.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-const FAILURES_LISTED: usize = 20;
 
 /// Notes a failure that another attempt would not change, and returns any other.
 fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Option<T>> {
@@ -27,12 +29,22 @@ fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Opti
 }
 
 fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
-    tracing::warn!(what, %error, "failed to sync an image");
-    run.failed_tags += 1;
-    if run.failures.len() < FAILURES_LISTED {
+    let failure = failure(what, error);
+    // A resumed run lists its names again.
+    if !run.failures.contains(&failure) {
+        tracing::warn!(what, %error, "failed to sync an image");
+        run.failed_tags += 1;
         run.failures
-            .push(format!("{what}: {:.500}", error.to_string()));
+            .extend((run.failures.len() < FAILURES_LISTED).then_some(failure));
     }
+}
+
+fn collect(copier: &Copier<'_>, run: &mut SyncRun) {
+    run.copied_bytes += copier.take_bytes();
+    run.warnings.extend(copier.warnings());
+    run.warnings.sort();
+    run.warnings.dedup();
+    run.warnings.truncate(WARNINGS_MAX);
 }
 
 impl Worker {
@@ -43,7 +55,7 @@ impl Worker {
             ..SyncRun::default()
         });
         let outcome = self.repositories(copier, &mut run).await;
-        run.copied_bytes += copier.take_bytes();
+        collect(copier, &mut run);
         if outcome.is_err() {
             return self
                 .update(|progress| progress.current = Some(run.clone()))
@@ -55,36 +67,98 @@ impl Worker {
             (progress.finished, progress.current, progress.last) =
                 (run.number, None, Some(run.clone()));
             progress.error.clear();
+            progress.event_failures.clear();
+            if run.failed_tags == 0 {
+                (progress.dismissed, progress.dismissed_unnamed) = (Vec::new(), 0);
+            }
         })
         .await
     }
 
+    /// A run that only compares. It saves nothing, and an outage fails it.
+    pub(super) async fn verify(&self) -> Result<SyncRun> {
+        let (remote, mut run) = (self.connect()?, SyncRun::default());
+        let mut copier = self.copier(&remote);
+        (copier.only_compares, run.started_unix_ms) = (true, Clock::system().unix_ms());
+        self.repositories(&copier, &mut run).await?;
+        collect(&copier, &mut run);
+        run.finished_unix_ms = Clock::system().unix_ms();
+        Ok(run)
+    }
+
     async fn repositories(&self, copier: &Copier<'_>, run: &mut SyncRun) -> Result<()> {
         // Hosted registries have no catalog, so it is read only for patterns.
-        let mut names: Vec<_> = self
+        let (patterns, mut names): (Vec<_>, Vec<_>) = self
             .rule
             .repositories
             .iter()
-            .flat_map(|text| RepositoryName::parse(text))
-            .collect();
-        if names.len() < self.rule.repositories.len() {
-            names.extend(
-                tolerate(run, "the catalog", copier.source.repositories().await)?
-                    .into_iter()
-                    .flatten(),
-            );
+            .cloned()
+            .partition(|text| text.contains('*'));
+        if !patterns.is_empty()
+            && let Some(catalog) = tolerate(run, "the catalog", copier.source.names(None).await)?
+        {
+            for pattern in patterns
+                .iter()
+                .filter(|pattern| !catalog.iter().any(|name| glob_matches(pattern, name)))
+            {
+                copier.warn(
+                    pattern.clone(),
+                    "it matches no repository in the source's catalog",
+                );
+            }
+            names.extend(catalog);
         }
-        names.retain(|name| self.wants(name) && name.as_str() >= run.repository.as_str());
+        names.retain(|name| self.wants(name) && *name >= run.repository);
         names.sort();
         names.dedup();
         let mut saved = None;
         for name in names {
-            if name.as_str() != run.repository {
-                (run.repository, run.tag) = (name.to_string(), String::new());
+            if name != run.repository {
+                (run.repository, run.tag, run.tag_unix_ms) = (name.clone(), String::new(), 0);
             }
-            self.repository(copier, &name, run, &mut saved).await?;
+            if let Some(name) = tolerate(
+                run,
+                &name,
+                RepositoryName::parse(&name).map_err(MirrorError::from),
+            )? {
+                self.repository(copier, &name, run, &mut saved).await?;
+            }
         }
         Ok(())
+    }
+
+    /// With their times. A destination dates a tag by its push, so this cluster sends the oldest first.
+    async fn in_order(
+        &self,
+        name: &RepositoryName,
+        tags: Vec<String>,
+    ) -> Result<Vec<(u64, String)>> {
+        // An older leader would resume such a run by the names, and skip tags.
+        let is_dated = self.rule.is_push
+            && self
+                .local
+                .look(|view| feature_level::is_active(view, GUARDS_LEVEL))?;
+        let name = name.clone();
+        let time = move |view: &dyn metadata::view::MetadataView, tag: &str| match Tag::parse(tag)
+            .ok()
+            .filter(|_| is_dated)
+        {
+            Some(tag) => Ok(query::tag_history(view, &name, &tag, 1)?
+                .pop()
+                .map_or(0, |set| set.source_time.unwrap_or(set.proposed_at).0)),
+            None => Ok::<_, metadata::view::ViewError>(0),
+        };
+        let mut dated: Vec<_> = self
+            .local
+            .scan(move |view| {
+                tags.into_iter()
+                    .map(|tag| Ok((time(view, &tag)?, tag)))
+                    .collect()
+            })
+            .await?;
+        dated.sort();
+        dated.dedup();
+        Ok(dated)
     }
 
     async fn repository(
@@ -94,46 +168,54 @@ impl Worker {
         run: &mut SyncRun,
         saved: &mut Option<Instant>,
     ) -> Result<()> {
-        let listed = match copier.source.tags(name).await {
+        let listed = match copier.source.names(Some(name)).await {
             // Docker's registry lists no tags of a repository that never had one.
             Err(MirrorError::NotFound(_))
                 if !self.rule.repositories.contains(&name.to_string()) =>
             {
                 return Ok(());
             }
-            listed => listed,
+            listed => listed.and_then(|tags| Ok((self.pair(name)?, tags))),
         };
-        let pair = listed.and_then(|mut tags| {
-            tags.sort();
-            self.pair(name, Some(tags))
-        });
-        let Some(pair) = tolerate(run, name.as_str(), pair)? else {
+        let Some((mut pair, mut tags)) = tolerate(run, name.as_str(), listed)? else {
             return Ok(());
         };
-        for tag in pair.tags.iter().flatten() {
-            // The referrers that a fallback tag lists travel with their subject.
-            let is_fallback = attachment(tag).is_some_and(|(_, suffix)| suffix.is_empty());
-            if tag.as_str() <= run.tag.as_str() || is_fallback || !self.wants_tag(tag) {
+        pair.attached = attached(&tags);
+        tags.retain(|tag| self.wants_tag(tag));
+        for (unix_ms, text) in self.in_order(name, tags).await? {
+            if (unix_ms, &text) <= (run.tag_unix_ms, &run.tag) {
                 continue;
             }
-            if saved.is_none_or(|saved| saved.elapsed() >= SAVE_INTERVAL) {
-                run.copied_bytes += copier.take_bytes();
+            if !copier.only_compares && saved.is_none_or(|saved| saved.elapsed() >= SAVE_INTERVAL) {
+                collect(copier, run);
                 self.update(|progress| {
                     (progress.current, progress.error) = (Some(run.clone()), String::new())
                 })
                 .await?;
                 *saved = Some(Instant::now());
             }
-            match self
-                .copy(copier, &pair, &Reference::Tag(tag.clone()))
-                .await?
-            {
-                Ok(true) => run.copied_tags += 1,
-                Ok(false) => run.unchanged_tags += 1,
-                Err(error) => fail(run, &format!("{name}:{tag}"), &error),
+            let copied = match Tag::parse(&text) {
+                Ok(tag) => self.copy(copier, &pair, &Reference::Tag(tag)).await?,
+                Err(error) => Err(error.into()),
+            };
+            match copied {
+                Ok(Copied::Moved) => run.copied_tags += 1,
+                Ok(Copied::Unchanged) => run.unchanged_tags += 1,
+                Ok(Copied::Fallback) => {}
+                Err(error) => fail(run, &format!("{name}:{text}"), &error),
             }
-            run.tag = tag.to_string();
+            (run.tag_unix_ms, run.tag) = (unix_ms, text);
         }
         Ok(())
     }
+}
+
+fn attached(tags: &[String]) -> HashMap<oci::Digest, Vec<Tag>> {
+    let mut attached = HashMap::<_, Vec<_>>::new();
+    for tag in tags.iter().flat_map(|tag| Tag::parse(tag)) {
+        if let Some((subject, _)) = tag.attachment().filter(|(_, suffix)| !suffix.is_empty()) {
+            attached.entry(subject).or_default().push(tag);
+        }
+    }
+    attached
 }

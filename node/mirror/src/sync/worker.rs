@@ -1,17 +1,18 @@
 //! The task of one rule: when it runs, and what it records.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
-use oci::{Reference, RepositoryName, Tag, glob_matches};
+use oci::{Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Backoff, Clock};
 
-use super::{Progress, Rules, secret_name};
+use super::{Progress, Rules, SUBJECT_PREFIX, secret_name};
 use crate::cache::Cache;
-use crate::copy::{Copier, Pair};
+use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
 use crate::remote::Remote;
 use crate::{MirrorError, Result};
@@ -22,6 +23,8 @@ const RETRY_LONGEST: Duration = Duration::from_secs(60);
 const RATE_LIMIT_LONGEST: Duration = Duration::from_secs(3600);
 /// For one tag while both registries respond.
 const ATTEMPTS: u32 = 3;
+/// The progress holds four lists of them.
+const FAILURE_MAX_BYTES: usize = 512;
 
 pub(super) struct Worker {
     pub(super) local: Local,
@@ -31,7 +34,23 @@ pub(super) struct Worker {
     pub(super) revision: LogIndex,
 }
 
+/// As runs and events list it.
+pub(super) fn failure(what: &str, error: &MirrorError) -> String {
+    let line = format!("{what}: {error}");
+    line[..line.floor_char_boundary(FAILURE_MAX_BYTES)].to_owned()
+}
+
 impl Worker {
+    pub(super) fn new(local: &Local, cache: Arc<Cache>, rule: Stored<SyncRule>) -> Worker {
+        Worker {
+            local: local.acting_as(format!("{SUBJECT_PREFIX}{}", rule.name)),
+            cache,
+            name: rule.name,
+            rule: rule.body,
+            revision: rule.revision,
+        }
+    }
+
     pub(super) async fn work(self) {
         let (mut backoff, mut remote) = (Backoff::new(RETRY_FIRST, RETRY_LONGEST), None);
         loop {
@@ -42,10 +61,13 @@ impl Worker {
                 }
                 Err(error) => {
                     tracing::warn!(rule = self.name, %error, "failed to sync; retrying");
-                    drop(
-                        self.update(|progress| progress.error = error.to_string())
-                            .await,
-                    );
+                    let noted = self.update(|progress| {
+                        if progress.error.is_empty() {
+                            progress.failing_since_unix_ms = Clock::system().unix_ms();
+                        }
+                        progress.error = error.to_string();
+                    });
+                    drop(noted.await);
                     match error {
                         MirrorError::RateLimited(Some(wait)) => {
                             wait.clamp(RETRY_FIRST, RATE_LIMIT_LONGEST)
@@ -64,23 +86,9 @@ impl Worker {
         };
         let remote = match remote {
             Some(remote) => &*remote,
-            none => none.insert(
-                self.cache
-                    .connector()
-                    .connect_stored(
-                        &self.rule.endpoint.clone().unwrap_or_default(),
-                        &secret_name(&self.name),
-                    )?
-                    .waiting_for_rate_limits(),
-            ),
+            none => none.insert(self.connect()?),
         };
-        let copier = || {
-            if self.rule.is_push {
-                Copier::new(&self.local, remote)
-            } else {
-                Copier::new(remote, &self.local)
-            }
-        };
+        let copier = || self.copier(remote);
         let last_ms = progress
             .last
             .as_ref()
@@ -95,6 +103,23 @@ impl Worker {
             self.follow(copier, progress.event_cursor).await
         } else {
             Ok(())
+        }
+    }
+
+    pub(super) fn connect(&self) -> Result<Remote> {
+        let endpoint = self.rule.endpoint.clone().unwrap_or_default();
+        let remote = self
+            .cache
+            .connector()
+            .connect_stored(&endpoint, &secret_name(&self.name))?;
+        Ok(remote.waiting_for_rate_limits())
+    }
+
+    pub(super) fn copier<'a>(&'a self, remote: &'a Remote) -> Copier<'a> {
+        if self.rule.is_push {
+            Copier::new(&self.local, remote)
+        } else {
+            Copier::new(remote, &self.local)
         }
     }
 
@@ -126,23 +151,23 @@ impl Worker {
         Ok(())
     }
 
-    pub(super) fn wants(&self, repository: &RepositoryName) -> bool {
+    pub(super) fn wants(&self, repository: &str) -> bool {
         self.rule
             .repositories
             .iter()
-            .any(|pattern| glob_matches(pattern, repository.as_str()))
+            .any(|pattern| glob_matches(pattern, repository))
     }
 
-    pub(super) fn wants_tag(&self, tag: &Tag) -> bool {
+    pub(super) fn wants_tag(&self, tag: &str) -> bool {
         self.rule.tags.is_empty()
             || self
                 .rule
                 .tags
                 .iter()
-                .any(|pattern| glob_matches(pattern, tag.as_str()))
+                .any(|pattern| glob_matches(pattern, tag))
     }
 
-    pub(super) fn pair(&self, from: &RepositoryName, tags: Option<Vec<Tag>>) -> Result<Pair> {
+    pub(super) fn pair(&self, from: &RepositoryName) -> Result<Pair> {
         let stripped = from
             .as_str()
             .strip_prefix(&format!("{}/", self.rule.strip_prefix))
@@ -156,7 +181,7 @@ impl Worker {
         Ok(Pair {
             from: from.clone(),
             to,
-            tags,
+            attached: HashMap::new(),
             overwrites: !self.rule.no_overwrite,
         })
     }
@@ -168,12 +193,14 @@ impl Worker {
         copier: &Copier<'_>,
         pair: &Pair,
         reference: &Reference,
-    ) -> Result<Result<bool>> {
+    ) -> Result<Result<Copied>> {
         let mut attempt = 1;
         loop {
             let outcome = match reference {
                 Reference::Tag(tag) => copier.tag(pair, tag).await,
-                Reference::Digest(digest) => copier.untagged(pair, *digest).await.map(|()| true),
+                Reference::Digest(digest) => {
+                    copier.untagged(pair, *digest).await.map(|()| Copied::Moved)
+                }
             };
             match outcome {
                 Err(error @ MirrorError::RateLimited(_)) => return Err(error),

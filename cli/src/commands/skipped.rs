@@ -1,0 +1,187 @@
+//! `clusterctl skipped`.
+
+use std::path::Path;
+
+use airgap::{PrefixMap, Selection};
+use archive::foreign::Skipped;
+use clap::Subcommand;
+use proto::admin::remotes_client::RemotesClient;
+use proto::admin::{ListRemotesRequest, RemoteName, SkippedImages};
+use proto::resource::SkippedImage;
+use serde_json::json;
+use tonic::Code;
+
+use super::access::report;
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{self, Format, printable};
+
+/// As many as a node keeps.
+const REPORTED_MAX: usize = 200;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List them with their sources and reasons.
+    List,
+    /// Accept that a source's images are missing, so that `health` passes again.
+    Dismiss {
+        /// As `skipped list` names it, such as sync:old or /var/lib/registry.
+        source: String,
+    },
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let Command::Dismiss { source } = command else {
+        return list(endpoints, format).await;
+    };
+    let done = format!("dismissed the skipped images of {source}");
+    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    report(
+        format,
+        remotes
+            .dismiss_skipped(request(RemoteName { name: source }))
+            .await?,
+        &done,
+    );
+    Ok(())
+}
+
+/// A node of version 0.2.0 knows none.
+async fn sources(endpoints: &Endpoints) -> Result<Vec<SkippedImages>, CommandError> {
+    let mut remotes =
+        RemotesClient::new(endpoints.channel().await?).max_decoding_message_size(64 << 20);
+    match remotes.list_skipped(request(ListRemotesRequest {})).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
+        reply => Ok(reply?.into_inner().sources),
+    }
+}
+
+async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let mut sources = sources(endpoints).await?;
+    sources.retain(|source| source.count > 0);
+    if format == Format::Json {
+        println!("{:#}", json!(sources));
+        return Ok(());
+    }
+    let mut rows = Vec::new();
+    for one in sources {
+        let unnamed = one.count.saturating_sub(one.images.len() as u64);
+        rows.extend(
+            one.images
+                .into_iter()
+                .map(|image| [one.source.clone(), image.name, image.reason]),
+        );
+        rows.extend((unnamed > 0).then(|| {
+            [
+                one.source,
+                format!("{unnamed} more"),
+                "named in the log or output of that run".to_owned(),
+            ]
+        }));
+    }
+    output::list(
+        format,
+        &rows,
+        ["SOURCE", "IMAGE", "REASON"],
+        Clone::clone,
+        |row| json!(row),
+    );
+    Ok(())
+}
+
+/// The problems and the warnings for `health`.
+pub(crate) async fn findings(endpoints: &Endpoints) -> (Vec<String>, Vec<String>) {
+    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let sources = sources(endpoints).await.unwrap_or_else(|error| {
+        warnings.push(format!("failed to check imports and sync rules: {error}"));
+        Vec::new()
+    });
+    for one in sources {
+        let source = printable(&one.source);
+        if one.count > 0 {
+            let first = one
+                .images
+                .first()
+                .map(|image| format!(", such as {}", printable(&image.name)));
+            let command = endpoints.command("skipped list");
+            problems.push(format!(
+                "{source} skipped {} images{}; see `{command}`",
+                one.count,
+                first.unwrap_or_default()
+            ));
+        }
+        if let Some(first) = one.warnings.first() {
+            warnings.push(format!("{source}: {}", printable(first)));
+        }
+        if !one.error.is_empty() {
+            let lines = if one.is_failing {
+                &mut problems
+            } else {
+                &mut warnings
+            };
+            lines.push(format!("{source} is failing: {}", printable(&one.error)));
+        }
+        if one.is_paused {
+            warnings.push(format!(
+                "{source} is paused since a restore or recovery; `sync run` resumes it"
+            ));
+        }
+    }
+    (problems, warnings)
+}
+
+/// Records what an import has skipped, or that it skipped nothing this time.
+pub(crate) async fn record(
+    endpoints: &Endpoints,
+    (path, selection, map): (&Path, &Selection, &PrefixMap),
+    skipped: &[Skipped],
+) -> Result<(), CommandError> {
+    // Under the name that it would have here, so that its arrival is noticed.
+    let mapped = |name: &str| {
+        let (repository, reference) = name.split_at(name.find([':', '@'])?);
+        Some(format!(
+            "{}{reference}",
+            map.apply(&repository.parse().ok()?).ok()?
+        ))
+    };
+    let image = |one: &Skipped| SkippedImage {
+        name: mapped(&one.name).unwrap_or_else(|| one.name.clone()),
+        reason: one.reason.clone(),
+    };
+    let is_pipe = path == Path::new("-");
+    // The next archive from a pipe is another one.
+    if is_pipe && skipped.is_empty() {
+        return Ok(());
+    }
+    let source = match path.canonicalize() {
+        Ok(path) if !is_pipe => path.to_string_lossy().into_owned(),
+        _ => format!(
+            "stdin-{}",
+            std::time::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_secs()
+        ),
+    };
+    let images = SkippedImages {
+        // A run for some repositories says nothing about the others.
+        source: [source]
+            .into_iter()
+            .chain(selection.repositories.clone())
+            .collect::<Vec<_>>()
+            .join("#"),
+        count: skipped.len() as u64,
+        images: skipped.iter().take(REPORTED_MAX).map(image).collect(),
+        ..SkippedImages::default()
+    };
+    match RemotesClient::new(endpoints.channel().await?)
+        .report_skipped(request(images))
+        .await
+    {
+        Err(status) if status.code() != Code::Unimplemented => Err(status.into()),
+        _ => Ok(()),
+    }
+}

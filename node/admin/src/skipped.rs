@@ -1,0 +1,254 @@
+//! What imports and sync rules have left out. It stays listed until it has arrived, or an operator dismisses it.
+
+use metadata::ids::LogIndex;
+use metadata::query;
+use metadata::resource::{self, Invalid, Stored};
+use metadata::view::MetadataView;
+use mirror::import::{ARCHIVE_PREFIX, Imports, note_skipped};
+use mirror::sync::{Progress, Rules, SUBJECT_PREFIX};
+use oci::{Digest, RepositoryName, Tag};
+use proto::admin::SkippedImages;
+use proto::resource::{SkippedImage, StorageImport, SyncProgress, SyncRun};
+use runtime::Clock;
+
+use crate::change::Plan;
+use crate::{AdminError, Change, Principal, Remotes, Result};
+
+/// Archives with a record; a further one is refused.
+const ARCHIVES_MAX: usize = 100;
+/// A sync rule that has failed for less is only a warning.
+const OUTAGE_TOLERATED_MS: u64 = 60_000;
+
+/// A tag that existed before the import is another image.
+fn has_arrived(view: &dyn MetadataView, name: &str, skipped_at: LogIndex) -> Result<bool> {
+    let (repository, reference) = name
+        .split_once('@')
+        .or(name.split_once(':'))
+        .unwrap_or_default();
+    Ok(
+        match (
+            RepositoryName::parse(repository),
+            Digest::parse(reference),
+            Tag::parse(reference),
+        ) {
+            (Ok(repository), Ok(digest), _) => {
+                query::manifest(view, &repository, &digest)?.is_some()
+            }
+            (Ok(repository), _, Ok(tag)) => query::tag_history(view, &repository, &tag, 2)?
+                .iter()
+                .any(|change| change.digest.is_some() && change.index > skipped_at),
+            _ => false,
+        },
+    )
+}
+
+fn of_import(view: &dyn MetadataView, record: Stored<StorageImport>) -> Result<SkippedImages> {
+    let mut left = SkippedImages {
+        source: record.name,
+        count: record.body.skipped,
+        ..SkippedImages::default()
+    };
+    for image in record.body.images {
+        if has_arrived(view, &image.name, record.revision)? {
+            left.count = left.count.saturating_sub(1);
+        } else {
+            left.images.push(image);
+        }
+    }
+    Ok(left)
+}
+
+fn images_of(failures: &[String]) -> impl Iterator<Item = SkippedImage> {
+    failures.iter().map(|line| {
+        let (name, reason) = line.split_once(": ").unwrap_or((line, ""));
+        SkippedImage {
+            name: name.to_owned(),
+            reason: reason.to_owned(),
+        }
+    })
+}
+
+fn unnamed(run: &SyncRun) -> u64 {
+    run.failed_tags.saturating_sub(run.failures.len() as u64)
+}
+
+fn of_rule(name: &str, progress: Option<SyncProgress>, now_ms: u64) -> SkippedImages {
+    let (is_paused, progress) = (progress.is_none(), progress.unwrap_or_default());
+    let last = progress.last.unwrap_or_default();
+    let of_run =
+        images_of(&last.failures).filter(|image| !progress.dismissed.contains(&image.name));
+    let mut images = Vec::from_iter(images_of(&progress.event_failures).chain(of_run));
+    images.sort_by(|a, b| a.name.cmp(&b.name));
+    images.dedup_by(|a, b| a.name == b.name);
+    SkippedImages {
+        source: format!("{SUBJECT_PREFIX}{name}"),
+        count: images.len() as u64 + unnamed(&last).saturating_sub(progress.dismissed_unnamed),
+        images,
+        is_failing: !progress.error.is_empty()
+            && now_ms.saturating_sub(progress.failing_since_unix_ms) >= OUTAGE_TOLERATED_MS,
+        error: progress.error,
+        is_paused,
+        warnings: last.warnings,
+    }
+}
+
+fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
+    let mut all = Vec::new();
+    for import in resource::list::<Imports>(view, "", None, usize::MAX)? {
+        if !import.body.is_dismissed {
+            all.push(of_import(view, import)?);
+        }
+    }
+    for rule in resource::list::<Rules>(view, "", None, usize::MAX)? {
+        all.push(of_rule(
+            &rule.name,
+            resource::get::<Progress>(view, &rule.name)?.map(|stored| stored.body),
+            Clock::system().unix_ms(),
+        ));
+    }
+    all.retain(|one| {
+        one.count > 0 || one.is_paused || !one.error.is_empty() || !one.warnings.is_empty()
+    });
+    Ok(all)
+}
+
+fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Plan> {
+    let unknown = || AdminError::NotFound(format!("a skipped image of {source}"));
+    if !list(view)?
+        .iter()
+        .any(|one| one.source == source && one.count > 0)
+    {
+        return Err(unknown());
+    }
+    let command = if let Some(rule) = source.strip_prefix(SUBJECT_PREFIX) {
+        let mut progress = resource::get::<Progress>(view, rule)?.ok_or_else(unknown)?;
+        let last = progress.body.last.clone().unwrap_or_default();
+        progress.body.dismissed = images_of(&last.failures).map(|image| image.name).collect();
+        progress.body.dismissed_unnamed = unnamed(&last);
+        progress.body.event_failures.clear();
+        resource::put::<Progress>(rule, progress.body, Some(progress.revision))?
+    } else if source.starts_with(ARCHIVE_PREFIX) {
+        resource::delete::<Imports>(source, None)
+    } else {
+        // The record keeps the storage from being imported again.
+        let record = resource::get::<Imports>(view, source)?
+            .ok_or_else(unknown)?
+            .body;
+        resource::put::<Imports>(
+            source,
+            StorageImport {
+                is_dismissed: true,
+                ..record
+            },
+            None,
+        )?
+    };
+    Ok(vec![command].into())
+}
+
+impl Remotes {
+    /// Every source with skipped images, and every sync rule that is failing or paused.
+    pub async fn skipped(&self, principal: &Principal) -> Result<Vec<SkippedImages>> {
+        self.admin.read(principal, list).await
+    }
+
+    /// Replaces the record of an archive with what its latest import has skipped.
+    pub async fn report_skipped(
+        &self,
+        principal: &Principal,
+        report: SkippedImages,
+    ) -> Result<Change> {
+        let (name, mut record) = (
+            format!("{ARCHIVE_PREFIX}{}", report.source),
+            StorageImport::default(),
+        );
+        report
+            .images
+            .iter()
+            .for_each(|image| note_skipped(&mut record, &image.name, &image.reason));
+        record.skipped = record.skipped.max(report.count);
+        let plan = |view: &dyn MetadataView| {
+            let exists = resource::get::<Imports>(view, &name)?.is_some();
+            if record.skipped == 0 {
+                return Ok(Vec::from_iter(
+                    exists.then(|| resource::delete::<Imports>(&name, None)),
+                )
+                .into());
+            }
+            // Records whose images have all arrived make room.
+            let (mut plan, mut others) = (Plan::default(), 0);
+            for other in resource::list::<Imports>(view, ARCHIVE_PREFIX, None, usize::MAX)?
+                .into_iter()
+                .filter(|other| other.name != name)
+            {
+                match of_import(view, other)? {
+                    SkippedImages {
+                        count: 0, source, ..
+                    } => plan
+                        .commands
+                        .push(resource::delete::<Imports>(&source, None)),
+                    _ => others += 1,
+                }
+            }
+            if others >= ARCHIVES_MAX {
+                return Err(Invalid(format!(
+                    "{ARCHIVES_MAX} archives have skipped images; dismiss some first"
+                ))
+                .into());
+            }
+            plan.last = Some(resource::put::<Imports>(&name, record, None)?);
+            Ok(plan)
+        };
+        self.admin.change(principal, plan).await
+    }
+
+    /// Accepts what a source has skipped so far. A sync rule keeps trying those images.
+    pub async fn dismiss_skipped(&self, principal: &Principal, source: &str) -> Result<Change> {
+        self.admin
+            .change(principal, |view| dismissal(view, source))
+            .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_outage_is_a_failure() {
+        let progress = SyncProgress {
+            error: "503".to_owned(),
+            failing_since_unix_ms: 1000,
+            ..SyncProgress::default()
+        };
+        assert_eq!(
+            [60_999, 61_000].map(|now_ms| of_rule("in", Some(progress.clone()), now_ms).is_failing),
+            [false, true]
+        );
+    }
+
+    #[test]
+    fn a_dismissal_covers_only_the_failures_that_it_saw() {
+        let left = |failed_tags, failure: &str| {
+            let progress = SyncProgress {
+                last: Some(SyncRun {
+                    failed_tags,
+                    failures: vec![failure.to_owned()],
+                    ..SyncRun::default()
+                }),
+                dismissed: vec!["app:old".to_owned()],
+                dismissed_unnamed: 2,
+                ..SyncProgress::default()
+            };
+            of_rule("in", Some(progress), 0).count
+        };
+        assert_eq!(
+            [
+                left(3, "app:old: other reason"),
+                left(3, "app:new: a: b"),
+                left(5, "app:old: x")
+            ],
+            [0, 1, 2]
+        );
+    }
+}
