@@ -8,6 +8,7 @@
     allow(dead_code, reason = "other crates test with the random commands only")
 )]
 
+pub mod images;
 pub mod random;
 
 use bytes::Bytes;

@@ -1,221 +1,28 @@
 //! Retention: a plan for each repository, from one view, carried out in bounded steps that the log checks again.
 
-use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
-use std::time::Duration;
+mod age;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::MAX_EXPIRED_PER_COMMAND;
 use metadata::command::{Command, ExpireTags};
-use metadata::ids::LogIndex;
-use metadata::policy::{self, Immutables, Pulls};
-use metadata::query::{self, TagRecord, browse};
-use metadata::resource::{self, Stored};
-use metadata::view::{MetadataView, ViewError};
+use metadata::{policy, query, resource};
 use mirror::{MirrorError, Result};
-use oci::{Digest, RepositoryName, Tag, glob_matches};
+use oci::{RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
-use proto::resource::RetentionRule;
 use runtime::Clock;
 
+pub use self::plan::Retentions;
+use self::plan::{Decision, Plan, Times, plan};
 use crate::Policies;
-
-type Read<T> = std::result::Result<T, ViewError>;
 
 const LISTED_MAX: usize = 10_000;
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
-
-metadata::plain_kind! {
-    /// Retention rules, named by their repository pattern and their tag pattern.
-    pub Retentions(RetentionRule) = "retention",
-    fn summary(rule: &RetentionRule) -> String {
-        format!("last {}, pushed {} ms, pulled {} ms, tags {:?}", rule.keep_last, rule.pushed_within_ms, rule.pulled_within_ms, rule.keep_tags)
-    }
-}
-
-struct Decision {
-    tag: Tag,
-    digest: Digest,
-    is_deleted: bool,
-    reason: String,
-}
-
-/// Tags that one entry set, as an import does, share a rank: nothing tells which of them is the newest.
-#[derive(Clone, Default)]
-struct Ranking {
-    seen: u64,
-    rank: u64,
-    index: LogIndex,
-}
-
-impl Ranking {
-    fn next(&mut self, index: LogIndex) -> u64 {
-        self.seen += 1;
-        if index != self.index {
-            (self.rank, self.index) = (self.seen, index);
-        }
-        self.rank
-    }
-}
-
-struct Plan {
-    at: LogIndex,
-    rules: Vec<Stored<RetentionRule>>,
-    decisions: Vec<Decision>,
-    freed_bytes: u64,
-}
-
-fn within(what: &str, then_ms: Option<u64>, window_ms: u64, now_ms: u64) -> Option<String> {
-    let is_recent =
-        window_ms > 0 && then_ms.is_some_and(|then_ms| now_ms.saturating_sub(then_ms) <= window_ms);
-    is_recent.then(|| {
-        format!(
-            "{what} within {}",
-            humantime::format_duration(Duration::from_millis(window_ms))
-        )
-    })
-}
-
-/// Why a rule keeps a tag, which is the `rank`th newest that it covers.
-fn kept_by(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    rule: &RetentionRule,
-    (tag, record): (&Tag, TagRecord),
-    (rank, known_since_ms): (u64, u64),
-) -> Read<Option<String>> {
-    let now_ms = Clock::system().unix_ms();
-    if rank <= rule.keep_last {
-        return Ok(Some(format!("among the last {}", rule.keep_last)));
-    } else if let Some(pattern) = rule
-        .keep_tags
-        .iter()
-        .find(|pattern| glob_matches(pattern, tag.as_str()))
-    {
-        return Ok(Some(format!("matches {pattern}")));
-    }
-    let (mut pushed, mut pulled) = (None, None);
-    if rule.pushed_within_ms > 0 || rule.pulled_within_ms > 0 {
-        pushed = Some(browse::tag_set_at(view, name, tag, record.index)?.map_or(now_ms, |at| at.0));
-        // What nobody has pulled yet is as recent as its push.
-        pulled = resource::get::<Pulls>(view, &policy::image_name(name, &record.digest))?
-            .map(|pull| pull.body.unix_ms)
-            .max(pushed);
-    }
-    Ok(within("pushed", pushed, rule.pushed_within_ms, now_ms)
-        .or_else(|| within("pulled or pushed", pulled, rule.pulled_within_ms, now_ms))
-        .or_else(|| {
-            within(
-                "pulls have only been recorded",
-                Some(known_since_ms),
-                rule.pulled_within_ms,
-                now_ms,
-            )
-        }))
-}
-
-fn plan(view: &dyn MetadataView, name: &RepositoryName, known_since_ms: u64) -> Read<Plan> {
-    let (rules, immutable) = (
-        policy::matching::<Retentions>(view, name)?,
-        policy::matching::<Immutables>(view, name)?,
-    );
-    let limit = if rules.is_empty() { 0 } else { usize::MAX };
-    let mut tags = query::tags_set_since(view, name, LogIndex(0), None, limit)?;
-    tags.sort_by_key(|(_, record)| Reverse(record.index));
-    let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
-    for (tag, record) in tags {
-        let (mut kept, mut deleted) = (
-            policy::immutable_by(&immutable, &tag)
-                .map(|rule| format!("immutable by the rule {rule}")),
-            None,
-        );
-        if let Some((subject, _)) = policy::attachment(&tag) {
-            // While its image can be restored, so must its signature be.
-            if query::references(view, name, &subject)?.is_some() {
-                kept = Some("belongs to an image".to_owned());
-            }
-            // The image may be in another repository, or on its way here, so only one that was deleted here counts.
-            deleted = query::was_purged(view, name, &subject)?
-                .then(|| "its image was deleted".to_owned());
-        } else {
-            for (rule, rank) in rules
-                .iter()
-                .zip(&mut ranks)
-                .filter(|(rule, _)| glob_matches(policy::patterns(&rule.name).1, tag.as_str()))
-            {
-                let rank = rank.next(record.index);
-                kept = kept.map_or_else(
-                    || {
-                        kept_by(
-                            view,
-                            name,
-                            &rule.body,
-                            (&tag, record),
-                            (rank, known_since_ms),
-                        )
-                    },
-                    |reason| Ok(Some(reason)),
-                )?;
-                deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
-            }
-        }
-        let is_deleted = kept.is_none() && deleted.is_some();
-        decisions.push(Decision {
-            tag,
-            digest: record.digest,
-            is_deleted,
-            reason: kept
-                .or(deleted)
-                .unwrap_or_else(|| "no rule covers it".to_owned()),
-        });
-    }
-    Ok(Plan {
-        at: view.applied(),
-        freed_bytes: freed_bytes(view, name, &decisions)?,
-        rules,
-        decisions,
-    })
-}
-
-/// Follows what apply will do: something goes once everything that names it has gone.
-fn freed_bytes(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    decisions: &[Decision],
-) -> Read<u64> {
-    let kept: HashSet<Digest> = decisions
-        .iter()
-        .filter(|one| !one.is_deleted)
-        .map(|one| one.digest)
-        .collect();
-    let mut pending: Vec<Digest> = decisions
-        .iter()
-        .filter(|one| one.is_deleted)
-        .map(|one| one.digest)
-        .collect();
-    let (mut gone, mut released, mut bytes) = (HashSet::new(), HashMap::<Digest, usize>::new(), 0);
-    while let Some(digest) = pending.pop() {
-        let is_named = query::referencing(view, name, &digest, usize::MAX)?
-            .iter()
-            .any(|index| !gone.contains(index));
-        if !kept.contains(&digest) && !is_named && gone.insert(digest) {
-            let references = query::references(view, name, &digest)?.unwrap_or_default();
-            pending.extend(references.manifests);
-            HashSet::<Digest>::from_iter(references.blobs)
-                .into_iter()
-                .for_each(|blob| *released.entry(blob).or_default() += 1);
-        }
-    }
-    for (digest, count) in released {
-        if query::referencing(view, name, &digest, count + 1)?.len() <= count
-            && !query::is_linked_by(view, &digest, |other| other != name)?
-        {
-            bytes += query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
-        }
-    }
-    Ok(bytes)
-}
 
 impl Policies {
     /// Applies the rules to the repositories that match `pattern`, on behalf of `subject`.
@@ -273,11 +80,14 @@ impl Policies {
     /// A tag that moves, or a rule that changes, makes it plan again.
     async fn retain_in(&self, name: &RepositoryName, dry_run: bool, subject: &str) -> Result<Plan> {
         let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Vec::new());
-        let known_since_ms = self.pulls_known_since().await?;
+        let times = Times {
+            pulls_known_since_ms: self.pulls_known_since().await?,
+            now_ms: Clock::system().unix_ms(),
+        };
         for _ in 0..PLANS_MAX {
             let repository = name.clone();
             let mut plan = local
-                .scan(move |view| plan(view, &repository, known_since_ms))
+                .scan(move |view| plan(view, &repository, times))
                 .await?;
             let doomed: Vec<Tag> = plan
                 .decisions
@@ -319,10 +129,8 @@ impl Policies {
         }
         // The rest is left to the next run.
         Ok(Plan {
-            at: LogIndex(0),
-            rules: Vec::new(),
             decisions: earlier,
-            freed_bytes: 0,
+            ..Plan::default()
         })
     }
 

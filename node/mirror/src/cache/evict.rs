@@ -1,20 +1,20 @@
 //! The leader keeps each upstream within its size and age limits, least recently pulled first.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::try_out;
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
-use metadata::query;
+use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
-use proto::resource::CachedManifest;
+use proto::resource::{CachedManifest, Upstream};
 use runtime::Clock;
 
 use super::Cache;
@@ -30,40 +30,72 @@ struct Item {
     record: Stored<CachedManifest>,
     repository: RepositoryName,
     digest: Digest,
-    /// Of this manifest and all that were pulled later, each blob counted once.
+    /// The last pull of itself, of an index that lists it, or of what it is attached to.
+    used_unix_ms: u64,
+    /// Of this manifest and all that were used later, each blob counted once.
     running_bytes: u64,
 }
 
-/// Most recently pulled first.
+/// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
 fn items(view: &dyn MetadataView, upstream: &str) -> std::result::Result<Vec<Item>, ViewError> {
-    let mut records = resource::list::<Cached>(view, &format!("{upstream}/"), None, usize::MAX)?;
-    records.sort_by_key(|record| Reverse(record.body.used_unix_ms));
-    let (mut counted, mut running_bytes, mut items) = (HashSet::new(), 0, Vec::new());
-    for record in records {
-        let (name, digest) = record.name.split_once('@').unwrap_or_default();
-        let (Ok(repository), Ok(digest)) = (RepositoryName::parse(name), Digest::parse(digest))
-        else {
+    let records =
+        resource::list::<Cached>(view, &format!("{upstream}/"), None, usize::MAX)?.into_iter();
+    let mut items = Vec::from_iter(records.filter_map(|record| {
+        let (name, digest) = record.name.split_once('@')?;
+        Some(Item {
+            repository: RepositoryName::parse(name).ok()?,
+            digest: Digest::parse(digest).ok()?,
+            used_unix_ms: record.body.used_unix_ms,
+            running_bytes: 0,
+            record,
+        })
+    }));
+    items.sort_by_key(|item| Reverse(item.used_unix_ms));
+    let (mut placed, mut counted, mut running_bytes) = (HashMap::new(), HashSet::new(), 0);
+    for item in &items {
+        let key = (item.repository.clone(), item.digest);
+        if placed.contains_key(&key) {
             continue;
-        };
-        if let Some(manifest) = query::manifest(view, &repository, &digest)? {
-            running_bytes += manifest.size_bytes;
-            for blob in query::references(view, &repository, &digest)?
-                .unwrap_or_default()
+        }
+        let closure = query::closure(
+            view,
+            &item.repository,
+            [item.digest],
+            Attachments::ALL,
+            usize::MAX,
+        )?;
+        let mut new = vec![key];
+        for (digest, manifest, references) in closure.manifests {
+            if !placed.contains_key(&(item.repository.clone(), digest)) {
+                new.push((item.repository.clone(), digest));
+                running_bytes += manifest.size_bytes;
+            }
+            for blob in references
                 .blobs
+                .into_iter()
+                .filter(|blob| counted.insert(*blob))
             {
-                if counted.insert(blob) {
-                    running_bytes += query::blob(view, &blob)?.map_or(0, |blob| blob.size_bytes);
-                }
+                running_bytes += query::blob(view, &blob)?.map_or(0, |blob| blob.size_bytes);
             }
         }
-        items.push(Item {
-            record,
-            repository,
-            digest,
-            running_bytes,
-        });
+        placed.extend(
+            new.into_iter()
+                .map(|key| (key, (item.used_unix_ms, running_bytes))),
+        );
     }
+    for item in &mut items {
+        (item.used_unix_ms, item.running_bytes) = placed[&(item.repository.clone(), item.digest)];
+    }
+    items.sort_by_key(|item| item.running_bytes);
     Ok(items)
+}
+
+impl Item {
+    fn exceeds(&self, limits: &Upstream, now_ms: u64) -> bool {
+        let exceeds = |value: u64, limit: u64| limit > 0 && value > limit;
+        exceeds(self.running_bytes, limits.max_bytes)
+            || exceeds(now_ms.saturating_sub(self.used_unix_ms), limits.max_idle_ms)
+    }
 }
 
 impl Cache {
@@ -115,14 +147,7 @@ impl Cache {
             }
             let (mut items, now) = (self.items(&entry.name).await?, Clock::system().unix_ms());
             *scanning += started.elapsed();
-            let exceeds = |value: u64, limit: u64| limit > 0 && value > limit;
-            items.retain(|item| {
-                exceeds(item.running_bytes, limits.max_bytes)
-                    || exceeds(
-                        now.saturating_sub(item.record.body.used_unix_ms),
-                        limits.max_idle_ms,
-                    )
-            });
+            items.retain(|item| item.exceeds(limits, now));
             self.evict_all(&entry.name, items).await?;
         }
         Ok(())
@@ -177,5 +202,51 @@ impl Cache {
             .buffer_unordered(EVICTIONS_AT_ONCE)
             .try_collect()
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use metadata::testing::images::Images;
+    use proptest::collection::{btree_set, vec};
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    proptest::proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(31), cases: 100, ..Config::default() })]
+
+        #[test]
+        fn an_index_that_stays_keeps_its_platforms_and_its_signature(
+            indexes in vec((btree_set(0..6_u8, 1..3), 0..100_u64), 1..5),
+            (max_bytes, max_idle_ms) in (0..120_u64, 0..100_u64),
+        ) {
+            let images = Images::new("hub/app");
+            let cache = |put: metadata::command::PutManifest, used_unix_ms| {
+                let digest = put.digest;
+                images.push(put);
+                images.apply(resource::put::<Cached>(&format!("hub/app@{digest}"), CachedManifest { used_unix_ms }, None).unwrap());
+                digest
+            };
+            let mut wholes = Vec::new();
+            for (number, (platforms, used_ms)) in indexes.iter().enumerate() {
+                let bodies = Vec::from_iter(platforms.iter().map(|one| format!("p{one}")));
+                let mut parts = Vec::from_iter(bodies.iter().map(|body| cache(images.image(body, &[&format!("layer {body}")], &[]), 0)));
+                let index = cache(images.index(&format!("i{number}"), &Vec::from_iter(bodies.iter().map(String::as_str)), &[]), used_ms + 1);
+                parts.push(cache(images.image(&format!("s{number}"), &[], &[oci::Tag::attached(&index, "sig").as_str()]), 0));
+                wholes.push((index, parts, used_ms + 1));
+            }
+            let limits = Upstream { max_bytes, max_idle_ms, ..Upstream::default() };
+            let mut items = items(&images.log.snapshot(), "hub").unwrap();
+            items.retain(|item| !item.exceeds(&limits, 100));
+            assert!(max_bytes == 0 || items.iter().all(|item| item.running_bytes <= max_bytes));
+            let left = BTreeSet::from_iter(items.iter().map(|item| item.digest));
+            for (index, parts, used_ms) in wholes {
+                assert!(!left.contains(&index) || parts.iter().all(|part| left.contains(part)));
+                assert!(max_bytes > 0 || left.contains(&index) == (max_idle_ms == 0 || 100 - used_ms <= max_idle_ms));
+            }
+        }
     }
 }

@@ -1,0 +1,197 @@
+//! Which tags of a repository the rules delete: a function of the state and a given time.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use metadata::ids::LogIndex;
+use metadata::policy::{self, Immutables, Pulls};
+use metadata::query::{self, Attachments};
+use metadata::resource::{self, Stored};
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, RepositoryName, Tag, glob_matches};
+use proto::resource::RetentionRule;
+
+use super::age::{self, Aged, Ranking};
+
+type Read<T> = Result<T, ViewError>;
+
+metadata::plain_kind! {
+    /// Retention rules, named by their repository pattern and their tag pattern.
+    pub Retentions(RetentionRule) = "retention",
+    fn summary(rule: &RetentionRule) -> String {
+        format!("last {}, pushed {} ms, pulled {} ms, tags {:?}", rule.keep_last, rule.pushed_within_ms, rule.pulled_within_ms, rule.keep_tags)
+    }
+}
+
+pub(super) struct Decision {
+    pub(super) tag: Tag,
+    pub(super) digest: Digest,
+    pub(super) is_deleted: bool,
+    pub(super) reason: String,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) at: LogIndex,
+    pub(super) rules: Vec<Stored<RetentionRule>>,
+    pub(super) decisions: Vec<Decision>,
+    pub(super) freed_bytes: u64,
+}
+
+/// In Unix milliseconds.
+#[derive(Clone, Copy)]
+pub(super) struct Times {
+    pub(super) now_ms: u64,
+    /// Earlier pulls were not recorded.
+    pub(super) pulls_known_since_ms: u64,
+}
+
+/// Of a manifest or any that it lists: a node may pull a platform by its own digest.
+fn last_pull_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> Read<u64> {
+    let mut last_ms = 0;
+    for (digest, ..) in
+        query::closure(view, name, [digest], Attachments::None, usize::MAX)?.manifests
+    {
+        let pull = resource::get::<Pulls>(view, &policy::image_name(name, &digest))?;
+        last_ms = pull.map_or(0, |pull| pull.body.unix_ms).max(last_ms);
+    }
+    Ok(last_ms)
+}
+
+/// Why a rule keeps a tag, which is the `rank`th newest that it covers.
+fn kept_by(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    rule: &RetentionRule,
+    (tag, rank): (&Aged, u64),
+    times: Times,
+) -> Read<Option<String>> {
+    let within = |what: &str, then_ms: u64, window_ms: u64| {
+        let is_recent = window_ms > 0 && times.now_ms.saturating_sub(then_ms) <= window_ms;
+        is_recent.then(|| {
+            format!(
+                "{what} within {}",
+                humantime::format_duration(Duration::from_millis(window_ms))
+            )
+        })
+    };
+    if rank <= rule.keep_last {
+        return Ok(Some(format!("among the last {}", rule.keep_last)));
+    } else if let Some(pattern) = rule
+        .keep_tags
+        .iter()
+        .find(|pattern| glob_matches(pattern, tag.tag.as_str()))
+    {
+        return Ok(Some(format!("matches {pattern}")));
+    }
+    // Its pulls before it arrived here are unknown.
+    let kept = within("pushed", tag.pushed_ms(), rule.pushed_within_ms)
+        .or_else(|| within("pulled or pushed", tag.arrived_ms, rule.pulled_within_ms));
+    if kept.is_some() || rule.pulled_within_ms == 0 {
+        return Ok(kept);
+    }
+    Ok(within(
+        "pulled or pushed",
+        last_pull_ms(view, name, tag.record.digest)?,
+        rule.pulled_within_ms,
+    )
+    .or_else(|| {
+        within(
+            "pulls have only been recorded",
+            times.pulls_known_since_ms,
+            rule.pulled_within_ms,
+        )
+    }))
+}
+
+pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
+    let (rules, immutable) = (
+        policy::matching::<Retentions>(view, name)?,
+        policy::matching::<Immutables>(view, name)?,
+    );
+    let tags = if rules.is_empty() {
+        Vec::new()
+    } else {
+        age::newest_first(view, name, times.now_ms)?
+    };
+    let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
+    for aged in tags {
+        let tag = &aged.tag;
+        let mut kept = policy::immutable_by(&immutable, tag)
+            .map(|rule| format!("immutable by the rule {rule}"));
+        let mut deleted = None;
+        if let Some((subject, _)) = tag.attachment() {
+            // While its image can be restored, so must its signature be.
+            if query::references(view, name, &subject)?.is_some() {
+                kept = Some("belongs to an image".to_owned());
+            }
+            // The image may be in another repository, or on its way here, so only one that was deleted here counts.
+            deleted = query::was_purged(view, name, &subject)?
+                .then(|| "its image was deleted".to_owned());
+        } else {
+            let covering = rules.iter().zip(&mut ranks);
+            for (rule, ranking) in covering
+                .filter(|(rule, _)| glob_matches(policy::patterns(&rule.name).1, tag.as_str()))
+            {
+                let rank = ranking.next(&aged);
+                if kept.is_none() {
+                    kept = kept_by(view, name, &rule.body, (&aged, rank), times)?;
+                }
+                deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
+            }
+        }
+        decisions.push(Decision {
+            digest: aged.record.digest,
+            tag: aged.tag,
+            is_deleted: kept.is_none() && deleted.is_some(),
+            reason: kept
+                .or(deleted)
+                .unwrap_or_else(|| "no rule covers it".to_owned()),
+        });
+    }
+    Ok(Plan {
+        at: view.applied(),
+        freed_bytes: freed_bytes(view, name, &decisions)?,
+        rules,
+        decisions,
+    })
+}
+
+/// Follows what apply will do: something goes once everything that names it has gone.
+fn freed_bytes(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    decisions: &[Decision],
+) -> Read<u64> {
+    let kept: HashSet<Digest> = decisions
+        .iter()
+        .filter(|one| !one.is_deleted)
+        .map(|one| one.digest)
+        .collect();
+    let mut pending: Vec<Digest> = decisions
+        .iter()
+        .filter(|one| one.is_deleted)
+        .map(|one| one.digest)
+        .collect();
+    let (mut gone, mut released, mut bytes) = (HashSet::new(), HashMap::<Digest, usize>::new(), 0);
+    while let Some(digest) = pending.pop() {
+        let is_named = query::referencing(view, name, &digest, usize::MAX)?
+            .iter()
+            .any(|index| !gone.contains(index));
+        if !kept.contains(&digest) && !is_named && gone.insert(digest) {
+            let references = query::references(view, name, &digest)?.unwrap_or_default();
+            pending.extend(references.manifests);
+            HashSet::<Digest>::from_iter(references.blobs)
+                .into_iter()
+                .for_each(|blob| *released.entry(blob).or_default() += 1);
+        }
+    }
+    for (digest, count) in released {
+        if query::referencing(view, name, &digest, count + 1)?.len() <= count
+            && !query::is_linked_by(view, &digest, |other| other != name)?
+        {
+            bytes += query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
+        }
+    }
+    Ok(bytes)
+}

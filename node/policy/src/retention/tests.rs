@@ -1,0 +1,194 @@
+use std::time::Instant;
+
+use metadata::command::{Publish, RestoreTag, TagUpdate, TagUpdates};
+use metadata::ids::{LogIndex, Timestamp};
+use metadata::log::MetadataLog as _;
+use metadata::policy::{Pulls, image_name};
+use metadata::query::Attachments;
+use metadata::testing::images::Images;
+use proptest::collection::vec;
+use proptest::test_runner::{Config, RngSeed};
+use proto::resource::{LastPull, RetentionRule};
+
+use super::*;
+
+const DAY_MS: u64 = 86_400_000;
+const TODAY: u64 = 100;
+
+fn tag(name: &str) -> Tag {
+    Tag::parse(name).unwrap()
+}
+
+fn on(day: u64, images: &Images) -> &Images {
+    images.log.set_wall_clock(Timestamp(day * DAY_MS));
+    images
+}
+
+fn push(images: &Images, day: u64, name: &str) {
+    on(day, images).push(images.image(name, &[], &[name]));
+}
+
+fn import(images: &Images, tags: &[(&str, u64)]) {
+    let update = |(name, unix_ms): &(&str, u64)| TagUpdate {
+        tag: tag(name),
+        digest: Some(Images::digest(name)),
+        exists: false,
+        source_time: Some(Timestamp(*unix_ms)),
+    };
+    on(TODAY, images).apply(Command::Publish(Publish {
+        manifests: tags
+            .iter()
+            .map(|(name, _)| images.image(name, &[], &[]))
+            .collect(),
+        repositories: vec![TagUpdates {
+            repository: images.name.clone(),
+            tags: tags.iter().map(update).collect(),
+        }],
+        ..Publish::default()
+    }));
+}
+
+fn pull(images: &Images, day: u64, body: &str) {
+    let name = image_name(&images.name, &Images::digest(body));
+    images.apply(
+        resource::put::<Pulls>(
+            &name,
+            LastPull {
+                unix_ms: day * DAY_MS,
+            },
+            None,
+        )
+        .unwrap(),
+    );
+}
+
+fn rule(keep_last: u64, pushed_days: u64, pulled_days: u64) -> RetentionRule {
+    RetentionRule {
+        keep_last,
+        pushed_within_ms: pushed_days * DAY_MS,
+        pulled_within_ms: pulled_days * DAY_MS,
+        ..RetentionRule::default()
+    }
+}
+
+fn deleted(images: &Images, rule: RetentionRule) -> Vec<String> {
+    images.apply(resource::put::<Retentions>("app *", rule, None).unwrap());
+    let times = Times {
+        now_ms: TODAY * DAY_MS,
+        pulls_known_since_ms: 0,
+    };
+    let decisions = plan(&images.log.snapshot(), &images.name, times)
+        .unwrap()
+        .decisions;
+    let mut deleted = Vec::from_iter(
+        decisions
+            .iter()
+            .filter(|one| one.is_deleted)
+            .map(|one| one.tag.to_string()),
+    );
+    deleted.sort();
+    deleted
+}
+
+#[test]
+fn imported_tags_keep_their_times_and_those_of_one_moment_stay_together() {
+    let images = Images::new("app");
+    push(&images, 50, "own");
+    import(
+        &images,
+        &[
+            ("1.10", 60 * DAY_MS),
+            ("1.9", 40 * DAY_MS),
+            ("a", DAY_MS),
+            ("b", DAY_MS + 1500),
+            ("c", DAY_MS + 3000),
+        ],
+    );
+    assert_eq!(deleted(&images, rule(2, 0, 0)), ["1.9", "a", "b", "c"]);
+    assert!(deleted(&images, rule(4, 0, 0)).is_empty());
+    assert_eq!(
+        deleted(&images, rule(0, 45, 0)),
+        ["1.9", "a", "b", "c", "own"]
+    );
+    assert_eq!(deleted(&images, rule(0, 0, 10)), ["own"]);
+}
+
+#[test]
+fn tags_that_were_copied_one_by_one_push_out_nothing() {
+    for subject in ["sync:old", "import"] {
+        let images = Images::new("app");
+        push(&images, 1, "own");
+        for name in ["1.10", "1.8", "1.9"] {
+            let put = Command::PutManifest(images.image(name, &[], &[name]));
+            futures::executor::block_on(on(2, &images).log.propose(put, subject, Instant::now()))
+                .unwrap();
+        }
+        assert!(deleted(&images, rule(1, 0, 0)).is_empty());
+        push(&images, 3, "2.0");
+        assert_eq!(
+            deleted(&images, rule(1, 0, 0)),
+            ["1.10", "1.8", "1.9", "own"]
+        );
+    }
+}
+
+#[test]
+fn a_restored_tag_stays_and_pushes_out_nothing() {
+    let images = Images::new("app");
+    (1..=3).for_each(|day| push(&images, day, &format!("v{day}")));
+    let (repository, planned_at) = (images.name.clone(), LogIndex(u64::MAX));
+    images.apply(Command::ExpireTags(ExpireTags {
+        repository: repository.clone(),
+        tags: vec![tag("v1")],
+        planned_at,
+    }));
+    on(4, &images).apply(Command::RestoreTag(RestoreTag {
+        repository,
+        tag: tag("v1"),
+        revision: None,
+    }));
+    assert_eq!(deleted(&images, rule(1, 0, 0)), ["v2"]);
+}
+
+proptest::proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(31), cases: 100, ..Config::default() })]
+
+    /// Each tag is an index, perhaps in another, over platforms and layers that others share.
+    #[test]
+    fn what_a_rule_keeps_stays_whole(
+        pushes in vec((vec(0..6_u8, 1..3), proptest::bool::ANY, 0..TODAY), 1..8),
+        pulls in vec((0..6_u8, 0..TODAY), 0..3),
+        (keep_last, pushed_days, pulled_days) in (0..4_u64, 0..30_u64, 0..30_u64),
+    ) {
+        let images = Images::new("app");
+        for (number, (platforms, is_nested, day)) in pushes.iter().enumerate() {
+            let (name, inner) = (format!("t{number}"), format!("inner{number}"));
+            let bodies = Vec::from_iter(std::collections::BTreeSet::from_iter(platforms).iter().map(|one| format!("p{one}")));
+            let mut children = Vec::from_iter(bodies.iter().map(String::as_str));
+            for body in &children {
+                on(*day, &images).push(images.image(body, &["base", &format!("layer of {body}")], &[]));
+            }
+            if *is_nested {
+                images.push(images.index(&inner, &children, &[]));
+                children = vec![&inner];
+            }
+            images.push(images.index(&name, &children, &[&name]));
+        }
+        let pulls = std::collections::BTreeMap::from_iter(pulls);
+        pulls.iter().for_each(|(platform, day)| pull(&images, *day, &format!("p{platform}")));
+        let doomed = deleted(&images, rule(keep_last, pushed_days, pulled_days));
+        let tags = doomed.iter().map(|name| tag(name)).collect();
+        images.apply(Command::ExpireTags(ExpireTags { repository: images.name.clone(), tags, planned_at: LogIndex(u64::MAX) }));
+        let within = |day: u64, days: u64| days > 0 && TODAY - day <= days;
+        for (number, (platforms, _, day)) in pushes.iter().enumerate() {
+            let is_kept = (pushes.len() - number) as u64 <= keep_last
+                || within(*day, pushed_days)
+                || within(*day, pulled_days)
+                || platforms.iter().flat_map(|one| pulls.get(one)).any(|day| within(*day, pulled_days));
+            let name = format!("t{number}");
+            assert_eq!(doomed.contains(&name), !is_kept, "{name}");
+            let left = query::closure(&images.log.snapshot(), &images.name, [Images::digest(&name)], Attachments::None, usize::MAX).unwrap();
+            assert_eq!(left.absent.is_empty(), is_kept, "{name}");
+        }
+    }
+}
