@@ -9,8 +9,9 @@ use access::vault::{SecretSource, Vault};
 use access::{Access, Mode};
 use admin::Admin;
 use consensus::RaftNode;
-use runtime::{Clock, Shutdown};
+use runtime::{Clock, Job, Shutdown};
 use tls::Tls;
+use tokio::task::spawn_blocking;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
 use webhook::Dispatcher;
 
@@ -35,7 +36,11 @@ impl Security {
         work: &Shutdown,
     ) -> Result<Security, StartupError> {
         let vault = Vault::new(raft.clone(), secret_source(config, credentials)?);
-        let files = Watched::new("login sources", config.access.files());
+        let files = Watched::new(
+            "login sources",
+            ("login-files", "reload the login sources"),
+            config.access.files(),
+        );
         let access = Arc::new(Access::new(
             raft.clone(),
             vault.clone(),
@@ -51,7 +56,11 @@ impl Security {
         }
         .start(work);
         let tls = config.tls.clone().map(|options| {
-            let files = Watched::new("TLS files", options.files());
+            let files = Watched::new(
+                "TLS files",
+                ("tls-files", "reload the TLS files"),
+                options.files(),
+            );
             let tls = Tls::start(options, raft.clone(), vault, work)?;
             let reloaded = tls.clone();
             files.on_change(work, move || reloaded.reload());
@@ -118,15 +127,18 @@ type Stamp = Option<(u64, u64, [i64; 4])>;
 /// Files that are polled, which unlike inotify follows the symlinks that Kubernetes and certbot swap.
 struct Watched {
     what: &'static str,
+    /// Name and action.
+    job: (&'static str, &'static str),
     paths: Arc<[PathBuf]>,
     loaded: Vec<Stamp>,
 }
 
 impl Watched {
     /// Before the first load, so that no change is missed.
-    fn new(what: &'static str, paths: Vec<PathBuf>) -> Watched {
+    fn new(what: &'static str, job: (&'static str, &'static str), paths: Vec<PathBuf>) -> Watched {
         Watched {
             what,
+            job,
             loaded: stamps(&paths),
             paths: paths.into(),
         }
@@ -137,35 +149,37 @@ impl Watched {
     fn on_change<E: ToString>(
         mut self,
         work: &Shutdown,
-        reload: impl Fn() -> Result<(), E> + Clone + Send + 'static,
+        reload: impl Fn() -> Result<(), E> + Clone + Send + Sync + 'static,
     ) {
         if self.paths.is_empty() {
             return;
         }
-        let watch = async move {
-            let mut seen = self.loaded.clone();
+        let (name, action) = self.job;
+        let mut job =
+            Job::new(work, name, action, WATCH_INTERVAL).retrying(WATCH_INTERVAL, WATCH_INTERVAL);
+        work.background("watch files", async move {
+            let (mut seen, mut outcome) = (self.loaded.clone(), Ok(()));
             loop {
-                tokio::time::sleep(WATCH_INTERVAL).await;
-                let paths = self.paths.clone();
-                let Ok(now) = tokio::task::spawn_blocking(move || stamps(&paths)).await else {
-                    return;
+                let poll = async {
+                    let (paths, reload) = (self.paths.clone(), reload.clone());
+                    let now = spawn_blocking(move || stamps(&paths))
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    if now == seen && now != self.loaded {
+                        self.loaded.clone_from(&now);
+                        let reloading =
+                            spawn_blocking(move || reload().map_err(|error| error.to_string()));
+                        outcome = reloading
+                            .await
+                            .map_err(|error| error.to_string())?
+                            .inspect(|()| tracing::info!("reloaded the {}", self.what));
+                    }
+                    seen = now;
+                    outcome.clone()
                 };
-                if now == seen && now != self.loaded {
-                    self.loaded.clone_from(&now);
-                    let (reload, what) = (reload.clone(), self.what);
-                    let reloading = tokio::task::spawn_blocking(move || match reload() {
-                        Ok(()) => tracing::info!("reloaded the {what}"),
-                        Err(error) => tracing::error!(
-                            error = error.to_string(),
-                            "failed to reload the {what}; keeping the previous ones"
-                        ),
-                    });
-                    drop(reloading.await);
-                }
-                seen = now;
+                job.run(poll).await;
             }
-        };
-        drop(work.spawn("watch files", work.token().run_until_cancelled_owned(watch)));
+        });
     }
 }
 

@@ -10,6 +10,7 @@ use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::ids::NodeId;
 use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
 use oci::RepositoryName;
+use runtime::Job;
 
 use crate::change::Plan;
 use crate::{Admin, AdminError, Change, Principal, Result, deadline};
@@ -212,37 +213,38 @@ impl Admin {
 
     /// Turns authentication on for a configured login source. On the leader it also rotates keys and re-encrypts secrets.
     pub(crate) async fn maintain(self) {
-        let mut reported = None;
+        let mut job = Job::new(
+            &self.work,
+            "authentication",
+            "set up authentication",
+            MAINTENANCE_INTERVAL,
+        )
+        .retrying(MAINTENANCE_INTERVAL, MAINTENANCE_INTERVAL);
         loop {
-            let mode = self.access.mode().ok();
-            let outcome = if mode == Some(Mode::Pending) && self.log.has_quorum() {
-                self.bootstrap().await.map(|change| {
-                    change
-                        .warnings
-                        .iter()
-                        .for_each(|warning| tracing::warn!("{warning}"));
-                })
-            } else if self.log.is_leader() {
-                self.maintain_secrets(mode).await
-            } else {
-                Ok(())
-            };
-            // Elections and races pass by themselves.
-            let lasting = outcome.err().filter(|error| {
-                !matches!(error, AdminError::Unavailable(_) | AdminError::Conflict)
-            });
-            let lasting = lasting.map(|error| error.to_string());
-            if let Some(error) = lasting.as_ref().filter(|_| lasting != reported) {
-                tracing::error!(error, "failed to set up authentication");
+            if let Some(Ok(Some(Mode::Pending))) = job.run(self.maintain_once()).await {
+                job.run_next_in(PENDING_INTERVAL);
             }
-            reported = lasting;
-            let is_starting = mode == Some(Mode::Pending) && reported.is_none();
-            tokio::time::sleep(if is_starting {
-                PENDING_INTERVAL
-            } else {
-                MAINTENANCE_INTERVAL
+        }
+    }
+
+    async fn maintain_once(&self) -> Result<Option<Mode>> {
+        let mode = self.access.mode().ok();
+        let outcome = if mode == Some(Mode::Pending) && self.log.has_quorum() {
+            self.bootstrap().await.map(|change| {
+                change
+                    .warnings
+                    .iter()
+                    .for_each(|warning| tracing::warn!("{warning}"))
             })
-            .await;
+        } else if self.log.is_leader() {
+            self.maintain_secrets(mode).await
+        } else {
+            Ok(())
+        };
+        match outcome {
+            // Elections and races pass by themselves.
+            Ok(()) | Err(AdminError::Unavailable(_) | AdminError::Conflict) => Ok(mode),
+            Err(error) => Err(error),
         }
     }
 

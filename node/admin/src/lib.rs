@@ -90,11 +90,9 @@ impl Admin {
             peers,
             work,
         };
-        let maintain = admin
+        admin
             .work
-            .token()
-            .run_until_cancelled_owned(admin.clone().maintain());
-        drop(admin.work.spawn("maintain authentication", maintain));
+            .background("maintain authentication", admin.clone().maintain());
         admin
     }
 

@@ -44,7 +44,10 @@ impl ObjectHolder for Bucket {
     }
 
     async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError> {
-        self.upload(blob, ticket).await.map_err(unreachable)
+        self.upload(blob, ticket)
+            .await
+            .inspect_err(|_| self.note_failed_write())
+            .map_err(unreachable)
     }
 
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError> {

@@ -14,6 +14,7 @@ mod setup;
 mod sweep;
 mod upload;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,7 @@ use object_store::path::Path;
 use oci::Digest;
 use runtime::Shutdown;
 use storage::blob::BlobStore;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 pub use open::{BucketOptions, Store};
 pub use setup::{in_use, status};
@@ -41,6 +42,9 @@ pub enum BucketError {
     /// The object store failed.
     #[error("{:.600}", .0.to_string().replace(char::is_control, " "))]
     Store(#[from] object_store::Error),
+    /// The object store is silent.
+    #[error("the bucket does not respond")]
+    Timeout,
     /// Its settings are wrong.
     #[error(transparent)]
     Invalid(#[from] Invalid),
@@ -78,6 +82,9 @@ pub struct Bucket {
     blobs: Arc<dyn BlobStore>,
     /// When the store was last seen to be this cluster's.
     verified: Mutex<Option<Instant>>,
+    /// A write has failed, and the check has not written since.
+    is_suspect: AtomicBool,
+    check_now: Notify,
     /// For the parts of all uploads, in bytes.
     memory: Semaphore,
 }
@@ -90,6 +97,8 @@ impl Bucket {
             log,
             blobs,
             verified: Mutex::default(),
+            is_suspect: AtomicBool::new(false),
+            check_now: Notify::new(),
             memory: Semaphore::new(upload::MEMORY_BYTES),
         })
     }
@@ -97,25 +106,15 @@ impl Bucket {
     /// Takes the bucket into use, moves blobs there and deletes its garbage, until `work` closes. The whole bucket is
     /// listed every `walk_interval`.
     pub fn start(self: &Arc<Self>, walk_interval: Duration, work: &Shutdown) {
-        let stop = work.token();
-        drop(
-            work.spawn(
-                "set up the bucket",
-                stop.clone()
-                    .run_until_cancelled_owned(self.clone().set_up()),
-            ),
+        work.background("check the bucket", self.clone().watch(work.clone()));
+        work.background(
+            "move blobs to the bucket",
+            self.clone().migrate(work.clone()),
         );
-        drop(
-            work.spawn(
-                "move blobs to the bucket",
-                stop.clone()
-                    .run_until_cancelled_owned(self.clone().migrate()),
-            ),
-        );
-        drop(work.spawn(
+        work.background(
             "sweep the bucket",
-            stop.run_until_cancelled_owned(self.clone().sweep(walk_interval)),
-        ));
+            self.clone().sweep(walk_interval, work.clone()),
+        );
     }
 
     fn look<T>(

@@ -12,38 +12,40 @@ use metadata::placement::Topology;
 use metadata::query::{self, BlobGroup};
 use metadata::response::Response;
 use oci::Digest;
-use runtime::Backoff;
+use runtime::{Job, Shutdown};
 
 use crate::{Bucket, BucketError, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_LONGEST: Duration = Duration::from_secs(60);
 const BATCH: usize = 256;
 const AT_ONCE: usize = 4;
 /// For the largest blob on a slow link. After a crash it only delays a delete.
 const TICKET_TTL_MS: u64 = 24 * 3_600_000;
 
 impl Bucket {
-    pub(crate) async fn migrate(self: Arc<Self>) {
-        let (mut after, mut backoff) = (None, Backoff::new(INTERVAL, RETRY_LONGEST));
+    pub(crate) async fn migrate(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(&work, "bucket-move", "move blobs to the bucket", INTERVAL);
         loop {
-            let is_due = self.is_in_use() && self.log.has_quorum();
-            match if is_due {
-                self.round(&mut after).await
-            } else {
-                Ok(())
-            } {
-                Err(error) => {
-                    tracing::warn!(%error, "failed to move blobs to the bucket");
-                    tokio::time::sleep(backoff.next_delay()).await;
-                }
-                Ok(()) if is_due && after.is_some() => backoff.reset(),
-                Ok(()) => tokio::time::sleep(INTERVAL).await,
-            }
+            job.run(self.pass()).await;
         }
     }
 
-    /// Advances `after` also on a failure, so that one bad blob holds up no other.
+    /// One bad blob fails the pass, and holds up no other.
+    async fn pass(&self) -> Result<()> {
+        let (mut after, mut outcome) = (None, Ok(()));
+        while self.is_in_use() && self.log.has_quorum() {
+            match self.round(&mut after).await {
+                Err(error @ BucketError::Source(_)) => outcome = Err(error),
+                round => round?,
+            }
+            if after.is_none() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Advances `after` also on a failure.
     async fn round(&self, after: &mut Option<Digest>) -> Result<()> {
         let (me, is_leader) = (self.log.node_id(), self.log.is_leader());
         let is_mine = |topology: &Topology, group: &BlobGroup| {

@@ -1,5 +1,6 @@
 //! Takes the bucket into use once every node can reach it, and keeps two clusters out of one prefix.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -12,11 +13,16 @@ use metadata::view::{MetadataView, ViewError};
 use object_store::{Error, ObjectStoreExt as _, PutMode};
 use proto::admin::BucketStatus;
 use proto::resource::BucketInUse;
-use runtime::Backoff;
+use runtime::{Backoff, Job, Shutdown};
+use tokio::time::timeout;
 
 use crate::{Bucket, BucketError, Result};
 
 const OWNER: &str = "argosy/owner";
+const PROBE: &str = "argosy/probe";
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const SETUP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 const VERIFY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Exists once pushes go to the bucket.
@@ -163,22 +169,50 @@ impl Bucket {
         })
     }
 
-    pub(crate) async fn set_up(self: Arc<Self>) {
-        let (mut backoff, mut reported) = (
-            Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
-            String::new(),
-        );
+    /// Sets the bucket up, and then keeps checking that this node can use it.
+    pub(crate) async fn watch(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(&work, "bucket", "use the bucket", CHECK_INTERVAL)
+            .retrying(SETUP.0, SETUP.1)
+            .critical();
+        let mut setup = Backoff::new(SETUP.0, SETUP.1);
         loop {
-            match self.register().await {
-                Ok(true) => return,
-                Ok(false) | Err(BucketError::Log(_) | BucketError::Rejected(_)) => {}
-                Err(error) if std::mem::replace(&mut reported, error.to_string()) == reported => {}
-                Err(error) => {
-                    tracing::error!(url = self.store.url, %error, "failed to set up the bucket")
+            let check = async {
+                match timeout(CHECK_TIMEOUT, self.check())
+                    .await
+                    .unwrap_or(Err(BucketError::Timeout))
+                {
+                    Err(BucketError::Log(_) | BucketError::Rejected(_)) => Ok(false),
+                    outcome => outcome,
                 }
+            };
+            if let Some(Ok(is_set_up)) = job.run(check).await {
+                let pause = if is_set_up {
+                    CHECK_INTERVAL
+                } else {
+                    setup.next_delay()
+                };
+                drop(timeout(pause, self.check_now.notified()).await);
+                job.run_next_in(Duration::ZERO);
             }
-            tokio::time::sleep(backoff.next_delay()).await;
         }
+    }
+
+    /// A full or read-only bucket still serves its owner object, so a failed write is repeated with a probe.
+    async fn check(&self) -> Result<bool> {
+        let is_set_up = self.register().await?;
+        if self.is_suspect.load(Ordering::Relaxed) {
+            self.store
+                .objects
+                .put(&self.store.path(PROBE), "probe".into())
+                .await?;
+            self.is_suspect.store(false, Ordering::Relaxed);
+        }
+        Ok(is_set_up)
+    }
+
+    pub(crate) fn note_failed_write(&self) {
+        self.is_suspect.store(true, Ordering::Relaxed);
+        self.check_now.notify_one();
     }
 
     /// False while other nodes are missing: they could not read what went to the bucket.

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::ids::{LogIndex, TicketId};
 use metadata::query::{self, TicketState};
-use metadata::resource;
+use metadata::{log, resource};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt as _};
 use oci::Digest;
+use runtime::{Job, Shutdown};
 
 use crate::upload::Uploads;
 use crate::{BLOBS, Bucket, Result, parse_key};
@@ -28,14 +29,16 @@ fn unless_gone(outcome: object_store::Result<()>) -> Result<()> {
 }
 
 impl Bucket {
-    pub(crate) async fn sweep(self: Arc<Self>, walk_interval: Duration) {
+    pub(crate) async fn sweep(self: Arc<Self>, walk_interval: Duration, work: Shutdown) {
+        let mut job = Job::new(&work, "bucket-sweep", "sweep the bucket", INTERVAL)
+            .on_leader(log::leading(&self.log))
+            .retrying(INTERVAL, RETRY_INTERVAL);
         let (mut deleted, mut walked) = (None, None::<Instant>);
         loop {
-            tokio::time::sleep(INTERVAL).await;
-            if !self.log.is_leader() || !self.is_in_use() {
-                continue;
-            }
             let round = async {
+                if !self.is_in_use() {
+                    return Ok(());
+                }
                 if walked.is_none_or(|walked| walked.elapsed() >= walk_interval) {
                     self.claim().await?;
                     self.sweep_prefix(self.store.path(BLOBS)).await?;
@@ -44,10 +47,7 @@ impl Bucket {
                 self.sweep_deleted(&mut deleted).await?;
                 self.abort_uploads().await
             };
-            if let Err(error) = round.await {
-                tracing::warn!(%error, "failed to sweep the bucket");
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            job.run(round).await;
         }
     }
 

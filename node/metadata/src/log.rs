@@ -3,6 +3,7 @@
 // Deadlines are instants handed through; nothing here reads a clock.
 #![allow(clippy::disallowed_types)]
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -122,6 +123,12 @@ pub trait MetadataLog: Send + Sync + 'static {
     fn silence(&self, _node: NodeId) -> Option<Duration> {
         None
     }
+}
+
+/// The condition of jobs that only the leader runs.
+pub fn leading(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
+    let log = log.clone();
+    move || log.is_leader() && log.has_quorum()
 }
 
 /// [`MetadataLog::read`] with a result.

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use metadata::command::Command;
 use metadata::policy::{QuotaUsages, Quotas, quota_id};
-use metadata::resource;
 use metadata::view::{MetadataView, ViewError};
+use metadata::{log, resource};
 use mirror::{Local, Result};
-use runtime::Shutdown;
+use runtime::{Job, Shutdown};
 
 pub use gate::{Pull, Requester};
 
@@ -60,28 +60,16 @@ impl Policies {
             gates: gate::State::default(),
             pulls: pulls::State::default(),
         });
-        let stop = || work.token();
-        drop(work.spawn(
-            "record pulls",
-            stop().run_until_cancelled_owned(policies.clone().record_pulls()),
-        ));
-        drop(work.spawn(
+        work.background("record pulls", policies.clone().record_pulls(work.clone()));
+        work.background(
             "count quotas",
-            stop().run_until_cancelled_owned(policies.clone().resume_counting()),
-        ));
-        let (leading, worker) = (policies.clone(), policies.clone());
-        let while_leading = move || {
-            Vec::from_iter(
-                (leading.local.log.is_leader() && leading.local.log.has_quorum())
-                    .then_some(((), ())),
-            )
-        };
-        runtime::supervise(work, "scan and retain", while_leading, move |()| {
-            let policies = worker.clone();
-            async move {
-                tokio::join!(policies.retain_on_schedule(), policies.scan_forever());
-            }
-        });
+            policies.clone().resume_counting(work.clone()),
+        );
+        work.background(
+            "apply retention",
+            policies.clone().retain_on_schedule(work.clone()),
+        );
+        work.background("scan images", policies.clone().scan_forever(work.clone()));
         policies
     }
 
@@ -106,14 +94,11 @@ impl Policies {
     }
 
     /// Continues where a node that failed has stopped.
-    async fn resume_counting(self: Arc<Self>) {
+    async fn resume_counting(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(&work, "quotas", "count a quota", QUOTA_INTERVAL)
+            .on_leader(log::leading(&self.local.log));
         loop {
-            tokio::time::sleep(QUOTA_INTERVAL).await;
-            if self.local.log.is_leader()
-                && let Err(error) = self.count_quotas().await
-            {
-                tracing::warn!(%error, "failed to count a quota");
-            }
+            job.run(self.count_quotas()).await;
         }
     }
 }

@@ -2,15 +2,17 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use metadata::command::{ChangeResources, Command};
+use metadata::feature_level::{self, RESOURCES_LEVEL};
 use metadata::policy::{Pulls, image_name};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::{query, resource};
 use mirror::Result;
 use oci::{Digest, RepositoryName};
 use proto::resource::LastPull;
-use runtime::Clock;
+use runtime::{Clock, Job, Shutdown};
 use tokio::sync::Notify;
 
 use crate::Policies;
@@ -19,6 +21,7 @@ use crate::Policies;
 const EARLY: usize = 10_000;
 /// More are dropped, which takes an outage of the log.
 const PENDING_MAX: usize = 100_000;
+const RETRY: Duration = Duration::from_secs(5);
 const BATCH: usize = 1000;
 
 metadata::plain_kind! {
@@ -49,26 +52,34 @@ impl State {
 }
 
 impl Policies {
-    pub(crate) async fn record_pulls(self: Arc<Self>) {
+    pub(crate) async fn record_pulls(self: Arc<Self>, work: Shutdown) {
+        let interval = self.options.pull_interval;
+        let mut job =
+            Job::new(&work, "pull-times", "record pulls", interval).retrying(RETRY, RETRY);
         loop {
-            drop(
-                tokio::time::timeout(self.options.pull_interval, self.pulls.is_due.notified())
-                    .await,
-            );
-            let pulled = Vec::from_iter(std::mem::take(&mut *self.pulls.pending()));
-            let mut has_failed = false;
-            for batch in pulled.chunks(BATCH) {
-                has_failed = has_failed
-                    || self
-                        .record(batch)
-                        .await
-                        .inspect_err(|error| tracing::debug!(%error, "failed to record pulls"))
-                        .is_err();
-                if has_failed {
-                    self.pulls.pending().extend(batch.iter().cloned());
-                }
+            drop(tokio::time::timeout(interval, self.pulls.is_due.notified()).await);
+            job.run_next_in(Duration::ZERO);
+            while let Some(Err(_)) = job.run(self.record_pending()).await {}
+        }
+    }
+
+    async fn record_pending(&self) -> Result<()> {
+        if !self
+            .local
+            .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
+        {
+            return Ok(());
+        }
+        let pulled = Vec::from_iter(std::mem::take(&mut *self.pulls.pending()));
+        for (number, batch) in pulled.chunks(BATCH).enumerate() {
+            if let Err(error) = self.record(batch).await {
+                self.pulls
+                    .pending()
+                    .extend(pulled[number * BATCH..].iter().cloned());
+                return Err(error);
             }
         }
+        Ok(())
     }
 
     /// From when on the cluster knows its pulls; at the latest, now.

@@ -6,15 +6,16 @@ mod plan;
 mod tests;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::MAX_EXPIRED_PER_COMMAND;
 use metadata::command::{Command, ExpireTags};
-use metadata::{policy, query, resource};
+use metadata::{log, policy, query, resource};
 use mirror::{MirrorError, Result};
 use oci::{RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
-use runtime::Clock;
+use runtime::{Clock, Job, Shutdown};
 
 pub use self::plan::Retentions;
 use self::plan::{Decision, Plan, Times, plan};
@@ -134,19 +135,23 @@ impl Policies {
         })
     }
 
-    pub(crate) async fn retain_on_schedule(&self) {
-        while !self.options.retention_interval.is_zero()
-            && self.local.registry.require_writable().is_ok()
-        {
-            tokio::time::sleep(self.options.retention_interval).await;
-            match self.retain("*", false, "retention").await {
-                Ok(done) if done.deleted_tags > 0 => tracing::info!(
+    pub(crate) async fn retain_on_schedule(self: Arc<Self>, work: Shutdown) {
+        let interval = self.options.retention_interval;
+        if interval.is_zero() || self.local.registry.require_writable().is_err() {
+            return;
+        }
+        let mut job = Job::new(&work, "retention", "apply the retention rules", interval)
+            .on_leader(log::leading(&self.local.log))
+            .delayed();
+        loop {
+            if let Some(Ok(done)) = job.run(self.retain("*", false, "retention")).await
+                && done.deleted_tags > 0
+            {
+                tracing::info!(
                     tags = done.deleted_tags,
                     bytes = done.freed_bytes,
                     "retention deleted tags"
-                ),
-                Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "failed to apply the retention rules"),
+                );
             }
         }
     }

@@ -10,6 +10,7 @@
 mod backoff;
 mod clients;
 mod clock;
+mod job;
 pub mod metrics;
 mod pacer;
 mod request_scope;
@@ -20,6 +21,7 @@ pub mod trace;
 pub use backoff::Backoff;
 pub use clients::{Clients, Visit};
 pub use clock::{Clock, ManualClock};
+pub use job::{Job, JobProgress, JobStatus, Jobs};
 pub use pacer::Pacer;
 pub use request_scope::{REQUEST_ID_HEADER, RequestScope};
 pub use shutdown::{Shutdown, StillInside};

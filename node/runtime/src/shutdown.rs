@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::job::Jobs;
 use crate::request_scope::RequestScope;
 
 /// A group of tasks that stop together. Clones belong to the same group.
@@ -21,6 +22,7 @@ pub struct Shutdown(Arc<Inner>);
 struct Inner {
     token: CancellationToken,
     tracker: TaskTracker,
+    jobs: Jobs,
     /// How many tasks of each name are running.
     inside: Mutex<BTreeMap<&'static str, usize>>,
 }
@@ -47,6 +49,23 @@ impl Shutdown {
             future.await
         };
         self.0.tracker.spawn(RequestScope::inherit(task))
+    }
+
+    /// Runs a future that is cancelled when the group closes.
+    pub fn background(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        drop(self.spawn(
+            name,
+            self.token().run_until_cancelled_owned(Box::pin(future)),
+        ));
+    }
+
+    /// The group's [`Job`](crate::Job)s.
+    pub fn jobs(&self) -> &Jobs {
+        &self.0.jobs
     }
 
     /// Completes (`cancelled().await`) when the group is closed.

@@ -10,7 +10,7 @@ use instant_acme::{
 use metadata::ids::LogIndex;
 use metadata::log::MetadataLog;
 use metadata::resource::ABSENT;
-use runtime::{Backoff, Clock};
+use runtime::{Clock, Job, Shutdown};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use trust::pem;
@@ -53,26 +53,38 @@ impl Acme {
     }
 
     /// Never returns.
-    pub(crate) async fn run(&self, install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>) {
-        tokio::join!(self.follow(install), self.renew());
+    pub(crate) async fn run(
+        &self,
+        work: &Shutdown,
+        install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>,
+    ) {
+        tokio::join!(self.follow(work, install), self.renew(work));
     }
 
-    async fn follow(&self, install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>) {
-        let (mut installed, mut is_failing) = (ABSENT, false);
+    async fn follow(
+        &self,
+        work: &Shutdown,
+        install: impl Fn(Arc<CertifiedKey>) -> Result<(), TlsError>,
+    ) {
+        let mut job = Job::new(
+            work,
+            "acme-load",
+            "load the ACME certificate",
+            POLL_INTERVAL,
+        )
+        .retrying(POLL_INTERVAL, POLL_INTERVAL);
+        let mut installed = ABSENT;
         loop {
-            let outcome = self.servable().and_then(|(revision, key)| {
+            let load = async {
+                let (revision, key) = self.servable()?;
                 if let Some(key) = key.filter(|_| revision != installed) {
                     install(key)?;
                     installed = revision;
                     tracing::info!(domains = ?self.options.domains, "loaded the ACME certificate");
                 }
-                Ok(())
-            });
-            if let (Err(error), false) = (&outcome, is_failing) {
-                tracing::warn!(%error, "failed to load the ACME certificate");
-            }
-            is_failing = outcome.is_err();
-            tokio::time::sleep(POLL_INTERVAL).await;
+                Ok::<_, TlsError>(())
+            };
+            job.run(load).await;
         }
     }
 
@@ -103,38 +115,41 @@ impl Acme {
         (leaf.map_or(0, renew_at) <= Clock::system().unix_ms()).then_some(revision)
     }
 
-    async fn renew(&self) {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+    async fn renew(&self, work: &Shutdown) {
+        // A short loss of the quorum must not cancel an order, which counts against the CA's limits.
+        let log = self.log.clone();
+        let mut job = Job::new(work, "acme", "order a certificate", POLL_INTERVAL)
+            .on_leader(move || log.is_leader())
+            .retrying(RETRY.0, RETRY.1);
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            // A new leader may not have applied its predecessor's certificate yet.
-            if !self.log.is_leader()
-                || self.due().is_none()
-                || self
-                    .log
-                    .barrier(Instant::now() + BARRIER_TIMEOUT)
-                    .await
-                    .is_err()
-            {
-                continue;
-            }
-            let Some(revision) = self.due() else { continue };
-            let outcome = tokio::time::timeout(ORDER_TIMEOUT, Box::pin(self.order(revision))).await;
-            let outcome = outcome.unwrap_or_else(|_| Err(TlsError::Acme("timed out".to_owned())));
-            if let Err(error) = self.challenges.clear().await {
-                tracing::debug!(%error, "failed to remove ACME challenges");
-            }
-            // With a wrong clock even a new certificate is due.
-            if outcome.is_ok() && self.due().is_none() {
-                backoff.reset();
-                continue;
-            }
-            let delay = backoff.next_delay();
-            if let Err(error) = outcome {
-                tracing::warn!(%error, retry_s = delay.as_secs(), "failed to order a certificate");
-            }
-            tokio::time::sleep(delay).await;
+            job.run(self.renew_if_due()).await;
         }
+    }
+
+    async fn renew_if_due(&self) -> Result<(), TlsError> {
+        // A new leader may not have applied its predecessor's certificate yet.
+        while self.due().is_some()
+            && self
+                .log
+                .barrier(Instant::now() + BARRIER_TIMEOUT)
+                .await
+                .is_err()
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let Some(revision) = self.due() else {
+            return Ok(());
+        };
+        let outcome = tokio::time::timeout(ORDER_TIMEOUT, Box::pin(self.order(revision))).await;
+        if let Err(error) = self.challenges.clear().await {
+            tracing::debug!(%error, "failed to remove ACME challenges");
+        }
+        outcome.map_err(|_| TlsError::Acme("timed out".to_owned()))??;
+        self.due().map_or(Ok(()), |_| {
+            Err(TlsError::unusable(
+                "it is due for renewal already; check this node's clock",
+            ))
+        })
     }
 
     async fn order(&self, replaced: LogIndex) -> Result<(), TlsError> {

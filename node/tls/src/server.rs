@@ -105,12 +105,10 @@ impl Tls {
             options,
         });
         if let Some(acme) = acme {
-            let (tls, stop) = (tls.clone(), work.token());
-            let maintain = async move { acme.run(|key| tls.install(key)).await };
-            drop(work.spawn(
-                "renew the certificate",
-                stop.run_until_cancelled_owned(maintain),
-            ));
+            let (tls, tasks) = (tls.clone(), work.clone());
+            work.background("renew the certificate", async move {
+                acme.run(&tasks, |key| tls.install(key)).await
+            });
         }
         Ok(tls)
     }

@@ -11,7 +11,7 @@ use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
 use prost::Message as _;
 use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
-use runtime::{Backoff, Clock, Shutdown};
+use runtime::{Clock, Job, Shutdown};
 
 use crate::endpoint::{DeliveryError, Endpoint};
 use crate::envelope::{Format, Message, Source};
@@ -22,12 +22,13 @@ const BATCH_EVENTS: usize = 100;
 const BATCH_TIME: Duration = Duration::from_secs(2);
 /// Lets events gather, so that a busy registry does not commit a cursor for each.
 const PAUSE: Duration = Duration::from_millis(100);
-const RETRY_FIRST: Duration = Duration::from_millis(500);
-const RETRY_LONGEST: Duration = Duration::from_secs(60);
+const IDLE_WAIT: Duration = Duration::from_secs(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum StepError {
+    #[error(transparent)]
+    Delivery(#[from] DeliveryError),
     #[error(transparent)]
     View(#[from] ViewError),
     #[error(transparent)]
@@ -58,13 +59,14 @@ impl Dispatcher {
                 .inspect_err(|error| tracing::error!(%error, "failed to list webhooks"))
                 .unwrap_or_default()
         };
+        let tasks = work.clone();
         let run = move |webhook| {
             Worker {
                 dispatcher: self.clone(),
                 webhook,
                 endpoint: None,
             }
-            .run()
+            .run(tasks.clone())
         };
         runtime::supervise(work, "deliver a webhook", wanted, run);
     }
@@ -87,26 +89,20 @@ struct Batch {
 }
 
 impl Worker {
-    async fn run(mut self) {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_LONGEST);
+    async fn run(mut self, work: Shutdown) {
+        let mut job = Job::new(
+            &work,
+            format!("webhook:{}", self.webhook.name),
+            "deliver an event",
+            PAUSE,
+        )
+        .on_leader(log::leading(&self.dispatcher.log));
         loop {
-            let pause = match self.step().await {
-                Ok(true) => {
-                    backoff.reset();
-                    PAUSE
-                }
-                Ok(false) => backoff.next_delay(),
-                Err(error) => {
-                    tracing::warn!(webhook = self.webhook.name, %error, "failed to advance a webhook");
-                    backoff.next_delay()
-                }
-            };
-            tokio::time::sleep(pause).await;
+            job.run(self.step()).await;
         }
     }
 
-    /// False if the endpoint failed.
-    async fn step(&mut self) -> Result<bool, StepError> {
+    async fn step(&mut self) -> Result<(), StepError> {
         let log = self.dispatcher.log.clone();
         let format = Format::parse(&self.webhook.body.format)?;
         // Without progress the webhook is being removed.
@@ -117,22 +113,21 @@ impl Worker {
             end,
         }) = log::read(&*log, |view| self.batch(view, format))?
         else {
-            return Ok(true);
+            return Ok(());
         };
         if end == stored.body.cursor {
-            event::wait(&*log, end, Instant::now() + RETRY_LONGEST).await;
-            return Ok(true);
+            event::wait(&*log, end, Instant::now() + IDLE_WAIT).await;
+            return Ok(());
         }
         let outcome = self.deliver(&messages, end, &mut progress).await;
         if let Err(error) = &outcome {
-            tracing::warn!(webhook = self.webhook.name, %error, "failed to deliver an event");
             (progress.failures, progress.last_error) = (progress.failures + 1, error.to_string());
         }
         // A rejection means that another leader was faster; the next step reads what it wrote.
         let put = resource::put::<Progress>(&stored.name, progress, Some(stored.revision))?;
         log.propose(put, "", Instant::now() + COMMIT_TIMEOUT)
             .await?;
-        Ok(outcome.is_ok())
+        Ok(outcome?)
     }
 
     fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {

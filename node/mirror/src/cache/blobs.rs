@@ -269,7 +269,7 @@ impl Cache {
         };
         fills.insert(key.clone(), fill.clone());
         let (cache, target) = (self.clone(), target.clone());
-        self.background("cache a blob", async move {
+        self.work.background("cache a blob", async move {
             let outcome = cache.fill(&target, &key.1, &sender).await;
             if let Err(error @ (MirrorError::Invalid(_) | MirrorError::Unavailable(_))) = &outcome {
                 tracing::warn!(repository = %target.local, digest = %key.1, %error, "failed to cache a blob");

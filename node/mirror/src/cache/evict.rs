@@ -15,7 +15,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
 use proto::resource::{CachedManifest, Upstream};
-use runtime::Clock;
+use runtime::{Clock, Job};
 
 use super::Cache;
 use super::upstreams::Cached;
@@ -128,14 +128,17 @@ impl Cache {
     }
 
     pub(super) async fn evict(self: Arc<Self>) {
+        let mut job = Job::new(
+            &self.work,
+            "cache-eviction",
+            "evict cached images",
+            INTERVAL,
+        )
+        .on_leader(metadata::log::leading(&self.local.log));
         loop {
             let mut scanning = Duration::ZERO;
-            if self.local.log.is_leader()
-                && let Err(error) = self.enforce_limits(&mut scanning).await
-            {
-                tracing::warn!(%error, "failed to evict cached images");
-            }
-            tokio::time::sleep(INTERVAL.max(scanning * DUTY)).await;
+            job.run(self.enforce_limits(&mut scanning)).await;
+            job.run_next_in(INTERVAL.max(scanning * DUTY));
         }
     }
 

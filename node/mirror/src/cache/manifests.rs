@@ -266,7 +266,7 @@ impl Cache {
             tag.clone(),
         );
         // It outlasts the wait, or a slow upstream would leave the tag stale for ever.
-        self.background("check a tag", async move {
+        self.work.background("check a tag", async move {
             if let Err(Ok(digest)) = sender.send(cache.ask_upstream(&of, &reference).await) {
                 cache.manifests.tags.insert(
                     key(&of, &reference),
@@ -314,7 +314,7 @@ impl Cache {
             reference.clone(),
             document.clone(),
         );
-        self.background("cache an image", async move {
+        self.work.background("cache an image", async move {
             if let Err(error) = cache.store(&target, &reference, &document).await {
                 tracing::warn!(repository = %target.local, %reference, %error, "failed to cache an image");
             }
@@ -378,7 +378,7 @@ impl Cache {
         self.manifests.uses.insert(slot, Instant::now());
         let (cache, target, digest) = (self.clone(), target.clone(), *digest);
         // A lost note makes the image look older than it is, and no more.
-        self.background("note a pull", async move {
+        self.work.background("note a pull", async move {
             drop(cache.record_use(&target, &digest).await)
         });
     }

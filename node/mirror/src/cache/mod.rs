@@ -120,7 +120,9 @@ impl Cache {
             blobs: blobs::State::new(parts.spool_directory),
             work: work.clone(),
         });
-        cache.background("evict cached images", cache.clone().evict());
+        cache
+            .work
+            .background("evict cached images", cache.clone().evict());
         cache
     }
 
@@ -138,14 +140,6 @@ impl Cache {
         self.configured
             .as_ref()
             .map(|entry| (entry.name.as_str(), &entry.settings))
-    }
-
-    /// Work that a shutdown may cut off: whatever it has not stored is fetched again.
-    fn background(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        drop(self.work.spawn(
-            name,
-            self.work.token().run_until_cancelled_owned(Box::pin(task)),
-        ));
     }
 
     fn writer(&self, upstream: &str) -> Local {

@@ -124,7 +124,8 @@ pub fn start(
         registry,
         subject: String::new(),
     };
-    let run = move |rule| worker::Worker::new(&local, cache.clone(), rule).work();
+    let tasks = work.clone();
+    let run = move |rule| worker::Worker::new(&local, cache.clone(), rule).work(tasks.clone());
     let wanted = move || {
         let rules = resource::while_leading::<Rules>(&*log);
         rules

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
+use metadata::log;
 use metadata::resource::{self, Stored};
 use oci::{Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
-use runtime::{Backoff, Clock};
+use runtime::{Clock, Job, JobProgress, Shutdown};
 
 use super::{Progress, Rules, SUBJECT_PREFIX, secret_name};
 use crate::cache::Cache;
@@ -19,7 +20,6 @@ use crate::{MirrorError, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-const RETRY_LONGEST: Duration = Duration::from_secs(60);
 const RATE_LIMIT_LONGEST: Duration = Duration::from_secs(3600);
 /// For one tag while both registries respond.
 const ATTEMPTS: u32 = 3;
@@ -32,6 +32,7 @@ pub(super) struct Worker {
     pub(super) name: String,
     pub(super) rule: SyncRule,
     pub(super) revision: LogIndex,
+    job: JobProgress,
 }
 
 /// As runs and events list it.
@@ -48,35 +49,24 @@ impl Worker {
             name: rule.name,
             rule: rule.body,
             revision: rule.revision,
+            job: JobProgress::default(),
         }
     }
 
-    pub(super) async fn work(self) {
-        let (mut backoff, mut remote) = (Backoff::new(RETRY_FIRST, RETRY_LONGEST), None);
+    pub(super) async fn work(mut self, work: Shutdown) {
+        let job = Job::new(&work, &self.local.subject, "sync", IDLE_INTERVAL);
+        let (mut job, mut remote) = (job.on_leader(log::leading(&self.local.log)), None);
+        self.job = job.progress();
         loop {
-            let pause = match self.step(&mut remote).await {
-                Ok(()) => {
-                    backoff.reset();
-                    IDLE_INTERVAL
+            if let Some(Err(error)) = job.run(self.step(&mut remote)).await {
+                drop(
+                    self.update(|progress| progress.error = error.to_string())
+                        .await,
+                );
+                if let MirrorError::RateLimited(Some(wait)) = error {
+                    job.run_next_in(wait.clamp(RETRY_FIRST, RATE_LIMIT_LONGEST));
                 }
-                Err(error) => {
-                    tracing::warn!(rule = self.name, %error, "failed to sync; retrying");
-                    let noted = self.update(|progress| {
-                        if progress.error.is_empty() {
-                            progress.failing_since_unix_ms = Clock::system().unix_ms();
-                        }
-                        progress.error = error.to_string();
-                    });
-                    drop(noted.await);
-                    match error {
-                        MirrorError::RateLimited(Some(wait)) => {
-                            wait.clamp(RETRY_FIRST, RATE_LIMIT_LONGEST)
-                        }
-                        _ => backoff.next_delay(),
-                    }
-                }
-            };
-            tokio::time::sleep(pause).await;
+            }
         }
     }
 
@@ -218,7 +208,10 @@ impl Worker {
                         return Ok(Err(error));
                     }
                 }
-                outcome => return Ok(outcome),
+                outcome => {
+                    self.job.succeeded();
+                    return Ok(outcome);
+                }
             }
             tokio::time::sleep(RETRY_FIRST * attempt).await;
             attempt += 1;

@@ -2,6 +2,7 @@
 //! leader finds whatever is left.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,11 +12,11 @@ use metadata::command::{Command, DeleteManifest};
 use metadata::event;
 use metadata::policy::{ScanResults, image_name, parse_image_name};
 use metadata::query::{self, browse};
-use metadata::resource;
+use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::ScanResult;
-use runtime::Clock;
+use runtime::{Clock, Job, Shutdown};
 use serde_json::json;
 
 use super::trivy::{Reports, ScanError, Trivy};
@@ -24,6 +25,7 @@ use crate::class::Class;
 use crate::{Policies, Pull};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ROUND_RETRY: Duration = Duration::from_secs(5);
 /// Between two walks over all images, unless a rule's interval is shorter.
 const WALK_INTERVAL: Duration = Duration::from_secs(300);
 /// A failed scan is tried again after this long.
@@ -35,8 +37,21 @@ const OURS: &str = "dev.argosy.scanner";
 
 type Image = (RepositoryName, Digest);
 
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error(transparent)]
+    Cluster(#[from] MirrorError),
+    #[error("{0}: {1}")]
+    Image(String, String),
+    #[error("there are scan rules, and the leader has no scan.trivy")]
+    NoScanner,
+}
+
+#[derive(Default)]
 struct Queue {
-    events: u64,
+    /// The last event that was handled; `None`: start after the newest.
+    events: Option<u64>,
+    failed: BTreeSet<Image>,
     /// The rules of the last walk, and when it began.
     walked: Option<(Vec<resource::Stored<proto::resource::ScanRule>>, Instant)>,
     /// Where the walk under way continues.
@@ -44,56 +59,78 @@ struct Queue {
 }
 
 impl Policies {
-    pub(crate) async fn scan_forever(&self) {
+    pub(crate) async fn scan_forever(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(&work, "scans", "scan images", POLL_INTERVAL)
+            .on_leader(log::leading(&self.local.log))
+            .retrying(ROUND_RETRY, ROUND_RETRY);
         let Some(options) = &self.options.scanner else {
-            return self.fail_requests().await;
+            loop {
+                job.run(self.fail_requests()).await;
+                job.run_next_in(ROUND_RETRY);
+            }
         };
-        let events = self.local.look(event::chain).map_or(0, |chain| chain.last);
         let (trivy, mut queue) = (
             Trivy::new(options.clone(), self.local.clone()),
-            Queue {
-                events,
-                walked: None,
-                walk: None,
-            },
+            Queue::default(),
         );
         loop {
-            let round = async {
-                let images =
-                    stream::iter(self.next_images(&mut queue, options.parallel).await?).map(Ok);
-                images
-                    .try_for_each_concurrent(options.parallel, |image| {
-                        self.scan(Some(&trivy), image)
-                    })
-                    .await
-            };
-            if let Err(error) = round.await {
-                tracing::warn!(%error, "failed to scan images");
+            match job
+                .run(self.scan_round(&trivy, &mut queue, options.parallel))
+                .await
+            {
                 // What it had taken from the queue is found again by a walk.
-                (queue.walked, queue.walk) = (None, None);
-                tokio::time::sleep(20 * POLL_INTERVAL).await;
-            } else if queue.walk.is_none() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                None | Some(Err(RoundError::Cluster(_))) => queue = Queue::default(),
+                _ if queue.walk.is_some() => job.run_next_in(Duration::ZERO),
+                _ => job.run_next_in(POLL_INTERVAL),
             }
         }
     }
 
-    /// Another node took them, and somebody may be waiting.
-    async fn fail_requests(&self) {
-        loop {
-            tokio::time::sleep(20 * POLL_INTERVAL).await;
-            let requests = self
-                .local
-                .look(|view| resource::list::<Requests>(view, "", None, BATCH))
-                .unwrap_or_default();
-            for image in requests
-                .iter()
-                .filter_map(|request| parse_image_name(&request.name))
+    /// Fails for as long as the last scan of an image under a rule has failed.
+    async fn scan_round(
+        &self,
+        trivy: &Trivy,
+        queue: &mut Queue,
+        parallel: usize,
+    ) -> std::result::Result<(), RoundError> {
+        let images = self.next_images(queue, parallel).await?;
+        stream::iter(images.clone())
+            .map(Ok)
+            .try_for_each_concurrent(parallel, |image| self.scan(Some(trivy), image))
+            .await?;
+        let mut outcome = Ok(());
+        for (name, digest) in std::mem::take(&mut queue.failed).into_iter().chain(images) {
+            let key = image_name(&name, &digest);
+            let result = self.local.look(|view| {
+                Ok(query::manifest(view, &name, &digest)?
+                    .and(resource::get::<ScanResults>(view, &key)?))
+            })?;
+            if let Some(result) = result.filter(|result| !result.body.error.is_empty())
+                && !self.rules(&name)?.scans.is_empty()
+                && queue.failed.len() < BATCH
             {
-                // The next round tries again.
-                drop(self.scan(None, image).await);
+                outcome = outcome.and(Err(RoundError::Image(key, result.body.error)));
+                queue.failed.insert((name, digest));
             }
         }
+        outcome
+    }
+
+    /// Another node took them, and somebody may be waiting.
+    async fn fail_requests(&self) -> std::result::Result<(), RoundError> {
+        let requests = self
+            .local
+            .look(|view| resource::list::<Requests>(view, "", None, BATCH))?;
+        for image in requests
+            .iter()
+            .filter_map(|request| parse_image_name(&request.name))
+        {
+            self.scan(None, image).await?;
+        }
+        let rules = self
+            .local
+            .look(|view| resource::list::<Scans>(view, "", None, 1))?;
+        rules.is_empty().then_some(()).ok_or(RoundError::NoScanner)
     }
 
     /// Requests and pushes go before the walk, which yields few at a time so that it cannot hold them up.
@@ -107,14 +144,19 @@ impl Policies {
         let (requests, pushed) = self.local.look(|view| {
             Ok((
                 resource::list::<Requests>(view, "", None, BATCH)?,
-                event::after(view, queue.events, BATCH, is_new)?,
+                event::after(
+                    view,
+                    queue.events.unwrap_or(event::chain(view)?.last),
+                    BATCH,
+                    is_new,
+                )?,
             ))
         })?;
         let mut images: BTreeSet<Image> = requests
             .iter()
             .filter_map(|request| parse_image_name(&request.name))
             .collect();
-        queue.events = pushed.cursor;
+        queue.events = Some(pushed.cursor);
         for (name, digest) in pushed.events.iter().filter_map(|event| {
             Some((
                 event::repository(event)?,

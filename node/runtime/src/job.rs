@@ -1,0 +1,315 @@
+//! The runner of background jobs: schedule, leadership, back-off, and a status that operators can list.
+
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{Backoff, Clock, Shutdown};
+
+const LEADER_POLL: Duration = Duration::from_millis(250);
+const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+/// Outlasts an election, or a restart of the other side.
+const TOLERANCE: Duration = Duration::from_secs(60);
+const ERROR_MAX_CHARS: usize = 600;
+
+/// A job as one node sees it. Times are Unix milliseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobStatus {
+    /// Such as `retention` or `sync:NAME`.
+    pub name: String,
+    /// The pause after a successful run.
+    pub interval: Duration,
+    /// Only the leader runs and lists it.
+    pub is_leader_only: bool,
+    /// Since this node started the job.
+    pub last_success_ms: Option<u64>,
+    /// Time and message; kept after a success.
+    pub last_error: Option<(u64, String)>,
+    /// Failed runs since the last success.
+    pub failures: u64,
+    /// The failures have outlasted the job's tolerance.
+    pub is_failing: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    status: JobStatus,
+    tolerated_until: Option<Instant>,
+    is_standing_by: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The jobs of a task group.
+#[derive(Debug, Default)]
+pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>);
+
+impl Jobs {
+    /// By name, without those that wait for leadership.
+    pub fn list(&self) -> Vec<JobStatus> {
+        let status = |job: Arc<Mutex<State>>| {
+            let state = lock(&job);
+            (!state.is_standing_by).then(|| JobStatus {
+                is_failing: state
+                    .tolerated_until
+                    .is_some_and(|until| until <= Instant::now()),
+                ..state.status.clone()
+            })
+        };
+        let mut all = Vec::from_iter(
+            lock(&self.0)
+                .iter()
+                .filter_map(Weak::upgrade)
+                .filter_map(status),
+        );
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+}
+
+/// Reports on a job from inside a long run.
+#[derive(Clone, Debug, Default)]
+pub struct JobProgress(Arc<Mutex<State>>);
+
+impl JobProgress {
+    /// Ends a series of failures.
+    pub fn succeeded(&self) {
+        let mut state = lock(&self.0);
+        if state.tolerated_until.take().is_some() {
+            tracing::info!(job = state.status.name, "the job works again");
+        }
+        state.status.failures = 0;
+        state.status.last_success_ms = Some(Clock::system().unix_ms());
+    }
+}
+
+/// A job is listed until it is dropped. Call [`Job::run`] in a loop.
+pub struct Job {
+    state: JobProgress,
+    action: &'static str,
+    leads: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+    backoff: Backoff,
+    tolerance: Duration,
+    first_delay: Duration,
+    due: Instant,
+}
+
+impl Job {
+    /// Runs at once, and then `interval` after each success. `action` follows "failed to" in the log.
+    pub fn new(
+        work: &Shutdown,
+        name: impl Into<String>,
+        action: &'static str,
+        interval: Duration,
+    ) -> Job {
+        let state = JobProgress::default();
+        lock(&state.0).status = JobStatus {
+            name: name.into(),
+            interval,
+            ..JobStatus::default()
+        };
+        let mut jobs = lock(&work.jobs().0);
+        jobs.retain(|job| job.strong_count() > 0);
+        jobs.push(Arc::downgrade(&state.0));
+        Job {
+            state,
+            action,
+            leads: None,
+            backoff: Backoff::new(RETRY.0, RETRY.1),
+            tolerance: TOLERANCE,
+            first_delay: Duration::ZERO,
+            due: Instant::now(),
+        }
+    }
+
+    /// Runs only while `leads`, and cancels a run when that ends.
+    #[must_use]
+    pub fn on_leader(mut self, leads: impl Fn() -> bool + Send + Sync + 'static) -> Job {
+        self.state().status.is_leader_only = true;
+        self.state().is_standing_by = true;
+        self.leads = Some(Box::new(leads));
+        self
+    }
+
+    /// Waits one interval before the first run, also after gaining leadership.
+    #[must_use]
+    pub fn delayed(mut self) -> Job {
+        let interval = self.state().status.interval;
+        self.first_delay = interval;
+        self.run_next_in(interval);
+        self
+    }
+
+    /// Replaces the back-off of 0.5 to 60 s.
+    #[must_use]
+    pub fn retrying(mut self, first: Duration, longest: Duration) -> Job {
+        self.backoff = Backoff::new(first, longest);
+        self
+    }
+
+    /// Counts as failing from its first failure, instead of after a minute.
+    #[must_use]
+    pub fn critical(mut self) -> Job {
+        self.tolerance = Duration::ZERO;
+        self
+    }
+
+    /// For a run that takes long, and would otherwise show its predecessor's failure.
+    pub fn progress(&self) -> JobProgress {
+        self.state.clone()
+    }
+
+    /// Overrides the interval or the back-off, once.
+    pub fn run_next_in(&mut self, pause: Duration) {
+        // `sleep` saturates where adding to an `Instant` would overflow.
+        self.due = sleep(pause).deadline();
+    }
+
+    /// Waits until the job is due, runs `step` and records its outcome. `None` if leadership ended first.
+    pub async fn run<T, E: Display>(
+        &mut self,
+        step: impl Future<Output = Result<T, E>>,
+    ) -> Option<Result<T, E>> {
+        if self.state().is_standing_by {
+            self.until_leading(true).await;
+            self.state().is_standing_by = false;
+            let backed_off = self.due;
+            self.run_next_in(self.first_delay);
+            self.due = self.due.max(backed_off);
+        }
+        let outcome = tokio::select! {
+            biased;
+            () = self.until_leading(false) => None,
+            outcome = Box::pin(async { sleep_until(self.due).await; step.await }) => Some(outcome),
+        };
+        match &outcome {
+            Some(Ok(_)) => {
+                self.state.succeeded();
+                self.backoff.reset();
+                let interval = self.state().status.interval;
+                self.run_next_in(interval);
+            }
+            Some(Err(error)) => self.failed(&error.to_string()),
+            None => {
+                let mut state = self.state();
+                (
+                    state.is_standing_by,
+                    state.tolerated_until,
+                    state.status.failures,
+                ) = (true, None, 0);
+            }
+        }
+        outcome
+    }
+
+    fn failed(&mut self, error: &str) {
+        let (error, pause) = (
+            format!("{error:.ERROR_MAX_CHARS$}"),
+            self.backoff.next_delay(),
+        );
+        self.run_next_in(pause);
+        let mut state = self.state();
+        state
+            .tolerated_until
+            .get_or_insert(Instant::now() + self.tolerance);
+        let status = &mut state.status;
+        status.failures += 1;
+        if status.failures == 1
+            || status
+                .last_error
+                .as_ref()
+                .is_some_and(|(_, last)| *last != error)
+        {
+            tracing::warn!(job = status.name, error, "failed to {}", self.action);
+        }
+        status.last_error = Some((Clock::system().unix_ms(), error));
+    }
+
+    async fn until_leading(&self, wanted: bool) {
+        let Some(leads) = &self.leads else {
+            return std::future::pending().await;
+        };
+        while leads() != wanted {
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    const DONE: Result<(), &str> = Ok(());
+    const FAILED: Result<(), &str> = Err("503");
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_back_off_and_count_once_they_last() {
+        let (work, started) = (Shutdown::new(), Instant::now());
+        let mut job = Job::new(&work, "sync:in", "sync", HOUR);
+        let status = || work.jobs().list().remove(0);
+        while started.elapsed() < TOLERANCE {
+            assert!(!status().is_failing);
+            job.run(ready(FAILED)).await;
+        }
+        assert!(
+            status().is_failing && (7..12).contains(&status().failures),
+            "{:?}",
+            status()
+        );
+        job.run(ready(DONE)).await;
+        assert_eq!(
+            (
+                status().is_failing,
+                status().failures,
+                status().last_error.unwrap().1.as_str()
+            ),
+            (false, 0, "503")
+        );
+        let succeeded = Instant::now();
+        job.run(ready(DONE)).await;
+        assert_eq!(succeeded.elapsed(), HOUR);
+        drop(job);
+        assert_eq!(work.jobs().list(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leaders_job_waits_for_leadership_and_ends_with_it() {
+        let (work, leads) = (Shutdown::new(), Arc::new(AtomicBool::new(false)));
+        let read = leads.clone();
+        let mut job = Job::new(&work, "retention", "retain", HOUR)
+            .on_leader(move || read.load(Ordering::SeqCst))
+            .delayed()
+            .critical();
+        assert!(timeout(2 * HOUR, job.run(ready(DONE))).await.is_err());
+        assert_eq!(work.jobs().list(), []);
+        leads.store(true, Ordering::SeqCst);
+        let elected = Instant::now();
+        job.run(ready(FAILED)).await;
+        assert_eq!(
+            (elected.elapsed(), work.jobs().list()[0].is_failing),
+            (HOUR, true)
+        );
+        let deposed = async {
+            leads.store(false, Ordering::SeqCst);
+            pending::<Result<(), &str>>().await
+        };
+        assert_eq!(
+            (job.run(deposed).await, work.jobs().list()),
+            (None, Vec::new())
+        );
+    }
+}
