@@ -64,10 +64,6 @@ impl BrokenImages {
         self.is_partial = true;
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.images.is_empty() && !self.is_partial
-    }
-
     pub(crate) fn as_json(&self) -> Value {
         let images = self.images.iter().map(|((repository, tag, manifest), states)| {
             let tag = Some(tag).filter(|tag| !tag.is_empty());

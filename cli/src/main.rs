@@ -61,8 +61,11 @@ enum Command {
     Init(init::Arguments),
     /// Show cluster status: nodes, roles, leader, log lag, blobs, missing copies and disk space.
     Status(status::Arguments),
-    /// Check that the cluster has a quorum, every node is ready and no image needs a lost blob. Exits with 1 if not.
+    /// Check that every node serves pulls and pushes, no image is broken and no job is failing. Exits with 1 if not.
     Health,
+    /// Show background jobs.
+    #[command(subcommand)]
+    Job(health::JobCommand),
     /// Verify the replicated state on every node and compare it across nodes. Reads the entire state.
     Check,
     /// List, add, replace and remove cluster members.
@@ -185,6 +188,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Init(init) => init::run(&nodes()?, output, init).await,
         Command::Status(status) => status::run(&nodes()?, output, status).await,
         Command::Health => health::run(&nodes()?, output).await,
+        Command::Job(health::JobCommand::List) => health::list_jobs(&nodes()?, output).await,
         Command::Check => check::run(&nodes()?, output).await,
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,

@@ -312,3 +312,16 @@ groups:
           summary: Cluster {{ $labels.job }} dropped events for webhook {{ $labels.webhook }} in the last hour.
           description: The receiver will not get them. Fix it, then resynchronise it from the registry's tag lists.
           runbook: deploy/docs/events.md
+
+  - name: argosy-jobs
+    rules:
+      # Webhooks have an alert of their own.
+      - alert: ArgosyJobFailing
+        expr: max by (job, name) (argosy_job_failing{name!~"webhook:.*"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The background job {{ $labels.name }} of cluster {{ $labels.job }} is failing.
+          description: Run `clusterctl job list` for its last error.
+          runbook: deploy/docs/monitoring.md#background-jobs

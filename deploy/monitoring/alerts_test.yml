@@ -552,3 +552,20 @@ tests:
             value: 1
           - labels: '{alertname="ArgosyWebhookEventsDropped", severity="warning", job="argosy", webhook="ci"}'
             value: 1
+
+  - name: a sync rule keeps failing
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x30
+      - series: argosy_job_failing{job="argosy", instance="a", name="sync:old"}
+        values: 1x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="ArgosyJobFailing", severity="warning", job="argosy", name="sync:old"}'
+            value: 1

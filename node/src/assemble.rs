@@ -314,7 +314,7 @@ impl Node {
             blobs: &stores.blobs,
             remotes: &remotes,
         };
-        let collector = parts.collector(&credentials);
+        let collector = parts.collector(&credentials, &work);
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
         probes::announce(&parts, &probes, &work);

@@ -12,13 +12,14 @@ use futures::future::OptionFuture;
 use metadata::ids::NodeId;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
-use runtime::Clients;
+use runtime::{Clients, Shutdown};
 use storage::blob::DirectoryBlobs;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
 use crate::certificates::Keeper;
+use crate::checks::Checks;
 use crate::config::Config;
 use crate::descriptors;
 use crate::grpc::{
@@ -49,8 +50,20 @@ pub(crate) struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    pub(crate) fn collector(&self, credentials: &LiveCredentials) -> Collector {
+    fn checks(&self) -> Checks {
+        Checks {
+            node: NodeId(self.config.raw.node.id),
+            admin: self.security.admin.clone(),
+            access: self.security.access.clone(),
+            registry: self.registry.clone(),
+            tls: self.security.tls.clone(),
+            pending: self.remotes.pending.clone(),
+        }
+    }
+
+    pub(crate) fn collector(&self, credentials: &LiveCredentials, work: &Shutdown) -> Collector {
         Collector {
+            work: work.clone(),
             raft: self.raft.clone(),
             registry: self.registry.clone(),
             blobs: self.blobs.clone(),
@@ -79,6 +92,7 @@ pub(crate) fn services(
         keeper: keeper.clone(),
         http_address: config.http_advertise.clone(),
         grpc_address: config.grpc_advertise.clone(),
+        checks: parts.checks(),
         stop,
     };
     let admin = &parts.security.admin;
@@ -101,6 +115,7 @@ pub(crate) fn services(
     let services = Services {
         administration: admin.clone(),
         catalog: web.catalog.clone(),
+        cluster: web.cluster.clone(),
         governance: web.governance.clone(),
         snapshots: web.snapshots.clone(),
         remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),

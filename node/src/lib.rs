@@ -8,6 +8,7 @@
 pub mod assemble;
 mod carried;
 mod certificates;
+mod checks;
 pub mod config;
 pub mod credentials;
 mod descriptors;

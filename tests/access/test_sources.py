@@ -71,7 +71,7 @@ def test_htpasswd_on_one_node_locks_all_and_is_reloaded(stable_leader, tmp_path)
         assert "keeps authentication on" in attempt(node, "auth", "disable").stderr
 
         users.write_text("/auth/htpasswd\n")
-        wait_for(lambda: "keeping the previous ones" in node.log.read_text(), "a complaint", 10)
+        wait_for(lambda: f"{users}: line 1" in attempt(other, "health").stdout, "a complaint", 10)
         assert ping(basic("ann", "one"), node) == 200
         checked = run(binary(), "config", "check", check=False, **node.environment)
         assert checked.returncode != 0

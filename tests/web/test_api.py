@@ -33,6 +33,8 @@ def pages(api, path, key):
 def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured):
     document = Api(node).document
     validate(document)
+    assert admin(node, "health")["jobs"]
+    assert Api(node).get("health")["jobs"] == []
     bodies = {"name": "x", "password": "x", "group": "x", "member": "x", "subject": "anonymous", "role": "pull"}
     special = {"/tokens": {"lifetime_ms": 1, "owner": "root"}, "/webhooks": {"name": "x", "url": "http://127.0.0.1"}}
     special["/releases"] = {"name": "x", "tag": [{"source": "private:v1", "target": "private:v2"}]}
@@ -49,7 +51,10 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
                 is_content = path.startswith("/repositories") and not path.endswith(("deleted", "restore", "scan"))
                 is_filtered = path in ("/repositories", "/events", "/vulnerabilities/x")
                 is_open = [
-                    is_content or is_filtered or path == "/cluster" or (path, method) == ("/releases", "post"),
+                    is_content
+                    or is_filtered
+                    or path in ("/cluster", "/health")
+                    or (path, method) == ("/releases", "post"),
                     False,
                     is_filtered or (path.startswith("/tokens") and method != "post"),
                 ]

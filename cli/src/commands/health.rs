@@ -1,54 +1,119 @@
-//! `clusterctl health`.
+//! `clusterctl health` and `clusterctl job`.
 
+use clap::Subcommand;
+use proto::admin::health_client::HealthClient;
+use proto::admin::{HealthRequest, HealthVerdict, JobStatus};
 use serde_json::json;
+use tonic::Code;
 
-use crate::client::{CommandError, Endpoints};
-use crate::output::Format;
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{self, Format, printable};
 use crate::overview;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum JobCommand {
+    /// List the jobs of every reachable node, with their last success and last error.
+    List,
+}
+
+/// `None` from a node older than 0.3.0.
+async fn verdict(endpoints: &Endpoints) -> Result<Option<HealthVerdict>, CommandError> {
+    match HealthClient::new(endpoints.channel().await?)
+        .check(request(HealthRequest {}))
+        .await
+    {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        reply => Ok(Some(reply?.into_inner())),
+    }
+}
+
+/// What such a node's status shows, for use during an upgrade.
+async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
+    let (first, rows) = overview::look(endpoints).await?;
+    let has_quorum = overview::with_quorum(&first, &rows).is_some();
+    let mut problems =
+        Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
+    problems.extend(overview::unready(&rows));
+    problems.extend(overview::broken_lines(
+        endpoints,
+        &overview::broken_images(endpoints, &first, &rows).await,
+    ));
+    let mut warnings = overview::differing_settings(&rows);
+    warnings.push(format!(
+        "node {} is too old to report on jobs, disks and the bucket",
+        first.node_id
+    ));
+    Ok(HealthVerdict {
+        healthy: problems.is_empty(),
+        has_quorum,
+        problems,
+        warnings,
+        jobs: Vec::new(),
+    })
+}
 
 /// Prints what is wrong with the cluster, and fails if anything is.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let (first, rows) = overview::look(endpoints).await?;
-    let has_quorum = overview::with_quorum(&first, &rows).is_some();
-    let mut problems = overview::unready(&rows);
-    if !has_quorum {
-        problems.insert(0, "the cluster has no quorum".to_owned());
-    }
-    let broken = overview::broken_images(endpoints, &first, &rows).await;
-    if !broken.is_empty() {
-        problems.extend(overview::broken_lines(endpoints, &broken));
-    }
-    let mut warnings = overview::differing_settings(&rows);
-    if let Some(node) = overview::with_quorum(&first, &rows) {
-        let asked = if node.node_id == first.node_id {
-            endpoints.clone()
-        } else {
-            endpoints.at(&node.grpc_address)
-        };
-        let (failed, paused) = super::skipped::findings(&asked).await;
-        problems.extend(failed);
-        warnings.extend(paused);
-    }
-    // Not a problem: every push leaves a copy missing for a moment.
-    let missing_copies = first.totals.unwrap_or_default().missing_copies;
-    if missing_copies > 0 {
-        warnings.push(format!("{missing_copies} copies are missing"));
-    }
+    let verdict = match verdict(endpoints).await? {
+        Some(verdict) => verdict,
+        None => verdict_from_status(endpoints).await?,
+    };
     if format == Format::Json {
-        let document = json!({
-            "healthy": problems.is_empty(), "has_quorum": has_quorum, "problems": problems, "warnings": warnings,
-        });
-        println!("{document:#}");
+        println!("{:#}", json!(verdict));
     } else {
-        problems.iter().for_each(|line| println!("{line}"));
-        warnings.iter().for_each(|line| println!("warning: {line}"));
-        if problems.is_empty() {
+        verdict
+            .problems
+            .iter()
+            .for_each(|line| println!("{}", printable(line)));
+        verdict
+            .warnings
+            .iter()
+            .for_each(|line| println!("warning: {}", printable(line)));
+        if verdict.healthy {
             println!("the cluster is healthy");
         }
     }
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(CommandError::Refused("the cluster is unhealthy".to_owned()))
-    }
+    verdict
+        .healthy
+        .then_some(())
+        .ok_or_else(|| CommandError::Refused("the cluster is unhealthy".to_owned()))
+}
+
+pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let verdict = verdict(endpoints)
+        .await?
+        .ok_or_else(|| CommandError::Refused("this node is too old to list jobs".to_owned()))?;
+    let row = |job: &JobStatus| {
+        [
+            job.name.clone(),
+            format!(
+                "{}{}",
+                job.node_id,
+                if job.is_leader_only { " (leader)" } else { "" }
+            ),
+            job.state.clone(),
+            output::duration(job.interval_ms),
+            job.last_success_unix_ms
+                .map_or_else(|| "-".to_owned(), output::moment),
+            job.last_error_unix_ms.map_or_else(
+                || "-".to_owned(),
+                |at| format!("{} {}", output::moment(at), job.last_error),
+            ),
+        ]
+    };
+    output::list(
+        format,
+        &verdict.jobs,
+        [
+            "JOB",
+            "NODE",
+            "STATE",
+            "CHECKS EVERY",
+            "LAST SUCCESS",
+            "LAST ERROR",
+        ],
+        row,
+        |job| json!(job),
+    );
+    Ok(())
 }

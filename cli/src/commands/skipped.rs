@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::access::report;
 use crate::client::{CommandError, Endpoints, request};
-use crate::output::{self, Format, printable};
+use crate::output::{self, Format};
 
 /// As many as a node keeps.
 const REPORTED_MAX: usize = 200;
@@ -90,47 +90,6 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
         |row| json!(row),
     );
     Ok(())
-}
-
-/// The problems and the warnings for `health`.
-pub(crate) async fn findings(endpoints: &Endpoints) -> (Vec<String>, Vec<String>) {
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
-    let sources = sources(endpoints).await.unwrap_or_else(|error| {
-        warnings.push(format!("failed to check imports and sync rules: {error}"));
-        Vec::new()
-    });
-    for one in sources {
-        let source = printable(&one.source);
-        if one.count > 0 {
-            let first = one
-                .images
-                .first()
-                .map(|image| format!(", such as {}", printable(&image.name)));
-            let command = endpoints.command("skipped list");
-            problems.push(format!(
-                "{source} skipped {} images{}; see `{command}`",
-                one.count,
-                first.unwrap_or_default()
-            ));
-        }
-        if let Some(first) = one.warnings.first() {
-            warnings.push(format!("{source}: {}", printable(first)));
-        }
-        if !one.error.is_empty() {
-            let lines = if one.is_failing {
-                &mut problems
-            } else {
-                &mut warnings
-            };
-            lines.push(format!("{source} is failing: {}", printable(&one.error)));
-        }
-        if one.is_paused {
-            warnings.push(format!(
-                "{source} is paused since a restore or recovery; `sync run` resumes it"
-            ));
-        }
-    }
-    (problems, warnings)
 }
 
 /// Records what an import has skipped, or that it skipped nothing this time.

@@ -161,6 +161,12 @@ fn state<'a>(member: &'a Member, rows: &[Row]) -> &'a str {
     let is_silent = seen.any(|seen| seen.id == member.id && seen.silent_ms.is_some());
     match member.state.as_str() {
         "up" if is_silent => "suspect",
+        "up" if rows
+            .iter()
+            .any(|row| row.member.id == member.id && row.reply.is_none()) =>
+        {
+            "unreachable"
+        }
         state => state,
     }
 }

@@ -89,6 +89,18 @@ impl Vault {
         })
     }
 
+    /// The names of the secrets that none of this node's keys opens.
+    pub fn unreadable(&self) -> Result<Vec<String>, ViewError> {
+        let keys = self.keys().unwrap_or_default();
+        let all = log::read(&*self.log, |view| {
+            resource::list::<Secrets>(view, "", None, usize::MAX)
+        })?;
+        let closed = all
+            .into_iter()
+            .filter(|stored| open(&keys, &stored.name, &stored.body).is_none());
+        Ok(closed.map(|stored| stored.name).collect())
+    }
+
     /// The name of the secret under `prefix` that was written last.
     pub fn newest(&self, prefix: &str) -> Result<Option<String>, VaultError> {
         let all = log::read(&*self.log, |view| {

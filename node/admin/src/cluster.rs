@@ -4,21 +4,30 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use proto::admin::{GcRound, Member, StatusReply};
+use proto::admin::{GcRound, HealthVerdict, Member, StatusReply};
 use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
+use crate::health::verdict;
 use crate::{Principal, Result};
 
 /// However many browsers watch, the nodes are asked at most this often.
 const MAX_AGE: Duration = Duration::from_secs(1);
+
+/// Enough for a new connection over a satellite link.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls to the nodes of the cluster.
 #[async_trait]
 pub trait Nodes: Send + Sync + 'static {
     /// The status of this node, and of the others that respond in time.
     async fn statuses(&self) -> Result<(StatusReply, Vec<StatusReply>)>;
+
+    /// [`Nodes::statuses`] with another timeout.
+    async fn statuses_within(&self, _timeout: Duration) -> Result<(StatusReply, Vec<StatusReply>)> {
+        self.statuses().await
+    }
 
     /// Has the leader run a round of garbage collection.
     async fn collect_on_leader(&self) -> Result<GcRound>;
@@ -47,6 +56,8 @@ pub struct ClusterMap {
     pub unavailable_blobs: u64,
     /// By region, zone and ID.
     pub nodes: Vec<MappedNode>,
+    /// Its lists are for administrators only.
+    pub health: HealthVerdict,
 }
 
 /// A member.
@@ -62,7 +73,7 @@ pub struct MappedNode {
     pub is_voter: bool,
     /// What it does with blobs: `hold`, `cache` or `none`.
     pub blobs: String,
-    /// `up`, `draining` or `down`, as the cluster has decided; empty until it has registered.
+    /// `up`, `draining` or `down`, as the cluster has decided, and `unreachable` instead of `up`; empty until it has registered.
     pub state: String,
     /// Blobs that must be copied elsewhere before it can be removed, while it drains.
     pub drain_blobs: u64,
@@ -111,6 +122,15 @@ impl Cluster {
         }
     }
 
+    /// An administrator gets a fresh verdict, and anybody else the map's.
+    pub async fn health(&self, principal: &Principal) -> Result<HealthVerdict> {
+        if principal.authorize().is_err() {
+            return Ok(self.map(principal).await?.health);
+        }
+        let (own, others) = self.nodes.statuses_within(HEALTH_TIMEOUT).await?;
+        Ok(verdict(&own, &others))
+    }
+
     /// At most a second old.
     pub async fn map(&self, principal: &Principal) -> Result<ClusterMap> {
         principal.require_map()?;
@@ -126,6 +146,7 @@ impl Cluster {
             }
         };
         if principal.authorize().is_err() {
+            (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
             for report in map.nodes.iter_mut().flat_map(|node| &mut node.report) {
                 (report.reason, report.http_address) = Default::default();
             }
@@ -149,7 +170,11 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> ClusterMap {
         zone: member.zone.clone(),
         is_voter: member.voter,
         blobs: member.duty.clone(),
-        state: member.state.clone(),
+        state: if member.state == "up" && all().all(|status| status.node_id != member.id) {
+            "unreachable".to_owned()
+        } else {
+            member.state.clone()
+        },
         drain_blobs: member.needed_blobs,
         drain_bytes: member.needed_bytes,
         report: all()
@@ -169,6 +194,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> ClusterMap {
         missing_copies: totals.missing_copies,
         lost_blobs: totals.lost_blobs,
         unavailable_blobs: totals.unavailable_blobs,
+        health: verdict(own, others),
         nodes,
     }
 }

@@ -17,6 +17,7 @@ mod feed;
 pub mod gc;
 mod governance;
 mod grants;
+mod health;
 mod last_admin;
 mod principal;
 mod releases;

@@ -9,15 +9,12 @@ use mirror::sync::{Progress, Rules, SUBJECT_PREFIX};
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::SkippedImages;
 use proto::resource::{SkippedImage, StorageImport, SyncProgress, SyncRun};
-use runtime::Clock;
 
 use crate::change::Plan;
 use crate::{AdminError, Change, Principal, Remotes, Result};
 
 /// Archives with a record; a further one is refused.
 const ARCHIVES_MAX: usize = 100;
-/// A sync rule that has failed for less is only a warning.
-const OUTAGE_TOLERATED_MS: u64 = 60_000;
 
 /// A tag that existed before the import is another image.
 fn has_arrived(view: &dyn MetadataView, name: &str, skipped_at: LogIndex) -> Result<bool> {
@@ -72,7 +69,7 @@ fn unnamed(run: &SyncRun) -> u64 {
     run.failed_tags.saturating_sub(run.failures.len() as u64)
 }
 
-fn of_rule(name: &str, progress: Option<SyncProgress>, now_ms: u64) -> SkippedImages {
+fn of_rule(name: &str, progress: Option<SyncProgress>) -> SkippedImages {
     let (is_paused, progress) = (progress.is_none(), progress.unwrap_or_default());
     let last = progress.last.unwrap_or_default();
     let of_run =
@@ -84,15 +81,12 @@ fn of_rule(name: &str, progress: Option<SyncProgress>, now_ms: u64) -> SkippedIm
         source: format!("{SUBJECT_PREFIX}{name}"),
         count: images.len() as u64 + unnamed(&last).saturating_sub(progress.dismissed_unnamed),
         images,
-        is_failing: !progress.error.is_empty()
-            && now_ms.saturating_sub(progress.failing_since_unix_ms) >= OUTAGE_TOLERATED_MS,
-        error: progress.error,
         is_paused,
         warnings: last.warnings,
     }
 }
 
-fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
+pub(crate) fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
     let mut all = Vec::new();
     for import in resource::list::<Imports>(view, "", None, usize::MAX)? {
         if !import.body.is_dismissed {
@@ -103,12 +97,9 @@ fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
         all.push(of_rule(
             &rule.name,
             resource::get::<Progress>(view, &rule.name)?.map(|stored| stored.body),
-            Clock::system().unix_ms(),
         ));
     }
-    all.retain(|one| {
-        one.count > 0 || one.is_paused || !one.error.is_empty() || !one.warnings.is_empty()
-    });
+    all.retain(|one| one.count > 0 || one.is_paused || !one.warnings.is_empty());
     Ok(all)
 }
 
@@ -215,19 +206,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lasting_outage_is_a_failure() {
-        let progress = SyncProgress {
-            error: "503".to_owned(),
-            failing_since_unix_ms: 1000,
-            ..SyncProgress::default()
-        };
-        assert_eq!(
-            [60_999, 61_000].map(|now_ms| of_rule("in", Some(progress.clone()), now_ms).is_failing),
-            [false, true]
-        );
-    }
-
-    #[test]
     fn a_dismissal_covers_only_the_failures_that_it_saw() {
         let left = |failed_tags, failure: &str| {
             let progress = SyncProgress {
@@ -240,7 +218,7 @@ mod tests {
                 dismissed_unnamed: 2,
                 ..SyncProgress::default()
             };
-            of_rule("in", Some(progress), 0).count
+            of_rule("in", Some(progress)).count
         };
         assert_eq!(
             [

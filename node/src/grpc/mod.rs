@@ -15,6 +15,7 @@ mod gc;
 mod greeting;
 mod guard;
 pub(crate) mod heal;
+mod health;
 mod join;
 mod mirror;
 mod nodes;
@@ -64,6 +65,8 @@ pub struct Services {
     pub administration: ::admin::Admin,
     /// Repositories and tags.
     pub catalog: ::admin::catalog::Catalog,
+    /// The health verdict.
+    pub cluster: ::admin::cluster::Cluster,
     /// Air-gap snapshots.
     pub snapshots: ::admin::snapshot::Snapshots,
     /// Upstreams and sync rules.
@@ -101,6 +104,8 @@ pub struct AdminParts {
     pub http_address: String,
     /// Told to whoever asks.
     pub grpc_address: String,
+    /// For its readiness and its findings.
+    pub(crate) checks: crate::checks::Checks,
     /// Ends long reads when the node stops.
     pub stop: CancellationToken,
 }
@@ -126,6 +131,7 @@ pub fn serve(
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(bucket::service(services.raft.clone()))
         .add_service(access::service(administration.clone(), services.raft))
+        .add_service(health::service(services.cluster))
         .add_service(audit::service(administration.clone()))
         .add_service(events::service(administration.clone()))
         .add_service(policies::service(services.governance))

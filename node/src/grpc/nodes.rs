@@ -42,10 +42,17 @@ fn failed(status: Status) -> AdminError {
 #[async_trait]
 impl Nodes for AdminParts {
     async fn statuses(&self) -> admin::Result<(wire::StatusReply, Vec<wire::StatusReply>)> {
+        self.statuses_within(STATUS_TIMEOUT).await
+    }
+
+    async fn statuses_within(
+        &self,
+        timeout: Duration,
+    ) -> admin::Result<(wire::StatusReply, Vec<wire::StatusReply>)> {
         let own = overview::of(self).await.map_err(failed)?;
         let others = own.members.iter().filter(|member| member.id != own.node_id);
-        let asked = others
-            .map(|member| tokio::time::timeout(STATUS_TIMEOUT, Box::pin(self.status_of(member))));
+        let asked =
+            others.map(|member| tokio::time::timeout(timeout, Box::pin(self.status_of(member))));
         let others = futures::future::join_all(asked)
             .await
             .into_iter()

@@ -92,13 +92,15 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let facts = log::read(parts.raft.as_ref(), |view| Facts::read(view, raft.node))
         .map_err(|error| status::of_view(&error))?;
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
-    let (damaged, disk, repair, not_ready) = tokio::join!(
+    let (damaged, disk, repair, findings, not_ready) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
         parts.blobs.usage(),
         parts.registry.repair_status(),
+        parts.checks.findings(),
         crate::readiness::reason(&parts.raft, &parts.blobs)
     );
     let (disk, repair) = (disk.unwrap_or_default(), repair.ok());
+    let not_ready = parts.checks.not_ready(not_ready);
     let credentials = parts.keeper.credentials().get();
     let cluster = facts.cluster.as_ref();
     let configured = parts.raft.wanted_copies();
@@ -142,6 +144,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         repairs_running: repair.map_or(0, |repair| repair.running.len() as u64),
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
+        findings: Some(findings),
         voter_sets: voter_sets.collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,

@@ -15,6 +15,7 @@ use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
+use runtime::{JobStatus, Shutdown};
 use storage::blob::{BlobStore, DirectoryBlobs};
 use trust::{Credentials, LiveCredentials};
 
@@ -25,6 +26,7 @@ use crate::certificates;
 /// Reads the metrics of a node's parts.
 #[derive(Clone)]
 pub(crate) struct Collector {
+    pub(crate) work: Shutdown,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) blobs: Arc<DirectoryBlobs>,
@@ -47,6 +49,7 @@ impl Collector {
         expiries(&mut page, &self.credentials.get(), self.tls.as_deref());
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
+        jobs(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
         // A disk that fails must not take with it what tells so.
@@ -61,6 +64,33 @@ impl Collector {
         let text = TextEncoder::new().encode_to_string(&self.gather().await?);
         text.map_err(|error| error.to_string())
     }
+}
+
+/// The label is not `job`, which Prometheus sets itself.
+fn jobs(page: &mut Page, jobs: &[JobStatus]) {
+    let mut gauges = |name, help, value: fn(&JobStatus) -> u64| {
+        page.gauges(
+            name,
+            help,
+            ["name"],
+            jobs.iter().map(|job| ([job.name.clone()], value(job))),
+        );
+    };
+    gauges(
+        "argosy_job_failing",
+        "1 while a job makes the cluster unhealthy.",
+        |job| job.is_failing.into(),
+    );
+    gauges(
+        "argosy_job_consecutive_failures",
+        "Failed runs since a job's last success.",
+        |job| job.failures,
+    );
+    gauges(
+        "argosy_job_last_success_timestamp_seconds",
+        "Unix time of a job's last success on this node; 0 before the first.",
+        |job| job.last_success_ms.unwrap_or(0) / 1000,
+    );
 }
 
 fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {

@@ -89,7 +89,7 @@ impl Web {
         let path = head.parts.uri.path();
         let (is_ui, is_map) = (
             path.starts_with("/ui"),
-            matches!(path, "/ui/cluster" | "/api/v1/cluster"),
+            matches!(path, "/ui/cluster" | "/api/v1/cluster" | "/api/v1/health"),
         );
         let needs_quorum = !(is_map
             || matches!(path, "/ui/logout" | "/api/v1/openapi.json")

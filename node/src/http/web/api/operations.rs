@@ -11,7 +11,7 @@ use http::StatusCode;
 use http::request::Parts;
 use proto::admin::{
     AccessChange, AddWebhookReply, AddWebhookRequest, EventFeed, GcRound, GcStatusReply,
-    ListWebhooksReply,
+    HealthVerdict, ListWebhooksReply,
 };
 use proto::record::Event;
 use proto::resource::SnapshotRecord;
@@ -28,6 +28,7 @@ use crate::http::web::error::Result;
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(get_cluster))
+        .routes(routes!(get_health))
         .routes(routes!(get_gc))
         .routes(routes!(dry_run_gc))
         .routes(routes!(run_gc))
@@ -99,6 +100,12 @@ struct Snapshots {
 #[utoipa::path(get, path = "/cluster", tag = "operations", responses((status = OK, body = ClusterMap)))]
 async fn get_cluster(call: Extension<Call>) -> Result<Json<ClusterMap>> {
     Ok(Json(call.services.cluster.map(&call.who).await?))
+}
+
+/// Get the health verdict and the background jobs. It needs no quorum, and is 200 for an unhealthy cluster too.
+#[utoipa::path(get, path = "/health", tag = "operations", responses((status = OK, body = HealthVerdict)))]
+async fn get_health(call: Extension<Call>) -> Result<Json<HealthVerdict>> {
+    Ok(Json(call.services.cluster.health(&call.who).await?))
 }
 
 /// Get the state of garbage collection.

@@ -1,0 +1,125 @@
+//! One node's findings, from its own state, so that they need no quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::ids::NodeId;
+use proto::admin::{Findings, JobStatus, SkippedImages};
+use registry::Registry;
+use registry::heal::{LossKind, LossPage};
+
+use crate::{Admin, Result, blocking, skipped};
+
+const IMAGES_SHOWN: usize = 20;
+
+impl Admin {
+    /// Broken images, skipped ones, unreadable secrets and the jobs.
+    pub async fn findings(&self, registry: &Registry) -> Result<Findings> {
+        let (admin, loss) = (self.clone(), registry.lost_blobs(None, true).await?);
+        blocking(move || {
+            let jobs = admin.work.jobs().list().into_iter();
+            let mut findings = Findings {
+                jobs: jobs.map(|job| job_status(admin.log.node_id(), job)).collect(),
+                ..Findings::default()
+            };
+            note_loss(&mut findings, &loss);
+            for source in admin.look(skipped::list)? {
+                note_skipped(&mut findings, &source);
+            }
+            findings.problems.extend(admin.unreadable_secrets()?.iter().map(|name| {
+                format!("the stored secret {name} is encrypted with another cluster secret; set it again with --replace")
+            }));
+            Ok(findings)
+        })
+        .await
+    }
+
+    /// Those that an operator gave. The leader replaces token keys and ACME's secrets by itself.
+    pub fn unreadable_secrets(&self) -> Result<Vec<String>> {
+        let prefixes = [
+            mirror::cache::secret_name(""),
+            mirror::sync::secret_name(""),
+            webhook::secret_name(""),
+        ];
+        let mut names = self.access.vault().unreadable()?;
+        names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        Ok(names)
+    }
+}
+
+fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
+    let state = match (job.failures, job.last_success_ms) {
+        _ if job.is_failing => "failing",
+        (0, None) => "waiting",
+        (0, Some(_)) => "ok",
+        _ => "retrying",
+    };
+    let (last_error_unix_ms, last_error) = job.last_error.unzip();
+    JobStatus {
+        name: job.name,
+        node_id: node.0,
+        state: state.to_owned(),
+        interval_ms: u64::try_from(job.interval.as_millis()).unwrap_or(u64::MAX),
+        is_leader_only: job.is_leader_only,
+        last_success_unix_ms: job.last_success_ms,
+        last_error_unix_ms,
+        last_error: last_error.unwrap_or_default(),
+        failures: job.failures,
+        is_failing: job.is_failing,
+    }
+}
+
+fn note_loss(findings: &mut Findings, loss: &LossPage) {
+    // Only its holder knows that a copy is damaged.
+    for (lines, is_local) in [
+        (&mut findings.problems, true),
+        (&mut findings.cluster_problems, false),
+    ] {
+        let mut images = BTreeMap::<_, BTreeSet<_>>::new();
+        for blob in loss
+            .blobs
+            .iter()
+            .filter(|blob| (blob.kind == LossKind::Damaged) == is_local)
+        {
+            for image in &blob.images {
+                images.entry(image).or_default().insert(blob.kind.name());
+            }
+        }
+        let has_more = images.len() > IMAGES_SHOWN || loss.next.is_some();
+        let named = images.into_iter().take(IMAGES_SHOWN);
+        lines.extend(named.map(|(image, kinds)| {
+            format!(
+                "image {image} needs {} blobs",
+                Vec::from_iter(kinds).join(" and ")
+            )
+        }));
+        lines.extend(has_more.then(|| {
+            "more images may be broken; list them with `clusterctl repair status`".to_owned()
+        }));
+    }
+}
+
+fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
+    let SkippedImages { source, count, .. } = skipped;
+    if *count > 0 {
+        let first = skipped
+            .images
+            .first()
+            .map(|image| format!(", such as {}", image.name))
+            .unwrap_or_default();
+        findings.cluster_problems.push(format!(
+            "{source} skipped {count} images{first}; see `clusterctl skipped list`"
+        ));
+    }
+    let warnings = &mut findings.cluster_warnings;
+    warnings.extend(
+        skipped
+            .warnings
+            .first()
+            .map(|first| format!("{source}: {first}")),
+    );
+    if skipped.is_paused {
+        warnings.push(format!(
+            "{source} is paused since a restore or recovery; `sync run` resumes it"
+        ));
+    }
+}

@@ -1,0 +1,6 @@
+//! The health verdict: each node reports its findings with its status, and any node combines them.
+
+mod findings;
+mod verdict;
+
+pub(crate) use verdict::verdict;

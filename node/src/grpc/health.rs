@@ -1,0 +1,22 @@
+//! The gRPC adapter for the health verdict.
+
+use admin::Principal;
+use admin::cluster::Cluster;
+use proto::admin::health_server::{Health, HealthServer};
+use proto::admin::{HealthRequest, HealthVerdict};
+use tonic::Request;
+
+use super::access::{Reply, reply};
+
+pub(super) struct HealthService(Cluster);
+
+pub(super) fn service(cluster: Cluster) -> HealthServer<HealthService> {
+    HealthServer::new(HealthService(cluster))
+}
+
+#[tonic::async_trait]
+impl Health for HealthService {
+    async fn check(&self, _: Request<HealthRequest>) -> Reply<HealthVerdict> {
+        reply(self.0.health(&Principal::Operator).await)
+    }
+}

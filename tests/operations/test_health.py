@@ -1,0 +1,54 @@
+"""One verdict for the command line, REST and the UI."""
+
+import json
+
+from harness.cluster import Cluster, wait_for
+from harness.probes import admin, attempt, leader_of, samples
+from harness.registry import expect, sha256
+from harness.remotes import distribution, object_store, tap
+
+
+def verdict(node):
+    return json.loads(attempt(node, "--output", "json", "health").stdout)
+
+
+def test_a_follower_reports_the_leaders_jobs_and_a_killed_node(tmp_path, stable_leader):
+    with Cluster() as cluster, distribution(tmp_path) as origin, tap(origin) as source:
+        leader = leader_of(cluster.nodes)
+        node, other = (one for one in cluster.nodes if one is not leader)
+        source.fail(500)
+        admin(node, "sync", "add", "in", "--from", source.url, "--repos", "*", "--every", "1s")
+
+        def job():
+            return next((one for one in admin(node, "job", "list") if one["name"] == "sync:in"), {})
+
+        wait_for(lambda: job().get("failures"), "a failure", 30)
+        assert (job()["node_id"], "500" in job()["last_error"]) == (leader.id, True)
+        assert "job sync:in is" in attempt(node, "health").stdout
+        assert samples(leader)['argosy_job_consecutive_failures{name="sync:in"}'] > 0
+        source.before = None
+        wait_for(lambda: job()["state"] == "ok", "the rule works again", 60)
+        assert verdict(node)["healthy"]
+
+        other.kill()
+        assert verdict(node)["problems"] == [f"node {other.id} is unreachable"]
+        assert admin(node, "status")["nodes"][other.id - 1]["state"] != "up"
+        anonymous = json.loads(expect(node.registry().request("GET", "/api/v1/health"), 200).body)
+        assert anonymous == {"healthy": False, "has_quorum": True, "problems": [], "warnings": [], "jobs": []}
+        assert b"The cluster is unhealthy" in node.registry().request("GET", "/ui/cluster").body
+
+
+def test_a_full_disk_is_a_problem():
+    with Cluster(1, f"[storage]\nmin_free_bytes = {1 << 60}\n") as cluster:
+        assert verdict(cluster.nodes[0])["problems"] == ["node 1 takes no pushes: its disk is full"]
+
+
+def test_a_bucket_that_refuses_writes_is_a_problem(tmp_path):
+    with object_store(tmp_path, "moto") as store, tap(store.url) as link, Cluster(1, store.settings(link.url)) as one:
+        node, registry = one.nodes[0], one.registry()
+        wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        link.fail(403, lambda exchange: exchange.method == "PUT")
+        expect(registry.finish(registry.start("app"), sha256(b"x"), b"x"), 503)
+        wait_for(lambda: "job bucket is failing on node 1" in str(verdict(node)["problems"]), "a problem", 30)
+        link.before = None
+        wait_for(lambda: verdict(node)["healthy"], "a healthy cluster", 30)
