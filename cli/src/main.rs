@@ -9,6 +9,7 @@ mod print;
 mod access;
 mod client;
 mod commands;
+mod confirm;
 mod hold;
 mod holders;
 mod invocation;

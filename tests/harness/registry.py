@@ -132,7 +132,7 @@ class Registry:
     def image(self, repository, tag=None, layers=1, push=True, **fields):
         """A small image with random layers; its blobs are pushed, and the manifest too unless told otherwise."""
         config = encode({"architecture": "amd64", "os": "linux", "salt": random.randbytes(8).hex()})
-        blobs = [random.randbytes(512) for _ in range(layers)]
+        blobs = layers if isinstance(layers, list) else [random.randbytes(512) for _ in range(layers)]
         for data in [config, *blobs]:
             self.push_blob(repository, data)
         body = encode({

@@ -1,21 +1,20 @@
 //! `clusterctl gc`.
 
+mod round;
+
 use std::collections::HashSet;
-use std::time::Duration;
 
 use clap::Subcommand;
 use proto::admin::{
-    GcCandidate, GcDryRunRequest, GcPauseRequest, GcResumeRequest, GcRound, GcRunRequest,
-    GcStatusReply, GcStatusRequest, GcTotals,
+    GcCandidate, GcDryRunRequest, GcPauseRequest, GcResumeRequest, GcStatusReply, GcStatusRequest,
+    GcTotals,
 };
 use serde_json::{Value, json};
 
+use self::round::{print_round, round_as_json};
 use super::explain;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
-
-/// A round scans every manifest before it deletes.
-const ROUND_TIME: Duration = Duration::from_secs(3600);
 
 /// Candidates asked for at once.
 const PAGE: u32 = 1000;
@@ -25,8 +24,8 @@ const PAGE: u32 = 1000;
 pub(crate) enum Command {
     /// Show garbage collection state, pending work and totals.
     Status,
-    /// Run one garbage collection round now and print the result.
-    Run,
+    /// Run one garbage collection round, and print what it freed and what still waits.
+    Run(round::Arguments),
     /// Show what would be collected, why and when, and the space freed. Changes nothing.
     DryRun {
         /// Maximum number of candidates to list.
@@ -56,7 +55,7 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     match command {
         Command::Status => status(endpoints, format).await,
-        Command::Run => round(endpoints, format).await,
+        Command::Run(arguments) => round::run(endpoints, format, arguments).await,
         Command::DryRun { limit } => dry_run(endpoints, format, limit).await,
         Command::Pause { reason } => {
             let request = client::request(GcPauseRequest { reason });
@@ -205,80 +204,6 @@ fn print_waiting(status: &GcStatusReply) {
             "{} deleted manifests can be restored",
             status.deleted_manifests
         );
-    }
-}
-
-async fn round(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let attempt = async || {
-        let mut request = tonic::Request::new(GcRunRequest {});
-        request.set_timeout(ROUND_TIME);
-        let mut client = client::gc(endpoints).await?;
-        Ok(client.run(request).await?.into_inner())
-    };
-    let reply = client::insist_through_election(endpoints, attempt).await?;
-    let round = reply.round.unwrap_or_default();
-    match format {
-        Format::Json => println!("{:#}", round_as_json(&round)),
-        Format::Table => print_round(&round),
-    }
-    match round.disagreement {
-        Some(reason) => Err(CommandError::Refused(format!(
-            "garbage collection is paused: {reason}"
-        ))),
-        None => Ok(()),
-    }
-}
-
-fn round_as_json(round: &GcRound) -> Value {
-    json!({
-        "collected_manifests": round.collected_manifests,
-        "purged_manifests": round.purged_manifests, "removed_links": round.removed_links,
-        "condemned_blobs": round.condemned_blobs, "deleted_blobs": round.deleted_blobs,
-        "blob_bytes": round.blob_bytes, "copy_bytes": round.copy_bytes,
-        "removed_repositories": round.removed_repositories,
-        "verified_manifests": round.verified_manifests,
-        "unverified_blobs": round.unverified_blobs, "held_blobs": round.held_blobs,
-        "kept_for_backup": round.kept_for_backup,
-        "is_more_due": round.is_more_due, "disagreement": round.disagreement,
-    })
-}
-
-fn print_round(round: &GcRound) {
-    println!(
-        "{} blobs deleted, {} ({} with all copies)",
-        round.deleted_blobs,
-        output::size(round.blob_bytes),
-        output::size(round.copy_bytes)
-    );
-    for (count, what) in [
-        (round.condemned_blobs, "blobs condemned"),
-        (round.removed_links, "links removed"),
-        (round.purged_manifests, "deleted manifests purged"),
-        (round.collected_manifests, "untagged manifests deleted"),
-        (round.removed_repositories, "empty repositories removed"),
-        (
-            round.verified_manifests,
-            "manifests scanned for verification",
-        ),
-        (
-            round.unverified_blobs,
-            "condemned blobs wait for the next scan of all manifests",
-        ),
-        (
-            round.held_blobs,
-            "condemned blobs wait for deleted manifests that can be restored",
-        ),
-        (
-            round.kept_for_backup,
-            "condemned blobs wait for the end of a backup",
-        ),
-    ] {
-        if count > 0 {
-            println!("{count} {what}");
-        }
-    }
-    if round.is_more_due {
-        println!("more work remains for the next round");
     }
 }
 

@@ -1,6 +1,6 @@
 //! `clusterctl repo`.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -136,17 +136,11 @@ fn show(format: Format, one: &Repository) {
 }
 
 fn confirm(one: &Repository) -> Result<(), CommandError> {
-    eprint!(
-        "delete {} tags and {} manifests of {}? [y/N] ",
-        one.tags, one.manifests, one.name
-    );
-    let mut answer = String::new();
-    let read = std::io::stderr()
-        .flush()
-        .and_then(|()| std::io::stdin().read_line(&mut answer));
-    if read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-        Ok(())
-    } else {
-        Err(CommandError::Refused("nothing was deleted".to_owned()))
-    }
+    crate::confirm::confirm(
+        &format!(
+            "delete {} tags and {} manifests of {}?",
+            one.tags, one.manifests, one.name
+        ),
+        "nothing was deleted",
+    )
 }

@@ -156,9 +156,10 @@ impl From<GcError> for AdminError {
         match error {
             GcError::Unavailable(error) => error.into(),
             GcError::Refused(Rejection::OutOfBounds) => Invalid(message).into(),
-            GcError::Paused(_) | GcError::Refused(_) | GcError::NotAHolder => {
-                AdminError::Precondition(message)
-            }
+            GcError::Paused(_)
+            | GcError::NodeUnreachable(_)
+            | GcError::Refused(_)
+            | GcError::NotAHolder => AdminError::Precondition(message),
             GcError::NotLeader | GcError::Busy | GcError::Interrupted(_) | GcError::Stopping => {
                 AdminError::Unavailable(message)
             }

@@ -18,8 +18,8 @@ mod publish;
 mod resource;
 
 pub use gc::{
-    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, PauseGc, RestoreManifest,
-    RestoreTag, UnneededManifest,
+    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, PauseGc, RemoveLinks,
+    RestoreManifest, RestoreTag, UnneededManifest, UnreferencedLink,
 };
 pub use join::RedeemToken;
 pub use placement::{
@@ -110,6 +110,8 @@ pub enum Command {
     ChangeResources(ChangeResources),
     /// One bounded step of counting for the quota with this ID, or of forgetting it.
     CountQuota(String),
+    /// Removes unreferenced links ahead of time.
+    RemoveLinks(RemoveLinks),
     /// Deletes tags that retention does not keep.
     ExpireTags(ExpireTags),
 }

@@ -40,7 +40,7 @@ pub use copies::{
 pub use explain::{Deletion, ExplainedLink, ExplainedManifest, Explanation, Naming, explain};
 pub use gc::{
     Due, DueStep, GcPlan, GcStatus, QueueHeads, Unneeded, condemned_blobs, gc, gc_plan,
-    unneeded_manifests,
+    unneeded_manifests, unreferenced_links,
 };
 pub use images::{blobs_of_image, tags_set_since};
 pub use lists::{

@@ -75,9 +75,10 @@ impl Registry {
         if self.is_last_copy_damaged(&info, &live).await {
             return Err(RegistryError::BlobUnknown(*digest));
         }
+        let must_touch = self.gc.claims.claim(repository, digest, seen.revision);
         // Who asks at `Local` wants to wait for nobody, and is promised nothing.
         let is_local = self.promise(caller).level == ReadLevel::Local;
-        if !found.is_ending || is_local || !self.log.has_quorum() {
+        if !(found.is_ending || must_touch) || is_local || !self.log.has_quorum() {
             return Ok(Seen {
                 revision: seen.revision,
                 value: info,

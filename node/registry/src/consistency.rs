@@ -209,6 +209,7 @@ impl Registry {
         caller: &Caller,
         about: About<'_>,
     ) -> Result<Seen<Response>> {
+        self.claim_for(&command);
         let asked = Instant::now();
         let proposed = self.log.propose(command, &caller.subject, caller.deadline);
         let outcome = self

@@ -181,6 +181,11 @@ impl Registry {
                 outcome = propose().await;
             }
             let seen = outcome?;
+            let blobs = command.facts.blobs.iter().map(|blob| blob.digest);
+            registry
+                .gc
+                .claims
+                .settle(&command.repository, blobs, seen.revision);
             hit("manifest_before_reply")?;
             Ok(Seen {
                 revision: seen.revision,

@@ -1,5 +1,7 @@
 //! Garbage collection, and bringing back what was deleted, as `clusterctl` asks for it.
 
+mod immediate;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,6 +132,30 @@ impl Gc for GcFront {
             }
             Err(error) => Err(failed(error)),
         }
+    }
+
+    async fn run_now(
+        &self,
+        request: Request<wire::GcRunRequest>,
+    ) -> Result<Response<wire::GcRunNowReply>, Status> {
+        // First: a round that is interrupted may have purged manifests already.
+        Auditor::of(&request).record("gc.run", "", "now").await;
+        self.collect_now().await.map(Response::new).map_err(failed)
+    }
+
+    async fn list_uses(
+        &self,
+        request: Request<wire::ListUsesRequest>,
+    ) -> Result<Response<wire::ListUsesReply>, Status> {
+        self.own_uses(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn free_space(
+        &self,
+        _: Request<wire::FreeSpaceRequest>,
+    ) -> Result<Response<wire::FreeSpaceReply>, Status> {
+        self.registry.free_space().await.map_err(failed)?;
+        Ok(Response::new(wire::FreeSpaceReply {}))
     }
 
     async fn dry_run(

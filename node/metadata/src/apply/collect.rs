@@ -10,7 +10,7 @@ use oci::Digest;
 
 use super::{ApplyError, Refusal, Scope, index, manifest, remember, restore, review, time};
 use crate::codec::CodecError;
-use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc};
+use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc, RemoveLinks};
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::record::{
@@ -244,18 +244,7 @@ impl Step {
         for key in waited(scope, Table::UnreferencedLink, limits.grace_ms, self.left)? {
             let (repository, digest) = repository_and_digest(Table::UnreferencedLink, &key)?;
             self.spend(1);
-            let link: LinkRecord = scope.load_promised(
-                &key::link(repository, &digest),
-                "every link on the unreferenced list exists",
-            )?;
-            if index::is_needed(scope, repository, &digest)? {
-                return Err(ApplyError::Broken {
-                    law: "a link on the unreferenced list is needed by nothing",
-                });
-            }
-            index::put_link(scope, repository, &digest, Some(link), None);
-            review::link_removed(scope, &digest, link.rule)?;
-            review::repository_left(scope, repository)?;
+            remove_link(scope, repository, digest)?;
             self.done.removed_links += 1;
         }
         Ok(())
@@ -363,6 +352,44 @@ impl Step {
         }
         Ok(())
     }
+}
+
+fn remove_link(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    digest: Digest,
+) -> Result<(), ApplyError> {
+    let link: LinkRecord = scope.load_promised(
+        &key::link(repository, &digest),
+        "every link on the unreferenced list exists",
+    )?;
+    if index::is_needed(scope, repository, &digest)? {
+        return Err(ApplyError::Broken {
+            law: "a link on the unreferenced list is needed by nothing",
+        });
+    }
+    index::put_link(scope, repository, &digest, Some(link), None);
+    review::link_removed(scope, &digest, link.rule)?;
+    review::repository_left(scope, repository)
+}
+
+pub(super) fn remove_links(
+    scope: &mut Scope<'_, '_>,
+    command: &RemoveLinks,
+) -> Result<Response, Refusal> {
+    if command.links.len() > MAX_BLOBS_PER_COMMAND {
+        return Err(Rejection::OutOfBounds.into());
+    }
+    let (gc, mut done) = (check_epoch(scope, command.epoch)?, GcStepped::default());
+    for seen in &command.links {
+        let link: Option<LinkRecord> = scope.load(&key::link(seen.repository, &seen.digest))?;
+        if link.is_some_and(|link| link.unreferenced_since == Some(seen.since)) {
+            remove_link(scope, seen.repository, seen.digest)?;
+            done.removed_links += 1;
+        }
+    }
+    save_collected(scope, gc, |collected| collected.links += done.removed_links);
+    Ok(Response::GcStepped(done))
 }
 
 pub(super) fn delete_blobs(

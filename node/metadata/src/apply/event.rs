@@ -313,7 +313,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::DropPlacement(_)
         | Command::ReportLost(_)
         | Command::RecountLinks(_)
-        | Command::CountQuota(_)
+        | Command::CountQuota(_) | Command::RemoveLinks(_)
         | Command::Tick(_)
         | Command::GcStep(_) => return None,
     })

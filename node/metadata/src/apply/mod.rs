@@ -184,6 +184,7 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::PutResource(command) => resource::put(scope, command),
         Command::DeleteResource(command) => resource::delete(scope, command),
         Command::ChangeResources(command) => resource::change(scope, command),
+        Command::RemoveLinks(command) => collect::remove_links(scope, command),
         Command::CountQuota(id) => quota::step(scope, id),
         Command::ExpireTags(command) => expire::expire(scope, command),
         Command::RecordEvent(_) => Ok(Response::Done),

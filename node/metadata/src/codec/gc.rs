@@ -4,8 +4,8 @@ use proto::log as pb;
 
 use super::{CodecError, digest, digest_bytes, repository, tag};
 use crate::command::{
-    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, RestoreManifest, RestoreTag,
-    SetNodeState, UnneededManifest,
+    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, RemoveLinks, RestoreManifest,
+    RestoreTag, SetNodeState, UnneededManifest, UnreferencedLink,
 };
 use crate::ids::{LogIndex, LogTime, NodeId, RepositoryId};
 
@@ -141,4 +141,34 @@ pub(super) fn decode_set_node_state(message: pb::SetNodeState) -> SetNodeState {
         is_down: message.is_down,
         is_draining: message.is_draining,
     }
+}
+
+pub(super) fn encode_remove_links(command: &RemoveLinks) -> pb::RemoveLinks {
+    let link = |link: &UnreferencedLink| pb::UnreferencedLink {
+        repository: link.repository.0,
+        digest: digest_bytes(&link.digest),
+        since_ms: link.since.0,
+    };
+    pb::RemoveLinks {
+        epoch: command.epoch,
+        links: command.links.iter().map(link).collect(),
+    }
+}
+
+pub(super) fn decode_remove_links(message: &pb::RemoveLinks) -> Result<RemoveLinks, CodecError> {
+    let link = |link: &pb::UnreferencedLink| {
+        Ok(UnreferencedLink {
+            since: LogTime(link.since_ms),
+            repository: RepositoryId(link.repository),
+            digest: digest("digest", &link.digest)?,
+        })
+    };
+    Ok(RemoveLinks {
+        epoch: message.epoch,
+        links: message
+            .links
+            .iter()
+            .map(link)
+            .collect::<Result<_, CodecError>>()?,
+    })
 }

@@ -99,3 +99,23 @@ pub struct RestoreTag {
     /// Where it pointed at this log index; `None` for where it pointed last.
     pub revision: Option<LogIndex>,
 }
+
+/// Removes links before their grace period ends. Accepted as `GcStep` is; a link that was used since is left alone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoveLinks {
+    /// The epoch the proposer saw.
+    pub epoch: u64,
+    /// At most `MAX_BLOBS_PER_COMMAND`.
+    pub links: Vec<UnreferencedLink>,
+}
+
+/// A link that no manifest needs, as the proposer saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnreferencedLink {
+    /// The start of its grace period, which a push, mount or touch restarts.
+    pub since: LogTime,
+    /// The repository that links the blob.
+    pub repository: RepositoryId,
+    /// The linked blob.
+    pub digest: Digest,
+}

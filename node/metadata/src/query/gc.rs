@@ -3,7 +3,7 @@
 use oci::{Digest, RepositoryName};
 
 use super::{Collected, blob, is_referenced, repository_name, time};
-use crate::command::{CondemnedBlob, GcLimits, UnneededManifest};
+use crate::command::{CondemnedBlob, GcLimits, UnneededManifest, UnreferencedLink};
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::record::{
@@ -129,6 +129,35 @@ pub fn condemned_blobs(
     })?;
     let due = |blob: &CondemnedBlob| blob.condemned_since.plus_ms(quarantine_ms) <= now;
     Ok(condemned.into_iter().take_while(due).collect())
+}
+
+/// The links that no manifest needs, oldest first, with the names of their repositories.
+pub fn unreferenced_links(
+    view: &dyn MetadataView,
+    after: Option<&UnreferencedLink>,
+    limit: usize,
+) -> Result<Vec<(RepositoryName, UnreferencedLink)>, ViewError> {
+    let after = after.map(|link| key::unreferenced_link(link.since, link.repository, &link.digest));
+    let table = Table::UnreferencedLink;
+    let links = scan::page(
+        view,
+        &key::table(table),
+        after.as_deref(),
+        limit,
+        |key, _| {
+            let mut parts = Reader::new(table, key)?;
+            Ok(Some(UnreferencedLink {
+                since: LogTime(parts.number()?),
+                repository: RepositoryId(parts.number()?),
+                digest: parts.digest()?,
+            }))
+        },
+    )?;
+    let mut named = Vec::new();
+    for link in links {
+        named.extend(super::repository_name(view, link.repository)?.map(|name| (name, link)));
+    }
+    Ok(named)
 }
 
 /// A manifest that nothing needs.

@@ -8,6 +8,11 @@ use storage::error::BlobError;
 /// Why a round, or what an operator asked for, did not happen.
 #[derive(Debug, thiserror::Error)]
 pub enum GcError {
+    /// A round without waiting periods must know the pushes of every node.
+    #[error(
+        "node {0} does not respond, and may have pushes in progress; retry once it is back, down or removed"
+    )]
+    NodeUnreachable(metadata::ids::NodeId),
     /// Rounds happen on the leader only.
     #[error("this node is not the leader")]
     NotLeader,

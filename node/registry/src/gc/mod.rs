@@ -15,8 +15,10 @@
 //! Nothing here is ever needed for safety. When all of it stands still, garbage stays.
 
 mod admin;
+mod claims;
 mod error;
 mod explain;
+mod immediate;
 mod restore;
 pub(crate) mod stepper;
 mod sweeper;
@@ -29,8 +31,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 pub use admin::{Candidate, GcStatus, Listed, Local, LocalCopy, OpenTicket};
+pub use claims::BlobUse;
 pub use error::GcError;
 pub use explain::Explanation;
+pub use immediate::AskNodes;
 pub use metadata::pattern::RepositoryPattern;
 use oci::RepositoryName;
 
@@ -122,6 +126,7 @@ const WAITING_ROUNDS: usize = 8;
 pub(crate) struct Gc {
     rounds: mpsc::Sender<Reply>,
     pub(crate) activity: Activity,
+    pub(crate) claims: claims::Claims,
 }
 
 impl Gc {
@@ -129,7 +134,14 @@ impl Gc {
     pub(crate) fn new() -> (Gc, mpsc::Receiver<Reply>) {
         let (rounds, requests) = mpsc::channel(WAITING_ROUNDS);
         let activity = Activity::default();
-        (Gc { rounds, activity }, requests)
+        (
+            Gc {
+                rounds,
+                activity,
+                claims: claims::Claims::default(),
+            },
+            requests,
+        )
     }
 }
 

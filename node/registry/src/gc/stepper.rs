@@ -121,8 +121,9 @@ impl Registry {
         let mut round = GcRound::default();
         self.collect_untagged(gc.epoch, memory, is_wanted, &mut round)
             .await?;
-        self.steps(gc.epoch, is_wanted, &mut round).await?;
-        self.delete_condemned(gc.epoch, memory, is_wanted, &mut round)
+        self.steps(&self.options.gc, gc.epoch, is_wanted, &mut round)
+            .await?;
+        self.delete_condemned(&self.options.gc, gc.epoch, memory, is_wanted, &mut round)
             .await?;
         if round != GcRound::default() {
             tracing::info!(
@@ -137,8 +138,13 @@ impl Registry {
     }
 
     /// The stages before the last.
-    async fn steps(&self, epoch: u64, is_wanted: bool, round: &mut GcRound) -> Result<(), GcError> {
-        let options = &self.options.gc;
+    pub(super) async fn steps(
+        &self,
+        options: &GcOptions,
+        epoch: u64,
+        is_wanted: bool,
+        round: &mut GcRound,
+    ) -> Result<(), GcError> {
         let limits = limits(options);
         // An idle cluster writes nothing to its log.
         let (gc, now) = self.gc_look(|view| Ok((query::gc(view)?, query::time(view)?.0)))?;
@@ -167,14 +173,14 @@ impl Registry {
     }
 
     /// The last stage: what the manifests themselves confirm.
-    async fn delete_condemned(
+    pub(super) async fn delete_condemned(
         &self,
+        options: &GcOptions,
         epoch: u64,
         memory: &mut Memory,
         is_wanted: bool,
         round: &mut GcRound,
     ) -> Result<(), GcError> {
-        let options = &self.options.gc;
         let mut blobs = self.gc_look(|view| {
             query::condemned_blobs(view, options.quarantine_ms, None, CANDIDATES_MAX)
         })?;

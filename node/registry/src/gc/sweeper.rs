@@ -77,6 +77,16 @@ pub(super) fn start(registry: &Arc<Registry>) {
 }
 
 impl Registry {
+    /// Removes this node's files of deleted blobs, and empties its trash.
+    pub async fn free_space(&self) -> Result<(), GcError> {
+        self.gc_barrier().await?;
+        let mut progress = Progress::default();
+        while self.follow_history(&mut progress).await? {}
+        let far_future = SystemTime::now() + Duration::from_secs(u32::MAX.into());
+        while self.blobs.empty_trash(far_future, PAGE).await?.files == PAGE as u64 {}
+        Ok(())
+    }
+
     /// One bounded piece of work; returns how long to rest.
     async fn sweep(&self, progress: &mut Progress, interval: Duration) -> Duration {
         let started = Instant::now();

@@ -6,7 +6,7 @@ use proto::record::Resource;
 use super::stored;
 use crate::command::{
     ChangeResources, Command, DeleteResource, ExpireTags, Precondition, Publish, PutManifest,
-    RecordEvent, TagUpdate, TagUpdates,
+    RecordEvent, RemoveLinks, TagUpdate, TagUpdates, UnreferencedLink,
 };
 use crate::event::{self, Event, EventChain, EventRetention};
 use crate::ids::{LogIndex, TicketId};
@@ -51,6 +51,17 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                     name: "n".to_owned(),
                     expected,
                     is_bookkeeping: false,
+                }],
+            }),
+        ),
+        (
+            "remove_links",
+            Command::RemoveLinks(RemoveLinks {
+                epoch: 2,
+                links: vec![UnreferencedLink {
+                    since: crate::ids::LogTime(5),
+                    repository: crate::ids::RepositoryId(3),
+                    digest: crate::testing::digest("l"),
                 }],
             }),
         ),

@@ -1,0 +1,119 @@
+//! The calls between nodes for `gc run --now`.
+
+use std::time::Duration;
+
+use ::admin::gc::replies::round_reply;
+use futures::FutureExt as _;
+use futures::future::try_join_all;
+use metadata::ids::LogIndex;
+use metadata::{log, query};
+use oci::{Digest, RepositoryName};
+use proto::admin as wire;
+use proto::admin::gc_client::GcClient;
+use registry::gc::{BlobUse, GcError};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+use trust::Bearer;
+
+use super::{GcFront, ROUND_TIME, digest, failed, repository};
+use crate::grpc::heal::milliseconds;
+
+const USES_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl GcFront {
+    /// On every member that is not down, this one included.
+    async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        timeout: Duration,
+        call: impl Fn(GcClient<Channel>) -> F,
+    ) -> Result<Vec<T>, GcError> {
+        let (nodes, call) = (
+            log::read(&*self.raft, query::nodes).map_err(GcError::Unreadable)?,
+            &call,
+        );
+        let mut members = self.raft.status().members;
+        members.retain(|member| {
+            nodes
+                .iter()
+                .any(|node| node.node == member.node && !node.state.is_down)
+        });
+        let replies = members.into_iter().map(|member| async move {
+            let reply = async {
+                let endpoint = self.dialer.endpoint(&member.grpc_address, Bearer::Node(member.node.0).name());
+                let client = GcClient::new(endpoint.ok()?.connect().await.ok()?);
+                call(client).await.inspect_err(|error| tracing::warn!(node = %member.node, %error, "failed to collect at once")).ok()
+            };
+            let reply = tokio::time::timeout(timeout, Box::pin(reply)).await.ok().flatten();
+            reply.map(Response::into_inner).ok_or(GcError::NodeUnreachable(member.node))
+        });
+        try_join_all(replies).await
+    }
+
+    async fn uses_on_all(
+        &self,
+        links: Vec<(RepositoryName, Digest)>,
+    ) -> Result<Vec<Vec<BlobUse>>, GcError> {
+        let request = &wire::ListUsesRequest {
+            links: links
+                .iter()
+                .map(|(name, digest)| format!("{name}@{digest}"))
+                .collect(),
+        };
+        let replies = self
+            .on_all(USES_TIMEOUT, |mut client| async move {
+                client.list_uses(request.clone()).await
+            })
+            .await?;
+        let read = |one: wire::BlobUse| BlobUse {
+            claim_age: one.claim_age_ms.map(Duration::from_millis),
+            claimed_at: LogIndex(one.claimed_index),
+            settled_at: LogIndex(one.settled_index),
+            upload_age: one.upload_age_ms.map(Duration::from_millis),
+        };
+        Ok(replies
+            .into_iter()
+            .map(|reply| reply.uses.into_iter().map(read).collect())
+            .collect())
+    }
+
+    pub(super) async fn own_uses(
+        &self,
+        request: wire::ListUsesRequest,
+    ) -> Result<wire::ListUsesReply, Status> {
+        let mut links = Vec::new();
+        for link in &request.links {
+            let (name, blob) = link.split_once('@').unwrap_or_default();
+            links.push((repository(name)?, digest(blob)?));
+        }
+        let uses = self
+            .registry
+            .blob_uses(&links)
+            .await
+            .map_err(failed)?
+            .into_iter()
+            .map(|one| wire::BlobUse {
+                claim_age_ms: one.claim_age.map(milliseconds),
+                claimed_index: one.claimed_at.0,
+                settled_index: one.settled_at.0,
+                upload_age_ms: one.upload_age.map(milliseconds),
+            });
+        Ok(wire::ListUsesReply {
+            uses: uses.collect(),
+        })
+    }
+
+    pub(super) async fn collect_now(&self) -> Result<wire::GcRunNowReply, GcError> {
+        let (round, kept_for_pushes) = self
+            .registry
+            .gc_run_now(&|links| self.uses_on_all(links).boxed())
+            .await?;
+        self.on_all(ROUND_TIME, |mut client| async move {
+            client.free_space(wire::FreeSpaceRequest {}).await
+        })
+        .await?;
+        Ok(wire::GcRunNowReply {
+            round: Some(round_reply(round)),
+            kept_for_pushes,
+        })
+    }
+}

@@ -1,0 +1,35 @@
+"""`gc run --now`."""
+
+import random
+
+from harness.cluster import Cluster
+from harness.governance import refused
+from harness.probes import admin
+from harness.registry import expect, sha256
+
+
+def test_deleted_images_go_at_once_and_pushes_in_progress_finish(stable_leader):
+    with Cluster() as cluster:
+        first, second, third = cluster.nodes
+        gone, shared, new = (random.randbytes(600_000) for _ in range(3))
+        images = {
+            "old": first.registry().image("old", "v1", [gone]),
+            "app": first.registry().image("app", "v1", [shared]),
+        }
+        # One push has found its base layer, and another has uploaded a layer.
+        expect(second.registry().blob("app", sha256(shared), "HEAD"), 200)
+        pending = third.registry().image("other", None, [new], push=False)
+        for name, image in images.items():
+            expect(first.registry().manifest(name, image.digest, "DELETE"), 202)
+        waited = admin(third, "gc", "run")
+        assert (waited["deleted_blobs"], waited["waiting"][0]["first_freed_in_ms"] > 24 * 3_600_000) == (0, True)
+        assert "nothing was collected" in refused(third, "gc", "run", "--now")
+
+        done = admin(third, "gc", "run", "--now", "--yes")
+        assert (done["purged_manifests"], done["kept_for_pushes"]) == (2, 3)
+        assert not list(cluster.directory.glob(f"**/*{sha256(gone)[7:]}*"))
+        second.registry().holds("app", sha256(shared), shared)
+        expect(third.registry().put_manifest("other", "v1", pending.body), 201)
+        admin(first, "check")
+        second.kill()
+        assert "node 2 does not respond" in refused(third, "gc", "run", "--now", "--yes")
