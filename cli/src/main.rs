@@ -139,7 +139,7 @@ enum Command {
     /// Manage and verify blob placement rules.
     #[command(subcommand)]
     Placement(placement::Command),
-    /// Show the object storage that holds the blobs.
+    /// Manage the object storage that holds the blobs.
     #[command(subcommand)]
     Bucket(bucket::Command),
     /// Spread existing blobs onto new nodes.

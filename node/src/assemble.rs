@@ -152,6 +152,7 @@ pub struct Node {
     state: Arc<RocksState>,
     blobs: Arc<DirectoryBlobs>,
     registry: Arc<Registry>,
+    bucket: Option<Arc<bucket::Bucket>>,
     stopping: Arc<AtomicBool>,
     work: Shutdown,
     http: (CancellationToken, JoinHandle<()>),
@@ -304,6 +305,7 @@ impl Node {
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
         let remotes = crate::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
+        let bucket = upper.bucket.map(|(_, bucket)| bucket);
         let grpc_stop = CancellationToken::new();
         let stopping = Arc::new(AtomicBool::new(false));
         let parts = fronts::Parts {
@@ -313,6 +315,7 @@ impl Node {
             registry: &upper.registry,
             blobs: &stores.blobs,
             remotes: &remotes,
+            bucket: &bucket,
         };
         let collector = parts.collector(&credentials, &work);
         otlp::export_metrics(collector.clone(), &work);
@@ -328,6 +331,7 @@ impl Node {
             state: stores.state,
             blobs: stores.blobs.clone(),
             registry: upper.registry,
+            bucket,
             stopping,
             work,
             http: (http_stop, tokio::spawn(http)),
@@ -388,6 +392,9 @@ impl Node {
         let _ = tokio::time::timeout_at(drained, self.registry.uploads_at_rest()).await;
         if let Err(late) = self.work.close_and_wait(STOP_TIME).await {
             tracing::warn!(%late, "failed to finish background tasks before shutdown");
+        }
+        if let Some(bucket) = self.bucket {
+            bucket.release().await;
         }
         if let Err(error) = self.raft.shutdown(Instant::now() + STOP_TIME).await {
             tracing::warn!(%error, "failed to shut down Raft cleanly");

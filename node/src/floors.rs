@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::{Bucket, Store};
+use bucket::{Bucket, Store, Upkeep};
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog;
@@ -67,7 +67,7 @@ pub(crate) fn start(
     let bucket = store.map(|store| {
         (
             store.clone(),
-            Bucket::new(store, log.clone(), blobs.clone()),
+            Bucket::with_upkeep(store, log.clone(), blobs.clone(), upkeep(config)),
         )
     });
     let objects = bucket
@@ -101,6 +101,14 @@ pub(crate) fn start(
         directory,
         bucket,
     })
+}
+
+fn upkeep(config: &Config) -> Upkeep {
+    let raw = &config.raw;
+    Upkeep {
+        heartbeat_ms: u32::try_from(raw.bucket.heartbeat_ms).unwrap_or(u32::MAX),
+        trash_ttl_ms: raw.storage.trash_ttl_ms,
+    }
 }
 
 /// What other nodes ask of this one.

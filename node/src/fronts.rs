@@ -46,6 +46,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
+    pub(crate) bucket: &'a Option<Arc<bucket::Bucket>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
 }
 
@@ -121,6 +122,7 @@ pub(crate) fn services(
         remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
         cache: parts.remotes.cache.clone(),
         join: tokens,
+        bucket: parts.bucket.clone(),
         raft: raft.clone(),
         blobs: blob_server,
         admin: AdminFront::new(nodes),

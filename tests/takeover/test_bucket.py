@@ -22,8 +22,9 @@ trim_delay_ms = 0
 interval_ms = 200
 quarantine_ms = 0
 verify_interval_ms = 100
+walk_interval_ms = 1000
 """
-UNCACHED = "[storage]\ncache_max_bytes = 0\n"
+UNCACHED = "[storage]\ncache_max_bytes = 0\ntrash_ttl_ms = 0\n"
 
 
 def objects(store, digest):
@@ -81,7 +82,7 @@ def test_a_cluster_moves_to_a_bucket_while_it_serves(store, tmp_path):
         third.wait_ready()
         wait_for(lambda: third.registry().push_blob("app"), "a push after recovery", 30)
         third.registry().holds("app", sha256(blobs[3]), blobs[3])
-        assert store.api.get_object(Bucket=BUCKET, Key="a/b/argosy/owner")["Body"].read() != owner
+        assert store.api.get_object(Bucket=BUCKET, Key="a/b/argosy/owner")["Body"].read()[:32] != owner[:32]
 
 
 def test_garbage_goes_and_a_late_delete_harms_nothing(store):
@@ -127,7 +128,7 @@ def test_garbage_goes_and_a_late_delete_harms_nothing(store):
 
 @pytest.mark.parametrize("store", ["moto"], indirect=True)
 def test_a_rule_with_regions_keeps_blobs_out_of_the_bucket(store):
-    with Cluster(1, QUICK + store.settings(), start=False) as cluster:
+    with Cluster(1, QUICK + store.settings() + "[storage]\ntrash_ttl_ms = 0\n", start=False) as cluster:
         node, registry = cluster.nodes[0], cluster.nodes[0].registry()
         node.environment = {"ARGOSY__NODE__REGION": "eu"}
         cluster.start()

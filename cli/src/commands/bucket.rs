@@ -1,29 +1,52 @@
 //! `clusterctl bucket`.
 
 use clap::Subcommand;
-use proto::admin::BucketStatusRequest;
 use proto::admin::bucket_client::BucketClient;
+use proto::admin::{BucketStatus, BucketStatusRequest, ClaimBucketRequest};
 use serde_json::json;
 
 use crate::client::{CommandError, Endpoints, request};
+use crate::confirm::confirm;
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show whether a bucket holds the blobs, and how many are still to move there.
     Status,
+    /// Make this cluster the bucket's owner, after it was fenced or the bucket was emptied. Refused while the owner runs.
+    Claim {
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub(crate) async fn run(
     endpoints: &Endpoints,
     format: Format,
-    _: Command,
+    command: Command,
 ) -> Result<(), CommandError> {
     let mut client = BucketClient::new(endpoints.channel().await?);
-    let status = client
-        .status(request(BucketStatusRequest {}))
-        .await?
-        .into_inner();
+    let status = match command {
+        Command::Status => client
+            .status(request(BucketStatusRequest {}))
+            .await?
+            .into_inner(),
+        Command::Claim { yes } => {
+            if !yes {
+                confirm(
+                    "whatever only the bucket's present owner knows will be deleted; continue?",
+                    "nothing was claimed; confirm, or pass --yes",
+                )?;
+            }
+            client.claim(ClaimBucketRequest {}).await?.into_inner()
+        }
+    };
+    print(format, status);
+    Ok(())
+}
+
+fn print(format: Format, status: BucketStatus) {
     if format == Format::Json {
         println!("{:#}", json!(status));
     } else if status.url.is_empty() {
@@ -52,5 +75,4 @@ pub(crate) async fn run(
             println!("node {node} has not reached it; check its [bucket] and its log");
         }
     }
-    Ok(())
 }

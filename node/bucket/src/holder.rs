@@ -5,7 +5,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{TryStreamExt as _, future};
 use metadata::ids::{NodeId, TicketId};
-use metadata::query;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStoreExt as _};
 use oci::Digest;
@@ -14,7 +13,7 @@ use replication::objects::ObjectHolder;
 use replication::peers::Fetched;
 use storage::blob::BlobReader;
 
-use crate::{Bucket, BucketError};
+use crate::{Bucket, BucketError, keys};
 
 const URL_LIFETIME: Duration = Duration::from_secs(20 * 60);
 
@@ -27,9 +26,9 @@ fn unreachable(error: impl Into<BucketError>) -> PeerError {
 
 impl Bucket {
     fn locate(&self, digest: &Digest) -> crate::Result<Option<(Path, u64)>> {
-        let found = self
-            .look(|view| Ok(query::object_ticket(view, digest)?.zip(query::blob(view, digest)?)))?;
-        Ok(found.map(|(ticket, blob)| (self.key(digest, ticket), blob.size_bytes)))
+        Ok(self
+            .look(|view| keys::locate(view, digest))?
+            .map(|object| (self.store.path(&object.key), object.size_bytes)))
     }
 }
 

@@ -8,33 +8,35 @@
 //! This crate must not know HTTP servers, gRPC or Raft.
 
 mod holder;
+mod keys;
+mod lease;
 mod migrate;
 mod open;
+mod owner;
 mod setup;
+mod status;
 mod sweep;
 mod upload;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use metadata::command::Command;
-use metadata::ids::TicketId;
 use metadata::log::{self, LogError, MetadataLog};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
-use object_store::path::Path;
-use oci::Digest;
 use runtime::Shutdown;
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore};
 
 pub use open::{BucketOptions, Store};
-pub use setup::{in_use, status};
+pub use status::{in_use, status};
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-const BLOBS: &str = "argosy/blobs";
+/// For a small object, with its retries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the bucket did not help.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +56,24 @@ pub enum BucketError {
          directory, or use another prefix"
     )]
     Foreign(String),
+    /// The bucket has heartbeats of this cluster that this state never made.
+    #[error(
+        "this node is fenced: its data directory is a copy, or older than the bucket; give a copy its own bucket, or run \
+         `clusterctl bucket claim` to keep this state"
+    )]
+    Fenced,
+    /// Its owner's lease has not ended.
+    #[error("the bucket is leased to another cluster or copy ({0}), which must stop first")]
+    Live(String),
+    /// The owner object changed between a read and a write.
+    #[error("another node wrote the bucket's owner object at the same time")]
+    Contested,
+    /// An object with metadata is missing or corrupt.
+    #[error("the bucket's {0} is missing or corrupt")]
+    Damaged(String),
+    /// The cluster has never used it, or has left it.
+    #[error("this cluster keeps no blobs in the bucket")]
+    NotInUse,
     /// The cluster keeps its blobs in another bucket.
     #[error(
         "this cluster's blobs are in {0}, and the configured bucket is neither that nor a copy of it"
@@ -75,11 +95,46 @@ pub enum BucketError {
 
 type Result<T> = std::result::Result<T, BucketError>;
 
+async fn promptly<T>(request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+    Ok(tokio::time::timeout(REQUEST_TIMEOUT, request)
+        .await
+        .map_err(|_| BucketError::Timeout)??)
+}
+
+/// How the bucket is maintained.
+#[derive(Clone)]
+pub struct Upkeep {
+    /// Between two renewals of the lease.
+    pub heartbeat_ms: u32,
+    /// How long garbage stays, in log time.
+    pub trash_ttl_ms: u64,
+}
+
+impl Default for Upkeep {
+    fn default() -> Upkeep {
+        Upkeep {
+            heartbeat_ms: 5000,
+            trash_ttl_ms: 86_400_000,
+        }
+    }
+}
+
+impl Upkeep {
+    fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.heartbeat_ms.into())
+    }
+}
+
 /// One node's access to the bucket.
 pub struct Bucket {
     store: Store,
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
+    upkeep: Upkeep,
+    /// Names this process in heartbeats.
+    session: String,
+    first_contact: OnceLock<Instant>,
+    beating: tokio::sync::Mutex<()>,
     /// When the store was last seen to be this cluster's.
     verified: Mutex<Option<Instant>>,
     /// A write has failed, and the check has not written since.
@@ -92,7 +147,21 @@ pub struct Bucket {
 impl Bucket {
     /// Sends nothing yet.
     pub fn new(store: Store, log: Arc<dyn MetadataLog>, blobs: Arc<dyn BlobStore>) -> Arc<Bucket> {
+        Bucket::with_upkeep(store, log, blobs, Upkeep::default())
+    }
+
+    /// [`Bucket::new`] with other settings.
+    pub fn with_upkeep(
+        store: Store,
+        log: Arc<dyn MetadataLog>,
+        blobs: Arc<dyn BlobStore>,
+        upkeep: Upkeep,
+    ) -> Arc<Bucket> {
         Arc::new(Bucket {
+            upkeep,
+            session: format!("{:016x}", rand::random::<u64>()),
+            first_contact: OnceLock::new(),
+            beating: tokio::sync::Mutex::default(),
             store,
             log,
             blobs,
@@ -106,6 +175,7 @@ impl Bucket {
     /// Takes the bucket into use, moves blobs there and deletes its garbage, until `work` closes. The whole bucket is
     /// listed every `walk_interval`.
     pub fn start(self: &Arc<Self>, walk_interval: Duration, work: &Shutdown) {
+        work.background("lease the bucket", self.clone().keep_lease(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
         work.background(
             "move blobs to the bucket",
@@ -125,9 +195,13 @@ impl Bucket {
     }
 
     async fn propose(&self, command: Command) -> Result<Response> {
+        self.propose_as("", command).await
+    }
+
+    async fn propose_as(&self, subject: &str, command: Command) -> Result<Response> {
         match self
             .log
-            .propose(command, "", Instant::now() + PROPOSE_TIMEOUT)
+            .propose(command, subject, Instant::now() + PROPOSE_TIMEOUT)
             .await?
             .response
         {
@@ -135,23 +209,4 @@ impl Bucket {
             response => Ok(response),
         }
     }
-
-    fn directory(&self, digest: &Digest) -> Path {
-        self.store
-            .path(&format!("{BLOBS}/{}/{}", digest.algorithm(), digest.hex()))
-    }
-
-    fn key(&self, digest: &Digest, ticket: TicketId) -> Path {
-        self.directory(digest).join(ticket.as_u64().to_string())
-    }
-}
-
-/// The inverse of [`Bucket::key`].
-fn parse_key(key: &Path) -> Option<(Digest, TicketId)> {
-    let mut parts = key.as_ref().rsplit('/');
-    let (ticket, hex, algorithm) = (parts.next()?, parts.next()?, parts.next()?);
-    Some((
-        Digest::parse(&format!("{algorithm}:{hex}")).ok()?,
-        TicketId::from_u64(ticket.parse().ok()?),
-    ))
 }

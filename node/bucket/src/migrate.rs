@@ -87,7 +87,7 @@ impl Bucket {
                 digest,
             }))
             .await?;
-            return self.sweep_prefix(self.directory(&digest)).await;
+            return Ok(());
         }
         let opened = self
             .blobs

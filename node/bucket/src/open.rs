@@ -145,6 +145,15 @@ impl Store {
         Path::from(format!("{}/{below_prefix}", self.prefix))
     }
 
+    /// The inverse of [`Store::path`].
+    pub(crate) fn key(&self, path: &Path) -> String {
+        let below = path
+            .as_ref()
+            .strip_prefix(self.path("").as_ref())
+            .unwrap_or_default();
+        below.trim_start_matches('/').to_owned()
+    }
+
     /// Everything under the prefix, for what another program left there.
     pub fn contents(&self) -> Arc<dyn ObjectStore> {
         Arc::new(PrefixStore::new(self.objects.clone(), self.path("")))

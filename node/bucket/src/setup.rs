@@ -1,113 +1,24 @@
-//! Takes the bucket into use once every node can reach it, and keeps two clusters out of one prefix.
+//! Takes the bucket into use once every node can reach it, and keeps checking it.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use metadata::ids::NodeId;
-use metadata::log::LogError;
-use metadata::placement::Topology;
-use metadata::query;
-use metadata::resource::{self, Kind, SINGLETON};
-use metadata::view::{MetadataView, ViewError};
-use object_store::{Error, ObjectStoreExt as _, PutMode};
-use proto::admin::BucketStatus;
+use metadata::resource::{self, SINGLETON};
+use object_store::ObjectStoreExt as _;
 use proto::resource::BucketInUse;
 use runtime::{Backoff, Job, Shutdown};
 use tokio::time::timeout;
 
+use crate::owner::Owner;
+use crate::status::{InUse, Reached, in_use, waiting};
 use crate::{Bucket, BucketError, Result};
 
-const OWNER: &str = "argosy/owner";
 const PROBE: &str = "argosy/probe";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const SETUP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 const VERIFY_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Exists once pushes go to the bucket.
-struct InUse;
-/// By node ID: that node has reached the bucket.
-struct Reached;
-
-impl Kind for InUse {
-    type Body = BucketInUse;
-    const NAME: &'static str = "bucket";
-    const IN_BACKUPS: bool = false;
-
-    fn redact(body: BucketInUse) -> BucketInUse {
-        body
-    }
-
-    fn summary(body: &BucketInUse) -> String {
-        body.url.clone()
-    }
-}
-
-impl Kind for Reached {
-    type Body = BucketInUse;
-    const NAME: &'static str = "bucket-node";
-    const IN_BACKUPS: bool = false;
-    const IS_BOOKKEEPING: bool = true;
-
-    fn redact(body: BucketInUse) -> BucketInUse {
-        body
-    }
-}
-
-/// The bucket that the cluster keeps its blobs in.
-pub fn in_use(view: &dyn MetadataView) -> std::result::Result<Option<BucketInUse>, ViewError> {
-    Ok(resource::get::<InUse>(view, SINGLETON)?.map(|stored| stored.body))
-}
-
-/// The nodes that have not reached `bucket`.
-fn waiting(
-    view: &dyn MetadataView,
-    bucket: &BucketInUse,
-) -> std::result::Result<Vec<u64>, ViewError> {
-    // Once it is in use, its address may change.
-    let (mut waiting, is_in_use) = (Vec::new(), in_use(view)?.is_some());
-    for node in query::nodes(view)? {
-        if resource::get::<Reached>(view, &node.node.to_string())?.is_none_or(|reached| {
-            reached.body.owner != bucket.owner || (!is_in_use && reached.body.url != bucket.url)
-        }) {
-            waiting.push(node.node.0);
-        }
-    }
-    Ok(waiting)
-}
-
-/// Whether a bucket is in use, and how much is still to move there.
-pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, ViewError> {
-    let used = in_use(view)?;
-    let wanted = resource::list::<Reached>(view, "", None, 1)?
-        .pop()
-        .map(|stored| stored.body);
-    let Some(bucket) = used.clone().or(wanted) else {
-        return Ok(BucketStatus::default());
-    };
-    let mut status = BucketStatus {
-        is_in_use: used.is_some(),
-        waiting_nodes: waiting(view, &bucket)?,
-        url: bucket.url,
-        ..BucketStatus::default()
-    };
-    let topology = Topology::load(view)?;
-    for group in query::blob_groups(view)? {
-        if group.holders.contains(&NodeId::BUCKET) {
-            (status.blobs, status.bytes) = (
-                status.blobs + group.held.blobs,
-                status.bytes + group.held.bytes,
-            );
-        } else if topology.may_store(&group.rules, NodeId::BUCKET) {
-            (status.blobs_to_move, status.bytes_to_move) = (
-                status.blobs_to_move + group.held.blobs,
-                status.bytes_to_move + group.held.bytes,
-            );
-        }
-    }
-    Ok(status)
-}
 
 impl Bucket {
     /// Whether pushes go to the bucket.
@@ -131,41 +42,28 @@ impl Bucket {
     }
 
     pub(crate) async fn claim(&self) -> Result<BucketInUse> {
-        let (used, cluster) = self.look(|view| Ok((in_use(view)?, query::cluster(view)?)))?;
-        let ours = cluster.ok_or(LogError::NoLeader)?.cluster_id;
-        let (path, objects) = (self.store.path(OWNER), &self.store.objects);
-        let owner = match (objects.get(&path).await, &used) {
-            (Err(Error::NotFound { .. }), Some(used)) => {
-                return Err(BucketError::Other(used.url.clone()));
-            }
-            (Err(Error::NotFound { .. }), None) => {
-                match objects
-                    .put_opts(&path, ours.clone().into(), PutMode::Create.into())
-                    .await
-                {
-                    Ok(_) | Err(Error::AlreadyExists { .. }) => {}
-                    // Not every S3 server has conditional writes.
-                    Err(_) => drop(objects.put(&path, ours.clone().into()).await?),
+        let (read, facts) = self.own().await?;
+        // A recovery gave the cluster a new ID. Taking over stops what may be left of the old one from deleting.
+        if read.owner.cluster_id != facts.cluster_id {
+            match &read.owner.head {
+                None => {
+                    self.write_owner(
+                        &read,
+                        &Owner {
+                            cluster_id: facts.cluster_id.clone(),
+                            head: None,
+                        },
+                    )
+                    .await?
                 }
-                objects.get(&path).await?
-            }
-            (owner, _) => owner?,
-        };
-        match String::from_utf8_lossy(&owner.bytes().await?).trim() {
-            owner if owner == ours => {}
-            // Recovery gave the cluster a new ID. Taking over stops what may be left of the old one from deleting.
-            owner if used.is_some_and(|used| used.owner == owner) => {
-                drop(objects.put(&path, ours.clone().into()).await?)
-            }
-            owner => {
-                *self.verified() = None;
-                return Err(BucketError::Foreign(format!("{owner:.64}")));
+                Some(head) if head.session == self.session => drop(self.beat(|_| {}).await?),
+                Some(_) => return Err(BucketError::Live(read.owner.cluster_id)),
             }
         }
         *self.verified() = Some(Instant::now());
         Ok(BucketInUse {
             url: self.store.url.clone(),
-            owner: ours,
+            owner: facts.cluster_id,
         })
     }
 

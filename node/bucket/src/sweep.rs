@@ -1,20 +1,20 @@
-//! The leader deletes the objects and multipart uploads that nothing can need again. Leadership only saves work: the
-//! rule holds on any node, at any lag.
+//! The leader deletes the objects and multipart uploads that nothing can need again, the objects after a trash period.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use metadata::ids::{LogIndex, TicketId};
+use metadata::bucket::Trash;
+use metadata::command::{ChangeResources, Command};
 use metadata::query::{self, TicketState};
 use metadata::{log, resource};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt as _};
-use oci::Digest;
+use proto::resource::TrashedObject;
 use runtime::{Job, Shutdown};
 
 use crate::upload::Uploads;
-use crate::{BLOBS, Bucket, Result, parse_key};
+use crate::{Bucket, Result, keys};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,78 +33,111 @@ impl Bucket {
         let mut job = Job::new(&work, "bucket-sweep", "sweep the bucket", INTERVAL)
             .on_leader(log::leading(&self.log))
             .retrying(INTERVAL, RETRY_INTERVAL);
-        let (mut deleted, mut walked) = (None, None::<Instant>);
+        let mut walked = None::<Instant>;
         loop {
             let round = async {
-                if !self.is_in_use() {
+                if !self.is_leased() {
                     return Ok(());
                 }
                 if walked.is_none_or(|walked| walked.elapsed() >= walk_interval) {
                     self.claim().await?;
-                    self.sweep_prefix(self.store.path(BLOBS)).await?;
+                    self.fill_trash().await?;
+                    self.empty_trash().await?;
                     walked = Some(Instant::now());
                 }
-                self.sweep_deleted(&mut deleted).await?;
+
                 self.abort_uploads().await
             };
             job.run(round).await;
         }
     }
 
-    /// Both facts come from one view. A ticket that this node has not seen yet is not closed.
-    fn is_garbage(&self, digest: &Digest, ticket: TicketId) -> Result<bool> {
-        self.look(|view| {
-            Ok(query::ticket(view, ticket)? == TicketState::Closed
-                && query::object_ticket(view, digest)? != Some(ticket))
-        })
-    }
-
-    pub(crate) async fn sweep_prefix(&self, prefix: Path) -> Result<()> {
-        let objects = self.store.objects.list(Some(&prefix)).err_into();
-        objects
-            .try_for_each_concurrent(AT_ONCE, |object| async move {
-                match parse_key(&object.location) {
-                    // The comparison keeps the objects of a cluster whose prefix lies inside this one.
-                    Some((digest, ticket))
-                        if self.key(&digest, ticket) == object.location
-                            && self.is_garbage(&digest, ticket)? =>
-                    {
-                        // A walk can take long.
-                        self.verify().await?;
-                        unless_gone(self.store.objects.delete(&object.location).await)
-                    }
-                    _ => Ok(()),
+    /// Trashed objects stay where they are, so a state that needs them can still read them.
+    async fn fill_trash(&self) -> Result<()> {
+        let mut pages = self
+            .store
+            .objects
+            .list(Some(&self.store.path(keys::BLOBS)))
+            .chunks(BATCH);
+        while let Some(page) = pages.next().await {
+            let (mut puts, since_ms) = (Vec::new(), self.look(query::time)?.0.0);
+            for object in page {
+                let key = self.store.key(&object?.location);
+                if self.look(|view| {
+                    Ok(keys::is_garbage(view, &key)?
+                        && resource::get::<Trash>(view, &key)?.is_none())
+                })? {
+                    puts.push(resource::put_command::<Trash>(
+                        &key,
+                        TrashedObject { since_ms },
+                        None,
+                    )?);
                 }
-            })
-            .await
+            }
+            if !puts.is_empty() {
+                self.propose(Command::ChangeResources(ChangeResources {
+                    puts,
+                    deletes: Vec::new(),
+                }))
+                .await?;
+            }
+        }
+        Ok(())
     }
 
-    async fn sweep_deleted(&self, after: &mut Option<(LogIndex, Digest)>) -> Result<()> {
+    async fn empty_trash(&self) -> Result<()> {
+        let mut after = None::<String>;
         loop {
-            let page = self.look(|view| query::deleted_blobs(view, *after, BATCH))?;
-            let Some(last) = page
-                .last()
-                .map(|blob| (blob.record.deleted_index, blob.digest))
-            else {
+            let (mut page, (now, _)) = self.look(|view| {
+                Ok((
+                    resource::list::<Trash>(view, "", after.as_deref(), BATCH)?,
+                    query::time(view)?,
+                ))
+            })?;
+            let Some(last) = page.last() else {
                 return Ok(());
             };
-            self.claim().await?;
-            stream::iter(page)
-                .map(|blob| self.sweep_prefix(self.directory(&blob.digest)))
-                .buffer_unordered(AT_ONCE)
-                .try_collect::<()>()
-                .await?;
-            *after = Some(last);
+            after = Some(last.name.clone());
+            page.retain(|one| one.body.since_ms.saturating_add(self.upkeep.trash_ttl_ms) <= now.0);
+            if page.is_empty() {
+                continue;
+            }
+            // Fences every copy that does not know these to be garbage.
+            self.beat(|_| {}).await?;
+            let due = Vec::from_iter(page.into_iter().map(|one| one.name));
+            self.delete_all(due.clone()).await?;
+            let deletes = Vec::from_iter(
+                due.iter()
+                    .map(|key| resource::delete_command::<Trash>(key, None)),
+            );
+            self.propose(Command::ChangeResources(ChangeResources {
+                puts: Vec::new(),
+                deletes,
+            }))
+            .await?;
         }
+    }
+
+    pub(crate) async fn delete_all(&self, keys: Vec<String>) -> Result<()> {
+        let delete = |key: String| async move {
+            unless_gone(self.store.objects.delete(&self.store.path(&key)).await)
+        };
+        stream::iter(keys)
+            .map(delete)
+            .buffer_unordered(AT_ONCE)
+            .try_collect()
+            .await
     }
 
     async fn abort_uploads(&self) -> Result<()> {
         for upload in self.look(|view| resource::list::<Uploads>(view, "", None, usize::MAX))? {
             let key = Path::parse(&upload.body.key).map_err(Error::from)?;
-            let Some((_, ticket)) = parse_key(&key) else {
+            let Some(ticket) = keys::ticket_of(key.as_ref()) else {
                 continue;
             };
             if self.look(|view| query::ticket(view, ticket))? == TicketState::Closed {
+                // A copy must not abort what the original is still uploading.
+                self.beat(|_| {}).await?;
                 unless_gone(
                     self.store
                         .multipart

@@ -10,7 +10,7 @@ use proto::resource::BucketUpload;
 use storage::blob::BlobReader;
 use tokio::sync::SemaphorePermit;
 
-use crate::{Bucket, BucketError, Result};
+use crate::{Bucket, BucketError, Result, keys};
 
 pub(crate) const MEMORY_BYTES: usize = 64 << 20;
 /// S3 takes no part below 5 MiB, and at most 10,000.
@@ -36,7 +36,7 @@ impl Bucket {
     /// The reader checks every chunk, so a corrupt copy never gets there.
     pub(crate) async fn upload(&self, blob: &BlobReader, ticket: TicketId) -> Result<()> {
         self.verify().await?;
-        let key = self.key(&blob.digest(), ticket);
+        let key = self.store.path(&keys::named(&blob.digest(), ticket));
         if blob.size_bytes() <= PART_BYTES {
             let (payload, _memory) = self.read(blob, 0, blob.size_bytes()).await?;
             return Ok(self.store.objects.put(&key, payload).await.map(drop)?);

@@ -30,6 +30,7 @@
 
 pub mod apply;
 pub mod backup;
+pub mod bucket;
 pub mod changes;
 pub mod codec;
 pub mod command;

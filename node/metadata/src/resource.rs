@@ -121,12 +121,17 @@ pub fn put_command<K: Kind>(
 
 /// The command that deletes a resource, if its revision is still `expected`.
 pub fn delete<K: Kind>(name: &str, expected: Option<LogIndex>) -> Command {
-    Command::DeleteResource(DeleteResource {
+    Command::DeleteResource(delete_command::<K>(name, expected))
+}
+
+/// [`delete`] as a part of another command.
+pub fn delete_command<K: Kind>(name: &str, expected: Option<LogIndex>) -> DeleteResource {
+    DeleteResource {
         kind: K::NAME.to_owned(),
         name: name.to_owned(),
         expected,
         is_bookkeeping: K::IS_BOOKKEEPING,
-    })
+    }
 }
 
 /// One resource.

@@ -9,7 +9,7 @@ use super::check::{ConfigError, invalid};
 use super::values::{self, Secret};
 
 /// `[bucket]`
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BucketSection {
     /// `s3://`, `gs://` or `az://` with the bucket and a prefix; empty: blobs stay on the nodes.
@@ -30,6 +30,25 @@ pub struct BucketSection {
     /// Send clients to presigned URLs for blobs that are not cached.
     #[serde(deserialize_with = "values::flag")]
     pub redirect: bool,
+    /// Between two renewals of the cluster's lease on the prefix.
+    #[serde(deserialize_with = "values::millis")]
+    pub heartbeat_ms: u64,
+}
+
+impl Default for BucketSection {
+    fn default() -> Self {
+        BucketSection {
+            url: String::new(),
+            endpoint: String::new(),
+            region: String::new(),
+            access_key_id: String::new(),
+            secret_access_key: Secret::default(),
+            ca_file: PathBuf::new(),
+            options: Vec::new(),
+            redirect: false,
+            heartbeat_ms: 5000,
+        }
+    }
 }
 
 impl BucketSection {
@@ -102,6 +121,9 @@ impl BucketSection {
 }
 
 pub(super) fn check(raw: &super::RawConfig) -> Result<(), ConfigError> {
+    if !(100..=60_000).contains(&raw.bucket.heartbeat_ms) {
+        return invalid("bucket", "heartbeat_ms", "must be from 100 to 60000");
+    }
     if raw.bucket.options()?.is_none() && raw.storage.import_from == "bucket" {
         return invalid("storage", "import_from", "needs bucket.url");
     }

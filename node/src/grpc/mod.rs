@@ -65,6 +65,8 @@ pub struct Services {
     pub administration: ::admin::Admin,
     /// Repositories and tags.
     pub catalog: ::admin::catalog::Catalog,
+    /// Object storage, if this node has any.
+    pub bucket: Option<Arc<::bucket::Bucket>>,
     /// The health verdict.
     pub cluster: ::admin::cluster::Cluster,
     /// Air-gap snapshots.
@@ -129,7 +131,7 @@ pub fn serve(
     let administration = services.administration;
     let router = Routes::new(consensus::service(services.raft.clone()))
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
-        .add_service(bucket::service(services.raft.clone()))
+        .add_service(bucket::service(services.raft.clone(), services.bucket))
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(health::service(services.cluster))
         .add_service(audit::service(administration.clone()))

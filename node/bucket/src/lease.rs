@@ -1,0 +1,304 @@
+//! Heartbeats tie the bucket to one history. A copy of a data directory has the cluster's ID, but lacks the heartbeats
+//! that the original has made since, and is fenced (decision 42).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metadata::bucket::History;
+use metadata::command::{ChangeResources, Command};
+use metadata::entry::OPERATOR;
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::ids::LogIndex;
+use metadata::log::{self, LogError};
+use metadata::query;
+use metadata::resource::{self, ABSENT, SINGLETON};
+use proto::resource::{BucketHistory, BucketInUse};
+use runtime::{Job, Shutdown};
+
+use crate::owner::{Head, Owner, Read, Relation};
+use crate::status::{InUse, in_use};
+use crate::{Bucket, BucketError, PROPOSE_TIMEOUT, Result};
+
+/// Without conditional writes, a rival's write may land this much later.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What the state says, from one view.
+pub(crate) struct Facts {
+    pub(crate) cluster_id: String,
+    pub(crate) used: Option<BucketInUse>,
+    pub(crate) history: BucketHistory,
+    revision: LogIndex,
+}
+
+impl Facts {
+    fn relation(&self, owner: &Owner) -> Relation {
+        owner.relation(
+            &self.cluster_id,
+            self.used.as_ref().map(|used| &*used.owner),
+            &self.history,
+        )
+    }
+}
+
+impl Bucket {
+    pub(crate) fn facts(&self) -> Result<Facts> {
+        let (cluster, used, history) = self.look(|view| {
+            Ok((
+                query::cluster(view)?,
+                in_use(view)?,
+                resource::get::<History>(view, SINGLETON)?,
+            ))
+        })?;
+        Ok(Facts {
+            cluster_id: cluster.ok_or(LogError::NoLeader)?.cluster_id,
+            used,
+            revision: history.as_ref().map_or(ABSENT, |stored| stored.revision),
+            history: history.map(|stored| stored.body).unwrap_or_default(),
+        })
+    }
+
+    /// The bucket is in use, and every node knows heartbeats.
+    pub(crate) fn is_leased(&self) -> bool {
+        self.is_in_use()
+            && matches!(
+                self.look(|view| feature_level::is_active(view, GUARDS_LEVEL)),
+                Ok(true)
+            )
+    }
+
+    /// Reads the owner object, creates it for a new cluster, and fails unless it is this history's or its predecessor's.
+    pub(crate) async fn own(&self) -> Result<(Read, Facts)> {
+        let mut read = self.store.owner().await?;
+        if read.is_none() {
+            let Facts {
+                cluster_id, used, ..
+            } = self.facts()?;
+            if let Some(used) = used {
+                return Err(BucketError::Other(used.url));
+            }
+            self.store
+                .replace_owner(
+                    None,
+                    &Owner {
+                        cluster_id,
+                        head: None,
+                    },
+                )
+                .await?;
+            read = self.store.owner().await?;
+        }
+        let read = read.ok_or(BucketError::Contested)?;
+        self.first_contact.get_or_init(Instant::now);
+        let mut facts = self.facts()?;
+        if facts.relation(&read.owner) != Relation::Own {
+            // This node may only be lagging.
+            self.log.barrier(Instant::now() + PROPOSE_TIMEOUT).await?;
+            facts = self.facts()?;
+        }
+        let refusal = match facts.relation(&read.owner) {
+            Relation::Own | Relation::Predecessor => return Ok((read, facts)),
+            Relation::Diverged => BucketError::Fenced,
+            Relation::Foreign => BucketError::Foreign(read.owner.cluster_id),
+        };
+        *self.verified() = None;
+        Err(refusal)
+    }
+
+    pub(crate) async fn keep_lease(self: Arc<Self>, work: Shutdown) {
+        let heartbeat = self.upkeep.heartbeat();
+        let mut job = Job::new(
+            &work,
+            "bucket-lease",
+            "renew the lease on the bucket",
+            heartbeat,
+        )
+        .on_leader(log::leading(&self.log))
+        .retrying(RETRY_FIRST, heartbeat / 2);
+        loop {
+            job.run(async {
+                if self.is_leased() {
+                    self.beat(|_| {}).await.map(drop)
+                } else {
+                    Ok(())
+                }
+            })
+            .await;
+        }
+    }
+
+    /// Commits a heartbeat to the log, and then writes it to the bucket with `change`.
+    pub(crate) async fn beat(&self, change: impl FnOnce(&mut Head) + Send) -> Result<Head> {
+        let _turn = self.beating.lock().await;
+        let (read, mut facts) = self.await_turn().await?;
+        if !self.log.is_leader() {
+            return Err(LogError::NoLeader.into());
+        }
+        read.owner
+            .head
+            .iter()
+            .for_each(|head| head.add_to(&mut facts.history));
+        let mut head = self.next_head(&read.owner);
+        // Above any that a copy of this state could know, also one that never reached the bucket.
+        head.beat = facts
+            .history
+            .sessions
+            .iter()
+            .fold(head.beat, |beat, known| {
+                beat.max(known.beat.saturating_add(1))
+            });
+        change(&mut head);
+        head.add_to(&mut facts.history);
+        self.propose(resource::put::<History>(
+            SINGLETON,
+            facts.history,
+            Some(facts.revision),
+        )?)
+        .await?;
+        self.write_owner(
+            &read,
+            &Owner {
+                cluster_id: facts.cluster_id,
+                head: Some(head.clone()),
+            },
+        )
+        .await?;
+        Ok(head)
+    }
+
+    pub(crate) fn next_head(&self, owner: &Owner) -> Head {
+        let mut head = owner.head.clone().unwrap_or_default();
+        (head.session, head.beat) = (self.session.clone(), head.beat.saturating_add(1));
+        (head.heartbeat_ms, head.is_released) = (self.upkeep.heartbeat_ms, false);
+        head
+    }
+
+    pub(crate) async fn write_owner(&self, read: &Read, new: &Owner) -> Result<()> {
+        self.store
+            .replace_owner(Some(read), new)
+            .await
+            .inspect_err(|_| self.note_failed_write())?;
+        if read.owner.head.is_some() && !read.owner.is_held_by(&self.session) {
+            tokio::time::sleep(SETTLE_TIME.min(self.upkeep.heartbeat())).await;
+            self.store
+                .owner()
+                .await?
+                .filter(|now| now.owner == *new)
+                .ok_or(BucketError::Contested)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the process that holds the lease time to show that it is alive.
+    async fn await_turn(&self) -> Result<(Read, Facts)> {
+        let (read, facts) = self.own().await?;
+        let Some(head) = read
+            .owner
+            .head
+            .as_ref()
+            .filter(|head| head.session != self.session)
+        else {
+            return Ok((read, facts));
+        };
+        if read.owner.cluster_id != facts.cluster_id {
+            if self.store.has_stopped(&read.owner).await? {
+                return Ok((read, facts));
+            }
+            return self.fence().await;
+        }
+        // A node that has been running for a while, as after a failover, has already seen every heartbeat to be its own.
+        let watched = self
+            .first_contact
+            .get()
+            .map(Instant::elapsed)
+            .unwrap_or_default();
+        tokio::time::sleep((head.lease() / 2).saturating_sub(watched)).await;
+        self.own().await
+    }
+
+    /// For good, or this copy would take over at the original's next outage.
+    async fn fence<T>(&self) -> Result<T> {
+        let Facts {
+            history, revision, ..
+        } = self.facts()?;
+        self.propose(resource::put::<History>(
+            SINGLETON,
+            BucketHistory {
+                is_fenced: true,
+                ..history
+            },
+            Some(revision),
+        )?)
+        .await?;
+        *self.verified() = None;
+        self.check_now.notify_one();
+        Err(BucketError::Fenced)
+    }
+
+    /// On a graceful shutdown of the only node, so that its successor need not wait.
+    pub async fn release(&self) {
+        let release = async {
+            if self.is_leased()
+                && self.look(query::nodes)?.len() == 1
+                && self.own().await?.0.owner.is_held_by(&self.session)
+            {
+                self.beat(|head| head.is_released = true).await?;
+            }
+            Ok(())
+        };
+        if let Err(error) = tokio::time::timeout(RELEASE_TIMEOUT, Box::pin(release))
+            .await
+            .unwrap_or(Err(BucketError::Timeout))
+        {
+            tracing::warn!(%error, "failed to release the bucket");
+        }
+    }
+
+    /// An operator's word that this history is the one to keep. It is refused while the owner is running.
+    pub async fn take_over(&self) -> Result<()> {
+        match self.own().await {
+            Err(BucketError::Fenced | BucketError::Foreign(_) | BucketError::Other(_)) => {}
+            outcome => return outcome.map(drop),
+        }
+        let Facts {
+            cluster_id,
+            used,
+            mut history,
+            revision,
+        } = self.facts()?;
+        let mut used = used.ok_or(BucketError::NotInUse)?;
+        match self.store.owner().await? {
+            None => {
+                self.store
+                    .replace_owner(
+                        None,
+                        &Owner {
+                            cluster_id,
+                            head: None,
+                        },
+                    )
+                    .await?
+            }
+            Some(Read { owner, .. }) if self.store.has_stopped(&owner).await? => {
+                owner.head.iter().for_each(|head| head.add_to(&mut history));
+                used.owner = owner.cluster_id;
+            }
+            Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
+        }
+        history.is_fenced = false;
+        let puts = vec![
+            resource::put_command::<History>(SINGLETON, history, Some(revision))?,
+            resource::put_command::<InUse>(SINGLETON, used, None)?,
+        ];
+        self.propose_as(
+            OPERATOR,
+            Command::ChangeResources(ChangeResources {
+                puts,
+                deletes: Vec::new(),
+            }),
+        )
+        .await
+        .map(drop)
+    }
+}

@@ -1,0 +1,93 @@
+//! Whether the bucket is in use, and by which nodes.
+
+use metadata::ids::NodeId;
+use metadata::placement::Topology;
+use metadata::query;
+use metadata::resource::{self, Kind, SINGLETON};
+use metadata::view::{MetadataView, ViewError};
+use proto::admin::BucketStatus;
+use proto::resource::BucketInUse;
+
+/// Exists once pushes go to the bucket.
+pub(crate) struct InUse;
+/// By node ID: that node has reached the bucket.
+pub(crate) struct Reached;
+
+impl Kind for InUse {
+    type Body = BucketInUse;
+    const NAME: &'static str = "bucket";
+    const IN_BACKUPS: bool = false;
+
+    fn redact(body: BucketInUse) -> BucketInUse {
+        body
+    }
+
+    fn summary(body: &BucketInUse) -> String {
+        body.url.clone()
+    }
+}
+
+impl Kind for Reached {
+    type Body = BucketInUse;
+    const NAME: &'static str = "bucket-node";
+    const IN_BACKUPS: bool = false;
+    const IS_BOOKKEEPING: bool = true;
+
+    fn redact(body: BucketInUse) -> BucketInUse {
+        body
+    }
+}
+
+/// The bucket that the cluster keeps its blobs in.
+pub fn in_use(view: &dyn MetadataView) -> std::result::Result<Option<BucketInUse>, ViewError> {
+    Ok(resource::get::<InUse>(view, SINGLETON)?.map(|stored| stored.body))
+}
+
+/// The nodes that have not reached `bucket`.
+pub(crate) fn waiting(
+    view: &dyn MetadataView,
+    bucket: &BucketInUse,
+) -> std::result::Result<Vec<u64>, ViewError> {
+    // Once it is in use, its address may change.
+    let (mut waiting, is_in_use) = (Vec::new(), in_use(view)?.is_some());
+    for node in query::nodes(view)? {
+        if resource::get::<Reached>(view, &node.node.to_string())?.is_none_or(|reached| {
+            reached.body.owner != bucket.owner || (!is_in_use && reached.body.url != bucket.url)
+        }) {
+            waiting.push(node.node.0);
+        }
+    }
+    Ok(waiting)
+}
+
+/// Whether a bucket is in use, and how much is still to move there.
+pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, ViewError> {
+    let used = in_use(view)?;
+    let wanted = resource::list::<Reached>(view, "", None, 1)?
+        .pop()
+        .map(|stored| stored.body);
+    let Some(bucket) = used.clone().or(wanted) else {
+        return Ok(BucketStatus::default());
+    };
+    let mut status = BucketStatus {
+        is_in_use: used.is_some(),
+        waiting_nodes: waiting(view, &bucket)?,
+        url: bucket.url,
+        ..BucketStatus::default()
+    };
+    let topology = Topology::load(view)?;
+    for group in query::blob_groups(view)? {
+        if group.holders.contains(&NodeId::BUCKET) {
+            (status.blobs, status.bytes) = (
+                status.blobs + group.held.blobs,
+                status.bytes + group.held.bytes,
+            );
+        } else if topology.may_store(&group.rules, NodeId::BUCKET) {
+            (status.blobs_to_move, status.bytes_to_move) = (
+                status.blobs_to_move + group.held.blobs,
+                status.bytes_to_move + group.held.bytes,
+            );
+        }
+    }
+    Ok(status)
+}
