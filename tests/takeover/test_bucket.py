@@ -115,7 +115,8 @@ def test_garbage_goes_and_a_late_delete_harms_nothing(store):
         link.fail(500, lambda exchange: "partNumber=2" in exchange.path)
         large = random.randbytes(9 << 20)
         expect(registry.request("POST", f"/v2/app/blobs/uploads/?digest={sha256(large)}", body=large), 503)
-        assert link.count("POST", "?uploads") == 1
+        # Streamed, and then once more from the disk.
+        assert link.count("POST", "?uploads") == 2
         wait_for(
             lambda: not store.api.list_multipart_uploads(Bucket=BUCKET).get("Uploads"), "the upload is aborted", 30
         )
@@ -152,3 +153,18 @@ def test_a_node_that_lost_its_bucket_settings_says_so(store):
         (node.directory / "config.toml").write_text(cluster.configuration(node, ""))
         node.start()
         wait_for(lambda: b"no [bucket]" in node.registry().request("GET", "/readyz").body, "a refusal", 30)
+
+
+def test_parts_go_to_the_bucket_before_the_digest_is_known(store):
+    with tap(store.url) as link, Cluster(1, QUICK + store.settings(link.url) + UNCACHED) as cluster:
+        node, registry, data = cluster.nodes[0], cluster.registry(), random.randbytes(41 << 20)
+        wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        upload = expect(registry.request("PATCH", registry.start("app"), body=data), 202).header("Location")
+        assert link.count("PUT", "partNumber=") >= 2
+        expect(registry.finish(upload, sha256(data)), 201)
+        assert link.count("PUT", "partNumber=") == 6
+        walks = link.count("GET", "argosy%2Fblobs")
+        wait_for(lambda: link.count("GET", "argosy%2Fblobs") > walks + 1, "a walk", 30)
+        registry.holds("app", sha256(data), data)
+        expect(registry.blob("app", sha256(data), "DELETE"), 202)
+        wait_for(lambda: not store.names("argosy/blobs/"), "the object is deleted", 30)

@@ -1,5 +1,6 @@
 //! The bucket as the holder that replication reads from and writes to.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,10 +10,13 @@ use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStoreExt as _};
 use oci::Digest;
 use replication::error::PeerError;
-use replication::objects::ObjectHolder;
+use replication::objects::{ObjectHolder, ObjectUpload};
 use replication::peers::Fetched;
-use storage::blob::BlobReader;
+use runtime::Shutdown;
+use storage::blob::{BlobReader, StagedBlob};
 
+use crate::stream::Streaming;
+use crate::upload::PART_BYTES;
 use crate::{Bucket, BucketError, keys};
 
 const URL_LIFETIME: Duration = Duration::from_secs(20 * 60);
@@ -47,6 +51,23 @@ impl ObjectHolder for Bucket {
             .await
             .inspect_err(|_| self.note_failed_write())
             .map_err(unreachable)
+    }
+
+    fn follow(
+        self: Arc<Self>,
+        staged: &StagedBlob,
+        ticket: TicketId,
+        work: &Shutdown,
+    ) -> Option<Box<dyn ObjectUpload>> {
+        if staged.len_bytes() <= PART_BYTES || !self.is_leased() {
+            return None;
+        }
+        Some(Box::new(Streaming::start(
+            self,
+            staged.reader(),
+            ticket,
+            work,
+        )))
     }
 
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError> {

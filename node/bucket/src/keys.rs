@@ -1,11 +1,15 @@
 //! The keys of blobs below the prefix, and which of them are garbage.
 
+use metadata::bucket::Streamed;
 use metadata::ids::TicketId;
 use metadata::query::{self, TicketState};
+use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
+use proto::resource::StreamedObject;
 
 pub(crate) const BLOBS: &str = "argosy/blobs";
+const STREAMED: &str = "streamed";
 
 /// The object that holds a blob.
 pub(crate) struct Object {
@@ -22,6 +26,26 @@ pub(crate) fn named(digest: &Digest, ticket: TicketId) -> String {
     )
 }
 
+/// Random, because a copy of the cluster has the same tickets for other content.
+pub(crate) fn streamed(ticket: TicketId) -> String {
+    format!(
+        "{BLOBS}/{STREAMED}/{:016x}/{}",
+        rand::random::<u64>(),
+        ticket.as_u64()
+    )
+}
+
+/// The record that says which blob a streamed object holds.
+pub(crate) fn record_of(
+    view: &dyn MetadataView,
+    key: &str,
+) -> Result<Option<Stored<StreamedObject>>, ViewError> {
+    Ok(
+        resource::get::<Streamed>(view, key.rsplit('/').next().unwrap_or_default())?
+            .filter(|record| record.body.key == key),
+    )
+}
+
 pub(crate) fn ticket_of(key: &str) -> Option<TicketId> {
     Some(TicketId::from_u64(key.rsplit('/').next()?.parse().ok()?))
 }
@@ -34,8 +58,10 @@ pub(crate) fn locate(
     else {
         return Ok(None);
     };
+    let record = resource::get::<Streamed>(view, &ticket.as_u64().to_string())?
+        .filter(|record| record.body.digest == digest.to_string());
     Ok(Some(Object {
-        key: named(digest, ticket),
+        key: record.map_or_else(|| named(digest, ticket), |record| record.body.key),
         size_bytes: blob.size_bytes,
     }))
 }
@@ -50,7 +76,12 @@ pub(crate) fn is_garbage(view: &dyn MetadataView, key: &str) -> Result<bool, Vie
     if query::ticket(view, ticket)? != TicketState::Closed {
         return Ok(false);
     }
-    match Digest::parse(&format!("{algorithm}:{hex}")) {
+    let digest = match record_of(view, key)? {
+        Some(record) => record.body.digest,
+        None if *algorithm == STREAMED => return Ok(true),
+        None => format!("{algorithm}:{hex}"),
+    };
+    match Digest::parse(&digest) {
         Ok(digest) => Ok(query::object_ticket(view, &digest)? != Some(ticket)),
         Err(_) => Ok(false),
     }

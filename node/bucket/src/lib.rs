@@ -15,6 +15,7 @@ mod open;
 mod owner;
 mod setup;
 mod status;
+mod stream;
 mod sweep;
 mod upload;
 

@@ -27,7 +27,8 @@ const RETRY: RetryConfig = RetryConfig {
         base: 2.0,
     },
     max_retries: 3,
-    retry_timeout: Duration::from_secs(20),
+    // Counted from the start of a request, so it would leave a late failure without a retry.
+    retry_timeout: Duration::from_secs(24 * 3600),
 };
 /// Also bounds sending one part.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

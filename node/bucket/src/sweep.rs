@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use metadata::bucket::Trash;
+use metadata::bucket::{Streamed, Trash};
 use metadata::command::{ChangeResources, Command};
 use metadata::query::{self, TicketState};
 use metadata::{log, resource};
@@ -62,9 +62,12 @@ impl Bucket {
         while let Some(page) = pages.next().await {
             let (mut puts, since_ms) = (Vec::new(), self.look(query::time)?.0.0);
             for object in page {
-                let key = self.store.key(&object?.location);
+                let path = object?.location;
+                let (key, upload) = (self.store.key(&path), format!("{path} "));
+                // While its upload is recorded, a streamed object can still get a digest.
                 if self.look(|view| {
                     Ok(keys::is_garbage(view, &key)?
+                        && resource::list::<Uploads>(view, &upload, None, 1)?.is_empty()
                         && resource::get::<Trash>(view, &key)?.is_none())
                 })? {
                     puts.push(resource::put_command::<Trash>(
@@ -106,10 +109,16 @@ impl Bucket {
             self.beat(|_| {}).await?;
             let due = Vec::from_iter(page.into_iter().map(|one| one.name));
             self.delete_all(due.clone()).await?;
-            let deletes = Vec::from_iter(
+            let mut deletes = Vec::from_iter(
                 due.iter()
                     .map(|key| resource::delete_command::<Trash>(key, None)),
             );
+            for key in &due {
+                deletes.extend(
+                    self.look(|view| keys::record_of(view, key))?
+                        .map(|record| resource::delete_command::<Streamed>(&record.name, None)),
+                );
+            }
             self.propose(Command::ChangeResources(ChangeResources {
                 puts: Vec::new(),
                 deletes,

@@ -1,6 +1,6 @@
 //! What the state records about object storage, from feature level 4 on. None of it is in backups.
 
-use proto::resource::{BucketHistory, TrashedObject};
+use proto::resource::{BucketHistory, StreamedObject, TrashedObject};
 
 macro_rules! kind {
     ($(#[$doc:meta])* $kind:ident($body:ty) = $name:literal) => {
@@ -20,4 +20,8 @@ kind! {
 kind! {
     /// Garbage that waits out the trash period, by key.
     Trash(TrashedObject) = "bucket-trash"
+}
+kind! {
+    /// Objects whose keys have no digest, by ticket.
+    Streamed(StreamedObject) = "bucket-object"
 }

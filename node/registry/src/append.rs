@@ -124,6 +124,7 @@ impl Registry {
             receiving.staged.append(bytes).await.map_err(Stop::Store)?;
             session.advance_to(receiving.staged.len_bytes());
             self.spread_when_large(session, receiving);
+            self.stream_to_bucket(session, receiving).await;
         }
         match room {
             Room::Exactly(length_bytes) if taken_bytes < length_bytes => {

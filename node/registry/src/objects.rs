@@ -1,5 +1,6 @@
 //! Pushes to object storage, and redirects to it.
 
+use futures::future::OptionFuture;
 use metadata::ids::NodeId;
 use oci::{Digest, RepositoryName};
 use replication::Copies;
@@ -17,6 +18,23 @@ impl Registry {
             .objects_for(repository)
             .map_err(not_copied)?
             .is_some())
+    }
+
+    /// Holds the client to the bucket's pace, or it would wait in silence after its last byte.
+    pub(crate) async fn stream_to_bucket(&self, session: &Session, receiving: &mut Receiving) {
+        let Some(objects) = self.replication.objects() else {
+            return;
+        };
+        let mut upload = session.object.lock().await;
+        if receiving.spread.is_some() {
+            *upload = None;
+        } else if let Some(upload) = &mut *upload {
+            upload.keep_up(receiving.staged.len_bytes()).await;
+        } else if self.goes_to_bucket(&session.repository).unwrap_or(false) {
+            *upload = objects
+                .clone()
+                .follow(&receiving.staged, session.ticket(), &self.shutdown);
+        }
     }
 
     /// Commits the received bytes on this node, from where they are uploaded and where they stay cached.
@@ -70,13 +88,21 @@ impl Registry {
             .replication
             .objects()
             .ok_or(RegistryError::BucketUnavailable)?;
-        objects
-            .put(&blob, session.ticket())
+        let streamed = session
+            .object
+            .lock()
             .await
-            .map_err(|error| {
-                tracing::warn!(%digest, %error, "failed to write to the bucket");
-                RegistryError::BucketUnavailable
-            })?;
+            .take()
+            .map(|upload| upload.finish(&blob));
+        if OptionFuture::from(streamed).await != Some(true) {
+            objects
+                .put(&blob, session.ticket())
+                .await
+                .map_err(|error| {
+                    tracing::warn!(%digest, %error, "failed to write to the bucket");
+                    RegistryError::BucketUnavailable
+                })?;
+        }
         self.replication.clear_suspicion(NodeId::BUCKET, digest);
         Ok(Copies {
             holders: vec![NodeId::BUCKET],
@@ -97,12 +123,13 @@ impl Registry {
         let Some(objects) = self.replication.objects() else {
             return Ok(None);
         };
-        let Some(url) = objects.url(digest).await else {
-            return Ok(None);
-        };
+        // First: under workload identity each signature is a call to the provider.
         if matches!(self.blobs.stat(digest).await, Ok(Some(_))) {
             return Ok(None);
         }
+        let Some(url) = objects.url(digest).await else {
+            return Ok(None);
+        };
         self.read_blob(caller, |view| self.linked(view, repository, digest))
             .await?;
         Ok(Some(url))

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use metadata::ids::TicketId;
 use oci::{Algorithm, Digest, RepositoryName, UploadId};
 use replication::Spread;
+use replication::objects::ObjectUpload;
 use storage::blob::StagedBlob;
 use tokio::sync::OwnedMutexGuard;
 
@@ -28,6 +29,8 @@ pub(crate) struct Session {
     pub(crate) repository: RepositoryName,
     /// When this process first heard of it.
     pub(crate) opened: Instant,
+    /// Its parts on their way to the bucket.
+    pub(crate) object: tokio::sync::Mutex<Option<Box<dyn ObjectUpload>>>,
     arrived_bytes: AtomicU64,
     touched: AtomicBool,
     /// When it was alive last, in milliseconds after it was opened.
@@ -76,6 +79,7 @@ impl Session {
             id,
             repository,
             opened: Instant::now(),
+            object: tokio::sync::Mutex::default(),
             arrived_bytes: AtomicU64::new(0),
             touched: AtomicBool::new(false),
             alive_ms: AtomicU64::new(0),

@@ -7,11 +7,21 @@ use metadata::ids::{NodeId, TicketId};
 use metadata::log;
 use metadata::placement::Topology;
 use oci::{Digest, RepositoryName};
-use storage::blob::BlobReader;
+use runtime::Shutdown;
+use storage::blob::{BlobReader, StagedBlob};
 
 use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
 use crate::peers::{Fetched, Flow};
+
+/// An object that is written while its bytes arrive. Dropping it abandons it.
+#[async_trait]
+pub trait ObjectUpload: Send + Sync {
+    /// Waits while the store lags far behind.
+    async fn keep_up(&mut self, received_bytes: u64);
+    /// Does what [`ObjectHolder::put`] does. If it returns false, that is still to be called.
+    async fn finish(self: Box<Self>, blob: &BlobReader) -> bool;
+}
 
 /// The holder [`NodeId::BUCKET`].
 #[async_trait]
@@ -22,6 +32,15 @@ pub trait ObjectHolder: Send + Sync + 'static {
     fn is_verified(&self) -> bool;
     /// Makes a blob durable under a ticket, by which the log can then count it.
     async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError>;
+    /// Follows staged bytes; `None` while they are too few for that.
+    fn follow(
+        self: Arc<Self>,
+        _staged: &StagedBlob,
+        _ticket: TicketId,
+        _work: &Shutdown,
+    ) -> Option<Box<dyn ObjectUpload>> {
+        None
+    }
     /// As [`BlobPeers::fetch`](crate::peers::BlobPeers::fetch), but the bytes are unverified.
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError>;
     /// Where a client can read the blob by itself, if redirects are on.

@@ -1,0 +1,184 @@
+//! Sends parts while the push arrives, so that its last request has little left to wait for.
+//!
+//! Clients name the digest only at the end, so the key has none, and the state records which blob the object holds.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::bucket::Streamed;
+use metadata::command::{ChangeResources, Command};
+use metadata::ids::TicketId;
+use metadata::resource::{self, ABSENT};
+use oci::{Algorithm, Hasher};
+use proto::resource::StreamedObject;
+use replication::objects::ObjectUpload;
+use runtime::Shutdown;
+use storage::blob::{BlobReader, StagedReader};
+use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::upload::{Multipart, PART_BYTES, PARTS_MAX, Part, Uploads};
+use crate::{Bucket, BucketError, Result, keys};
+
+/// How far a client may be ahead of the bucket. More than a part and the write batches that are not readable yet.
+const LEAD_BYTES: u64 = 4 * PART_BYTES;
+
+/// Staged bytes have no checksums yet, so what is sent is hashed again.
+type Hashed = Arc<Mutex<Hasher>>;
+
+pub(crate) struct Streaming {
+    bucket: Arc<Bucket>,
+    ticket: TicketId,
+    key: String,
+    hashed: Hashed,
+    sent_parts: watch::Receiver<u64>,
+    stop: CancellationToken,
+    task: AbortOnDropHandle<Result<Multipart>>,
+}
+
+fn hashing<'a>(
+    parts: BoxStream<'a, Result<Part<'a>>>,
+    hashed: Hashed,
+) -> BoxStream<'a, Result<Part<'a>>> {
+    let hash = move |part: Part<'a>| {
+        let (hashed, payload) = (hashed.clone(), part.0.clone());
+        async move {
+            let update = move || {
+                payload
+                    .iter()
+                    .for_each(|bytes| hashed.blocking_lock().update(bytes))
+            };
+            tokio::task::spawn_blocking(update)
+                .await
+                .map_err(|error| BucketError::Source(error.to_string()))?;
+            Ok(part)
+        }
+    };
+    parts.and_then(hash).boxed()
+}
+
+impl Bucket {
+    /// Whole parts, until `stop` or until the staged bytes are gone.
+    fn staged_parts<'a>(
+        &'a self,
+        staged: &'a StagedReader,
+        stop: &'a CancellationToken,
+    ) -> BoxStream<'a, Result<Part<'a>>> {
+        let next = move |number: u64| async move {
+            let (range, mut follower) = (
+                number * PART_BYTES..(number + 1) * PART_BYTES,
+                staged.clone(),
+            );
+            stop.run_until_cancelled(follower.wait_beyond(range.end - 1))
+                .await?
+                .filter(|_| number < PARTS_MAX)?;
+            let part = self
+                .read(range, |start, limit| staged.read_at(start, limit))
+                .await
+                .ok()?;
+            Some((Ok(part), number + 1))
+        };
+        stream::unfold(0, next).boxed()
+    }
+}
+
+impl Streaming {
+    pub(crate) fn start(
+        bucket: Arc<Bucket>,
+        staged: StagedReader,
+        ticket: TicketId,
+        work: &Shutdown,
+    ) -> Streaming {
+        let (key, hashed) = (
+            keys::streamed(ticket),
+            Arc::new(Mutex::new(Hasher::new(Algorithm::Sha256))),
+        );
+        let ((sent, sent_parts), stop) = (watch::channel(0), work.token().child_token());
+        let shared = (bucket.clone(), key.clone(), hashed.clone(), stop.clone());
+        let follow = async move {
+            let (bucket, key, hashed, stop) = shared;
+            bucket.verify().await?;
+            let mut upload = bucket.open_multipart(&key).await?;
+            let parts = hashing(bucket.staged_parts(&staged, &stop), hashed);
+            bucket
+                .put_parts(&mut upload, parts, |count| {
+                    sent.send_modify(|parts| *parts = count)
+                })
+                .await?;
+            Ok(upload)
+        };
+        let task = AbortOnDropHandle::new(work.spawn("stream to the bucket", Box::pin(follow)));
+        Streaming {
+            bucket,
+            ticket,
+            key,
+            hashed,
+            sent_parts,
+            stop,
+            task,
+        }
+    }
+
+    async fn complete(self, blob: &BlobReader) -> Result<bool> {
+        if blob.digest().algorithm() != Algorithm::Sha256
+            || blob.size_bytes() > PARTS_MAX * PART_BYTES
+        {
+            return Ok(false);
+        }
+        self.stop.cancel();
+        let (bucket, mut upload) = (
+            &self.bucket,
+            self.task
+                .await
+                .map_err(|error| BucketError::Source(error.to_string()))??,
+        );
+        let rest = hashing(
+            bucket.parts_of(blob, upload.parts.len() as u64, PART_BYTES),
+            self.hashed.clone(),
+        );
+        bucket.put_parts(&mut upload, rest, |_| {}).await?;
+        if self.hashed.lock().await.clone().finish() != blob.digest() {
+            return Err(BucketError::Source(
+                "the parts that were sent differ from it".to_owned(),
+            ));
+        }
+        bucket.complete(&mut upload).await?;
+        let record = StreamedObject {
+            digest: blob.digest().to_string(),
+            key: self.key,
+        };
+        // One entry, which is rejected once the leader has given the upload up.
+        let change = ChangeResources {
+            puts: vec![resource::put_command::<Streamed>(
+                &self.ticket.as_u64().to_string(),
+                record,
+                Some(ABSENT),
+            )?],
+            deletes: vec![resource::delete_command::<Uploads>(&upload.record, None)],
+        };
+        bucket
+            .propose(Command::ChangeResources(change))
+            .await
+            .map(|_| true)
+    }
+}
+
+#[async_trait]
+impl ObjectUpload for Streaming {
+    async fn keep_up(&mut self, received_bytes: u64) {
+        // A stream that has ended holds nobody back.
+        drop(
+            self.sent_parts
+                .wait_for(|parts| parts * PART_BYTES + LEAD_BYTES >= received_bytes)
+                .await,
+        );
+    }
+
+    async fn finish(self: Box<Self>, blob: &BlobReader) -> bool {
+        let outcome = self.complete(blob).await;
+        outcome.inspect_err(|error| tracing::warn!(%error, "failed to stream a blob to the bucket; sending it again")).unwrap_or(false)
+    }
+}
