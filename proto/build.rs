@@ -47,6 +47,7 @@ const JSON: &[&str] = &[
     "admin.v1.UpstreamStatus",
     "admin.v1.WebhookStatus",
     "record.v1.Event",
+    "resource.v1.BucketScrub",
     "resource.v1.Grant",
     "resource.v1.Membership",
     "resource.v1.Release",

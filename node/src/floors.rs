@@ -108,6 +108,9 @@ fn upkeep(config: &Config) -> Upkeep {
     Upkeep {
         heartbeat_ms: u32::try_from(raw.bucket.heartbeat_ms).unwrap_or(u32::MAX),
         trash_ttl_ms: raw.storage.trash_ttl_ms,
+        scrub_interval: config.heal.scrub_interval,
+        scrub_bytes_per_second: config.heal.scrub_bytes_per_second,
+        scrubs_content: raw.bucket.scrub_content,
     }
 }
 

@@ -168,3 +168,25 @@ def test_parts_go_to_the_bucket_before_the_digest_is_known(store):
         registry.holds("app", sha256(data), data)
         expect(registry.blob("app", sha256(data), "DELETE"), 202)
         wait_for(lambda: not store.names("argosy/blobs/"), "the object is deleted", 30)
+
+
+def test_damaged_objects_count_as_lost_until_they_are_supplied(store, tmp_path):
+    with Cluster(1, store.settings() + UNCACHED) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        layers = corrupt, missing, returned = [random.randbytes(300_000) for _ in range(3)]
+        registry.image("app", "v1", layers)
+        keys = {data: objects(store, sha256(data))[0] for data in layers}
+        admin(node, "backup", "create", "--to", tmp_path / "backup")
+        store.api.put_object(Bucket=BUCKET, Key=keys[corrupt], Body=corrupt[::-1])
+        store.api.delete_object(Bucket=BUCKET, Key=keys[returned])
+        admin(node, "scrub", "start")
+        wait_for(lambda: admin(node, "status")["lost_blobs"] == 2, "the scrub finds both", 30)
+        assert "image app:v1 needs lost blobs" in attempt(node, "health").stdout
+        expect(registry.blob("app", sha256(corrupt), "HEAD"), 404)
+        store.api.put_object(Bucket=BUCKET, Key=keys[returned], Body=returned)
+        store.api.delete_object(Bucket=BUCKET, Key=keys[missing])
+        assert admin(node, "backup", "fill", "--from", tmp_path / "backup")["restored_blobs"] == 2
+        assert admin(node, "health")["healthy"]
+        stored = [store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read() for key in store.names("argosy/blobs/")]
+        assert set(layers) <= set(stored)

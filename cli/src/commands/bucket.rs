@@ -71,6 +71,19 @@ fn print(format: Format, status: BucketStatus) {
             status.blobs_to_move,
             output::size(status.bytes_to_move)
         );
+        if let Some(scrub) = status.scrub {
+            let state = match scrub.ended_unix_ms {
+                0 => "running".to_owned(),
+                ended => format!("ended {}", output::moment(ended)),
+            };
+            println!("scrub: {state}, {} objects checked", scrub.blobs);
+        }
+        if status.damaged_blobs > 0 {
+            println!(
+                "MISSING OR CORRUPT: {} objects; `repair status` names their images",
+                status.damaged_blobs
+            );
+        }
         for node in status.waiting_nodes {
             println!("node {node} has not reached it; check its [bucket] and its log");
         }

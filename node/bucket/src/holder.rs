@@ -1,10 +1,12 @@
 //! The bucket as the holder that replication reads from and writes to.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{TryStreamExt as _, future};
+use metadata::bucket;
 use metadata::ids::{NodeId, TicketId};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStoreExt as _};
@@ -71,9 +73,12 @@ impl ObjectHolder for Bucket {
     }
 
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError> {
-        let absent = || PeerError::Absent {
-            node: NodeId::BUCKET,
-            digest: *digest,
+        let absent = || {
+            self.suspect(*digest);
+            PeerError::Absent {
+                node: NodeId::BUCKET,
+                digest: *digest,
+            }
         };
         let failed = |error| match error {
             Error::NotFound { .. } => absent(),
@@ -84,6 +89,17 @@ impl ObjectHolder for Bucket {
             .map_err(unreachable)?
             .ok_or_else(absent)?;
         if offset_bytes >= size_bytes {
+            // So that a push sends the blob. A pull still tries, since the object may have been put back.
+            if self.scrub.is_suspect(digest, &self.store.key(&key))
+                || self
+                    .look(|view| bucket::is_damaged(view, digest))
+                    .map_err(unreachable)?
+            {
+                return Err(PeerError::Absent {
+                    node: NodeId::BUCKET,
+                    digest: *digest,
+                });
+            }
             let stored = self.store.objects.head(&key).await.map_err(failed)?.size;
             return Some(Fetched {
                 size_bytes,
@@ -111,6 +127,22 @@ impl ObjectHolder for Bucket {
                     .map_err(unreachable),
             ),
         })
+    }
+
+    fn suspect(&self, digest: Digest) {
+        if let Ok(Some(object)) = self.look(|view| keys::locate(view, &digest)) {
+            self.scrub.suspect(digest, object.key);
+        }
+    }
+
+    fn start_scrub(&self) {
+        self.scrub
+            .is_wanted
+            .store(self.log.is_leader(), Ordering::Relaxed);
+    }
+
+    async fn repair(&self, digest: &Digest) -> Result<(), PeerError> {
+        self.replace_damaged(digest).await.map_err(unreachable)
     }
 
     async fn url(&self, digest: &Digest) -> Option<String> {

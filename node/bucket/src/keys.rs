@@ -15,6 +15,7 @@ const STREAMED: &str = "streamed";
 pub(crate) struct Object {
     pub(crate) key: String,
     pub(crate) size_bytes: u64,
+    pub(crate) ticket: TicketId,
 }
 
 pub(crate) fn named(digest: &Digest, ticket: TicketId) -> String {
@@ -63,6 +64,7 @@ pub(crate) fn locate(
     Ok(Some(Object {
         key: record.map_or_else(|| named(digest, ticket), |record| record.body.key),
         size_bytes: blob.size_bytes,
+        ticket,
     }))
 }
 

@@ -13,6 +13,7 @@ mod lease;
 mod migrate;
 mod open;
 mod owner;
+mod scrub;
 mod setup;
 mod status;
 mod stream;
@@ -109,6 +110,12 @@ pub struct Upkeep {
     pub heartbeat_ms: u32,
     /// How long garbage stays, in log time.
     pub trash_ttl_ms: u64,
+    /// Between the starts of two scrubs.
+    pub scrub_interval: Duration,
+    /// 0: no limit.
+    pub scrub_bytes_per_second: u64,
+    /// Otherwise a scrub compares only sizes.
+    pub scrubs_content: bool,
 }
 
 impl Default for Upkeep {
@@ -116,6 +123,9 @@ impl Default for Upkeep {
         Upkeep {
             heartbeat_ms: 5000,
             trash_ttl_ms: 86_400_000,
+            scrub_interval: Duration::from_secs(14 * 86_400),
+            scrub_bytes_per_second: 20 << 20,
+            scrubs_content: true,
         }
     }
 }
@@ -141,6 +151,7 @@ pub struct Bucket {
     /// A write has failed, and the check has not written since.
     is_suspect: AtomicBool,
     check_now: Notify,
+    scrub: scrub::State,
     /// For the parts of all uploads, in bytes.
     memory: Semaphore,
 }
@@ -169,6 +180,7 @@ impl Bucket {
             verified: Mutex::default(),
             is_suspect: AtomicBool::new(false),
             check_now: Notify::new(),
+            scrub: scrub::State::default(),
             memory: Semaphore::new(upload::MEMORY_BYTES),
         })
     }
@@ -177,6 +189,8 @@ impl Bucket {
     /// listed every `walk_interval`.
     pub fn start(self: &Arc<Self>, walk_interval: Duration, work: &Shutdown) {
         work.background("lease the bucket", self.clone().keep_lease(work.clone()));
+        work.background("scrub the bucket", self.clone().scrub(work.clone()));
+        work.background("repair objects", self.clone().repair(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
         work.background(
             "move blobs to the bucket",

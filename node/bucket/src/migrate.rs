@@ -89,6 +89,10 @@ impl Bucket {
             .await?;
             return Ok(());
         }
+        self.copy_from_disk(digest).await
+    }
+
+    pub(crate) async fn copy_from_disk(&self, digest: Digest) -> Result<()> {
         let opened = self
             .blobs
             .open(&digest)

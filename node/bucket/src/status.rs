@@ -1,5 +1,6 @@
 //! Whether the bucket is in use, and by which nodes.
 
+use metadata::bucket::{DAMAGED_COUNTED_MAX, Scrub, damaged};
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use metadata::query;
@@ -73,6 +74,8 @@ pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, View
         is_in_use: used.is_some(),
         waiting_nodes: waiting(view, &bucket)?,
         url: bucket.url,
+        damaged_blobs: damaged(view, None, DAMAGED_COUNTED_MAX)?.len() as u64,
+        scrub: resource::get::<Scrub>(view, SINGLETON)?.map(|stored| stored.body),
         ..BucketStatus::default()
     };
     let topology = Topology::load(view)?;

@@ -50,12 +50,9 @@ pub(crate) struct Multipart {
 pub(crate) type Part<'a> = (PutPayload, Option<SemaphorePermit<'a>>);
 
 impl Bucket {
-    pub(crate) async fn upload(&self, blob: &BlobReader, ticket: TicketId) -> Result<()> {
-        self.write(blob, &keys::named(&blob.digest(), ticket)).await
-    }
-
     /// The reader checks every chunk, so a corrupt copy never gets there.
-    pub(crate) async fn write(&self, blob: &BlobReader, key: &str) -> Result<()> {
+    pub(crate) async fn upload(&self, blob: &BlobReader, ticket: TicketId) -> Result<()> {
+        let key = &keys::named(&blob.digest(), ticket);
         self.verify().await?;
         if blob.size_bytes() <= PART_BYTES {
             let (payload, _memory) = self

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use futures::future::OptionFuture;
 use metadata::command::{CloseTickets, Command, OpenTickets, Placement, RenewTickets, TicketKind};
 use metadata::ids::{NodeId, TicketId};
 use metadata::placement::Topology;
@@ -122,7 +123,11 @@ impl Registry {
         let Some(blob) = blob.filter(|blob| blob.size_bytes == size_bytes) else {
             return Ok(false);
         };
-        if topology.live_copies(&blob.holders) > 0 && !self.is_damaged(&digest).await {
+        let lacks_object = self.gc_look(|view| metadata::bucket::is_damaged(view, &digest))?;
+        if topology.live_copies(&blob.holders) > 0
+            && !lacks_object
+            && !self.is_damaged(&digest).await
+        {
             return Ok(false);
         }
         let me = self.log.node_id();
@@ -158,7 +163,17 @@ impl Registry {
         let counted = match self.blobs.commit(staged, &digest, ticket).await {
             Ok(_) => {
                 self.list_damaged(&digest, false).await;
-                self.count(digest, ticket).await
+                // First: beside an object, even a damaged one, a counted copy is surplus.
+                let repaired = OptionFuture::from(
+                    self.replication
+                        .objects()
+                        .map(|objects| objects.repair(&digest)),
+                )
+                .await;
+                match repaired {
+                    Some(Err(error)) => Err(GcError::Interrupted(error.to_string())),
+                    _ => self.count(digest, ticket).await,
+                }
             }
             Err((error, staged)) => {
                 if let Some(staged) = staged {

@@ -43,6 +43,14 @@ pub trait ObjectHolder: Send + Sync + 'static {
     }
     /// As [`BlobPeers::fetch`](crate::peers::BlobPeers::fetch), but the bytes are unverified.
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError>;
+    /// A read got wrong bytes, so the object is to be checked.
+    fn suspect(&self, _digest: Digest) {}
+    /// Starts a scrub, if this node leads.
+    fn start_scrub(&self) {}
+    /// Replaces a damaged object with this node's copy.
+    async fn repair(&self, _digest: &Digest) -> Result<(), PeerError> {
+        Ok(())
+    }
     /// Where a client can read the blob by itself, if redirects are on.
     async fn url(&self, digest: &Digest) -> Option<String>;
 }
@@ -78,23 +86,13 @@ impl Replication {
         &self,
         holder: NodeId,
         digest: &Digest,
-        size_bytes: u64,
+        _size_bytes: u64,
         offset_bytes: u64,
         flow: Flow,
     ) -> Result<Fetched, PeerError> {
         match self.objects() {
             _ if holder != NodeId::BUCKET => {
                 self.peers.fetch(holder, digest, offset_bytes, flow).await
-            }
-            Some(_)
-                if offset_bytes == size_bytes
-                    && size_bytes > 0
-                    && self.is_suspect(holder, digest) =>
-            {
-                Err(PeerError::Absent {
-                    node: holder,
-                    digest: *digest,
-                })
             }
             Some(objects) => objects.fetch(digest, offset_bytes).await,
             None => Err(PeerError::Refused {

@@ -33,6 +33,9 @@ pub struct BucketSection {
     /// Between two renewals of the cluster's lease on the prefix.
     #[serde(deserialize_with = "values::millis")]
     pub heartbeat_ms: u64,
+    /// A scrub reads every object, instead of comparing only its size.
+    #[serde(deserialize_with = "values::flag")]
+    pub scrub_content: bool,
 }
 
 impl Default for BucketSection {
@@ -47,6 +50,7 @@ impl Default for BucketSection {
             options: Vec::new(),
             redirect: false,
             heartbeat_ms: 5000,
+            scrub_content: true,
         }
     }
 }

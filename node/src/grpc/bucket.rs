@@ -8,7 +8,7 @@ use admin::AdminError;
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin::bucket_server::{Bucket, BucketServer};
-use proto::admin::{BucketStatus, BucketStatusRequest, ClaimBucketRequest};
+use proto::admin::{BucketStatus, BucketStatusRequest, ClaimBucketRequest, ObjectCursor};
 use tonic::{Request, Status};
 
 use super::access::{Reply, reply};
@@ -55,6 +55,19 @@ impl BucketService {
 impl Bucket for BucketService {
     async fn status(&self, _: Request<BucketStatusRequest>) -> Reply<BucketStatus> {
         self.current().await
+    }
+
+    async fn check_objects(&self, request: Request<ObjectCursor>) -> Reply<ObjectCursor> {
+        let next = match &self.bucket {
+            Some(bucket) => bucket
+                .check_sizes(request.get_ref().after.parse().ok())
+                .await
+                .map_err(failed)?,
+            None => None,
+        };
+        reply(Ok(ObjectCursor {
+            after: next.map(|digest| digest.to_string()).unwrap_or_default(),
+        }))
     }
 
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {

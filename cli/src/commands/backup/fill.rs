@@ -2,7 +2,8 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use oci::Digest;
-use proto::admin::{ListLostRequest, LostBlob};
+use proto::admin::bucket_client::BucketClient;
+use proto::admin::{ListLostRequest, LostBlob, ObjectCursor};
 use serde::Serialize;
 
 use super::FillArguments;
@@ -28,6 +29,7 @@ pub(super) async fn run(
     arguments: FillArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
+    find_missing_objects(endpoints).await?;
     let status = client::status(endpoints).await?;
     let totals = status.totals.unwrap_or_default();
     let lost_blobs = totals.lost_blobs + totals.unavailable_blobs + status.damaged_blobs;
@@ -57,6 +59,23 @@ pub(super) async fn run(
             return report(format, &filled);
         }
         request.after.clone_from(&page.next);
+    }
+}
+
+/// Nobody may have missed them yet.
+async fn find_missing_objects(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let (mut client, mut cursor) = (
+        BucketClient::new(endpoints.channel().await?),
+        ObjectCursor::default(),
+    );
+    loop {
+        cursor = match client.check_objects(cursor).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
+            reply => reply?.into_inner(),
+        };
+        if cursor.after.is_empty() {
+            return Ok(());
+        }
     }
 }
 

@@ -57,6 +57,10 @@ fn add_one(
     }
     let before = known_blob(scope, &digest)?;
     if before.holders.contains(&node) {
+        // Such a record exists only from feature level 4 on.
+        if node == NodeId::BUCKET && crate::bucket::is_damaged(scope.state, &digest)? {
+            index::put_object(scope, &digest, ticket);
+        }
         // Counted already. The use stays for another straggler; the deadline closes what nobody uses.
         return Ok(());
     }

@@ -6,17 +6,17 @@ use oci::{Digest, RepositoryName, Tag};
 
 use super::copies::{blob_groups, blobs_of_groups_after};
 use super::repository_name;
-use crate::codec;
 use crate::ids::{NodeId, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::placement::Topology;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
+use crate::{bucket, codec};
 
 /// How many blobs have no live copy. Condemned blobs do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// No node holds a copy.
+    /// No node holds a copy, or its object is missing or corrupt.
     pub lost_blobs: u64,
     /// Only nodes that are down hold one.
     pub unavailable_blobs: u64,
@@ -28,7 +28,10 @@ pub struct Loss {
 /// [`ViewError`].
 pub fn loss(view: &dyn MetadataView) -> Result<Loss, ViewError> {
     let topology = Topology::load(view)?;
-    let mut loss = Loss::default();
+    let mut loss = Loss {
+        lost_blobs: bucket::damaged(view, None, bucket::DAMAGED_COUNTED_MAX)?.len() as u64,
+        unavailable_blobs: 0,
+    };
     for group in blob_groups(view)? {
         if group.holders.is_empty() {
             loss.lost_blobs += group.held.blobs;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use metadata::bucket;
 use metadata::ids::NodeId;
 use metadata::query::{self, ImageName};
 use metadata::view::{MetadataView, ViewError};
@@ -92,6 +93,7 @@ fn page(
     with_images: bool,
 ) -> std::result::Result<LossPage, ViewError> {
     digests.retain(|digest| Some(*digest) > after);
+    digests.extend(bucket::damaged(view, after.as_ref(), PAGE_BLOBS + 1)?);
     digests.extend(query::blobs_without_live_copy(
         view,
         after.as_ref(),
@@ -106,7 +108,7 @@ fn page(
         let Some(blob) = query::blob(view, digest)? else {
             continue;
         };
-        let kind = if blob.holders.is_empty() {
+        let kind = if blob.holders.is_empty() || bucket::is_damaged(view, digest)? {
             LossKind::Lost
         } else if query::live_holders(view, &blob.holders)?.is_empty() {
             LossKind::Unavailable

@@ -27,6 +27,9 @@ impl Registry {
     /// Starts a scrub now, or lets one that runs go on.
     pub fn start_scrub(&self) {
         self.heal.memory().scrub_wanted = true;
+        if let Some(objects) = self.replication.objects() {
+            objects.start_scrub();
+        }
     }
 
     /// Scrubs when it is time, from where the last run of this process stopped. Manifests are read after each start as well.

@@ -175,7 +175,7 @@ impl Position {
         if actual == wanted.digest {
             return Ok(());
         }
-        wanted.replication.fetches.suspects.add(node, wanted.digest);
+        wanted.replication.suspect(node, wanted.digest);
         tracing::error!(digest = %wanted.digest, %actual, peer = %node, "fetched bytes are damaged");
         Err(ReplicationError::NoSource(wanted.digest))
     }

@@ -274,18 +274,21 @@ impl Replication {
         if fetched.size_bytes == size_bytes {
             return Ok(fetched.bytes);
         }
-        self.fetches.suspects.add(node, *digest);
+        self.suspect(node, *digest);
         let reason = format!("it has {} bytes, not {size_bytes}", fetched.size_bytes);
         Err(PeerError::Refused { node, reason })
+    }
+
+    fn suspect(&self, node: NodeId, digest: Digest) {
+        self.fetches.suspects.add(node, digest);
+        if let (NodeId::BUCKET, Some(objects)) = (node, self.objects()) {
+            objects.suspect(digest);
+        }
     }
 
     /// The holder has a new copy.
     pub fn clear_suspicion(&self, node: NodeId, digest: &Digest) {
         self.fetches.suspects.remove(node, digest);
-    }
-
-    pub(crate) fn is_suspect(&self, node: NodeId, digest: &Digest) -> bool {
-        self.fetches.suspects.contains(node, digest)
     }
 
     /// Holders by round trip; unreachable ones and suspects last. Those that became holders meanwhile count as well.

@@ -259,7 +259,7 @@ impl Transfer {
         }
         // Which of several sources was wrong cannot be told, and one of them may be a good one. All are asked last.
         for &node in &self.sources {
-            self.replication.fetches.suspects.add(node, self.digest);
+            self.replication.suspect(node, self.digest);
         }
         tracing::error!(digest = %self.digest, %actual, sources = ?self.sources, "fetched bytes are damaged");
         Err(Failure::NoSource)
