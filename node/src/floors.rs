@@ -19,6 +19,7 @@ use trust::Dialer;
 
 use crate::assemble::StartupError;
 use crate::config::{self, Config};
+use crate::journal::RaftReplica;
 
 /// The offline window of an idle node is shorter than configured by at most twice this.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +68,7 @@ pub(crate) fn start(
     let bucket = store.map(|store| {
         (
             store.clone(),
-            Bucket::with_upkeep(store, log.clone(), blobs.clone(), upkeep(config)),
+            Bucket::with_upkeep(store, log.clone(), blobs.clone(), upkeep(config, raft)),
         )
     });
     let objects = bucket
@@ -91,6 +92,7 @@ pub(crate) fn start(
     );
     let blob_server = blob_server(&registry, blobs, clients, work);
     if let Some((_, bucket)) = &bucket {
+        raft.archive_to(Arc::<Bucket>::downgrade(bucket));
         bucket.start(config.gc.walk_interval, work);
         blob_server.fall_back_to(bucket.clone());
     }
@@ -103,9 +105,13 @@ pub(crate) fn start(
     })
 }
 
-fn upkeep(config: &Config) -> Upkeep {
+fn upkeep(config: &Config, raft: &Arc<RaftNode>) -> Upkeep {
     let raw = &config.raw;
     Upkeep {
+        replica: raw
+            .bucket
+            .metadata
+            .then(|| Arc::new(RaftReplica(raft.clone())) as _),
         heartbeat_ms: u32::try_from(raw.bucket.heartbeat_ms).unwrap_or(u32::MAX),
         trash_ttl_ms: raw.storage.trash_ttl_ms,
         scrub_interval: config.heal.scrub_interval,

@@ -17,6 +17,7 @@ mod fronts;
 pub mod fsck;
 pub mod grpc;
 pub mod http;
+mod journal;
 mod local_socket;
 mod metrics;
 pub mod otlp;

@@ -43,10 +43,12 @@ impl Takeover<'_> {
         let bucket = bucket.filter(|bucket| !bucket.is_in_use() && (is_empty || import.is_some()));
         let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
+        // Its first push must not go to the disk alone.
+        let is_alone = self.config.raw.cluster.members.len() <= 1;
         let lacks_bucket = self.bucket.is_none();
         let prepare = async move {
             if let Some(bucket) = bucket {
-                await_bucket(&bucket, import.is_some(), &pending).await;
+                await_bucket(&bucket, import.is_some() || is_alone, &pending).await;
             }
             if let Some(import) = import {
                 import.run(&pending).await;

@@ -17,7 +17,7 @@ use runtime::{Job, Shutdown};
 
 use crate::owner::{Head, Owner, Read, Relation};
 use crate::status::{InUse, in_use};
-use crate::{Bucket, BucketError, PROPOSE_TIMEOUT, Result};
+use crate::{Bucket, BucketError, Result};
 
 /// Without conditional writes, a rival's write may land this much later.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ impl Bucket {
         let mut facts = self.facts()?;
         if facts.relation(&read.owner) != Relation::Own {
             // This node may only be lagging.
-            self.log.barrier(Instant::now() + PROPOSE_TIMEOUT).await?;
+            self.barrier().await?;
             facts = self.facts()?;
         }
         let refusal = match facts.relation(&read.owner) {
@@ -149,6 +149,7 @@ impl Bucket {
                 beat.max(known.beat.saturating_add(1))
             });
         change(&mut head);
+        self.describe_journal(&mut head)?;
         head.add_to(&mut facts.history);
         self.propose(resource::put::<History>(
             SINGLETON,
@@ -214,11 +215,18 @@ impl Bucket {
             .map(Instant::elapsed)
             .unwrap_or_default();
         tokio::time::sleep((head.lease() / 2).saturating_sub(watched)).await;
-        self.own().await
+        let (read, facts) = self.own().await?;
+        if self
+            .lacks_tail(&read.owner.head.clone().unwrap_or_default())
+            .await?
+        {
+            return self.fence().await;
+        }
+        Ok((read, facts))
     }
 
     /// For good, or this copy would take over at the original's next outage.
-    async fn fence<T>(&self) -> Result<T> {
+    pub(crate) async fn fence<T>(&self) -> Result<T> {
         let Facts {
             history, revision, ..
         } = self.facts()?;
@@ -243,6 +251,7 @@ impl Bucket {
                 && self.look(query::nodes)?.len() == 1
                 && self.own().await?.0.owner.is_held_by(&self.session)
             {
+                self.flush().await?;
                 self.beat(|head| head.is_released = true).await?;
             }
             Ok(())
@@ -283,6 +292,11 @@ impl Bucket {
             Some(Read { owner, .. }) if self.store.has_stopped(&owner).await? => {
                 owner.head.iter().for_each(|head| head.add_to(&mut history));
                 used.owner = owner.cluster_id;
+                history.claimed_checkpoint = owner
+                    .head
+                    .and_then(|head| head.journal)
+                    .unwrap_or_default()
+                    .checkpoint;
             }
             Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
         }

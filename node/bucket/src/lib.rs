@@ -8,6 +8,7 @@
 //! This crate must not know HTTP servers, gRPC or Raft.
 
 mod holder;
+mod journal;
 mod keys;
 mod lease;
 mod migrate;
@@ -33,6 +34,7 @@ use runtime::Shutdown;
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore};
 
+pub use journal::Replica;
 pub use open::{BucketOptions, Store};
 pub use status::{in_use, status};
 
@@ -84,6 +86,9 @@ pub enum BucketError {
     /// The blob could not be read, or is corrupt.
     #[error("failed to read the blob: {0}")]
     Source(String),
+    /// The metadata could not be read or written.
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
     /// The log did not decide.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -106,6 +111,8 @@ async fn promptly<T>(request: impl Future<Output = object_store::Result<T>>) -> 
 /// How the bucket is maintained.
 #[derive(Clone)]
 pub struct Upkeep {
+    /// Set if the metadata goes to the bucket too.
+    pub replica: Option<Arc<dyn Replica>>,
     /// Between two renewals of the lease.
     pub heartbeat_ms: u32,
     /// How long garbage stays, in log time.
@@ -121,6 +128,7 @@ pub struct Upkeep {
 impl Default for Upkeep {
     fn default() -> Upkeep {
         Upkeep {
+            replica: None,
             heartbeat_ms: 5000,
             trash_ttl_ms: 86_400_000,
             scrub_interval: Duration::from_secs(14 * 86_400),
@@ -151,6 +159,7 @@ pub struct Bucket {
     /// A write has failed, and the check has not written since.
     is_suspect: AtomicBool,
     check_now: Notify,
+    journal: journal::State,
     scrub: scrub::State,
     /// For the parts of all uploads, in bytes.
     memory: Semaphore,
@@ -180,6 +189,7 @@ impl Bucket {
             verified: Mutex::default(),
             is_suspect: AtomicBool::new(false),
             check_now: Notify::new(),
+            journal: journal::State::default(),
             scrub: scrub::State::default(),
             memory: Semaphore::new(upload::MEMORY_BYTES),
         })
@@ -189,6 +199,8 @@ impl Bucket {
     /// listed every `walk_interval`.
     pub fn start(self: &Arc<Self>, walk_interval: Duration, work: &Shutdown) {
         work.background("lease the bucket", self.clone().keep_lease(work.clone()));
+        work.background("save the metadata", self.clone().ship(work.clone()));
+        work.background("compact the metadata", self.clone().compact(work.clone()));
         work.background("scrub the bucket", self.clone().scrub(work.clone()));
         work.background("repair objects", self.clone().repair(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
@@ -207,6 +219,14 @@ impl Bucket {
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
     ) -> Result<T> {
         Ok(log::read(&*self.log, query)?)
+    }
+
+    async fn barrier(&self) -> Result<()> {
+        Ok(self
+            .log
+            .barrier(Instant::now() + PROPOSE_TIMEOUT)
+            .await
+            .map(drop)?)
     }
 
     async fn propose(&self, command: Command) -> Result<Response> {

@@ -2,6 +2,7 @@
 //!
 //! Version 0.2.0 compares all of it with its cluster ID, so the second line also fences a copy that runs that version.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::resource::Invalid;
@@ -26,6 +27,24 @@ pub(crate) struct Head {
     pub(crate) heartbeat_ms: u32,
     /// The owner has shut down, so nobody need wait for its lease.
     pub(crate) is_released: bool,
+    pub(crate) journal: Option<Journal>,
+}
+
+/// The objects that make up the metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Journal {
+    pub(crate) cluster_id: String,
+    /// Its key below the prefix.
+    pub(crate) checkpoint: String,
+    pub(crate) checkpoint_index: u64,
+    pub(crate) checkpoint_unix_ms: u64,
+    /// The sessions whose segments follow it. A fenced writer's do not count.
+    pub(crate) writers: BTreeSet<String>,
+    /// The segments reach at least this far.
+    pub(crate) end_index: u64,
+    /// One node without placement rules, so that an empty one can take its place unasked.
+    pub(crate) is_self_contained: bool,
 }
 
 impl Head {

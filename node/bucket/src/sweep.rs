@@ -105,8 +105,9 @@ impl Bucket {
             if page.is_empty() {
                 continue;
             }
-            // Fences every copy that does not know these to be garbage.
+            // Fences every copy that does not know these to be garbage, and makes the journal know it.
             self.beat(|_| {}).await?;
+            self.flush().await?;
             let due = Vec::from_iter(page.into_iter().map(|one| one.name));
             self.delete_all(due.clone()).await?;
             let mut deletes = Vec::from_iter(

@@ -12,6 +12,7 @@
 //! [`RaftNode::shutdown`].
 
 mod addresses;
+mod archive;
 mod backup;
 mod barrier;
 mod bootstrap;

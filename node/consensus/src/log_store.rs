@@ -166,7 +166,7 @@ impl LogAdapter {
         Ok(first.first().is_some_and(|(index, _)| *index > 0))
     }
 
-    fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<LogEntry>> {
+    pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let entries = self.log.read(range, READ_BYTES).map_err(io::Error::other)?;
         entries
             .into_iter()

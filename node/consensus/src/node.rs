@@ -1,8 +1,8 @@
 //! One node of the cluster: the replicated log as services see it.
 
 use std::fmt::Display;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
@@ -11,7 +11,7 @@ use metadata::codec;
 use metadata::command::Command;
 use metadata::entry::Entry;
 use metadata::ids::{LogIndex, NodeId, RequestId, Timestamp};
-use metadata::log::{LogError, MetadataLog, QuorumLoss};
+use metadata::log::{Archive, LogError, MetadataLog, QuorumLoss};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::set_tags::SetTag;
 use metadata::view::{MetadataView, ViewError};
@@ -81,6 +81,7 @@ pub struct RaftNode {
     /// Set while the voters' settings keep this leader from lowering the copy counts.
     pub(crate) copies_disputed: AtomicBool,
     pub(crate) quorum: Arc<QuorumContact>,
+    pub(crate) archive: OnceLock<Weak<dyn Archive>>,
     in_flight: Semaphore,
     boot: u64,
     sequence: AtomicU64,
@@ -96,10 +97,8 @@ impl RaftNode {
         log: Arc<dyn LogStore>,
         state: Arc<dyn StateStore>,
     ) -> Result<Arc<RaftNode>, StartError> {
-        let config = options
-            .raft_config()
-            .validate()
-            .map_err(|error| StartError::Options(error.to_string()))?;
+        let config = options.raft_config().validate();
+        let config = config.map_err(|error| StartError::Options(error.to_string()))?;
         incoming::prepare_directory(&options.snapshot_directory)?;
         let peers = Arc::new(Peers::new(options.dialer.clone(), &options.members));
         peers.set_found(options.node, &options.grpc_address);
@@ -158,6 +157,7 @@ impl RaftNode {
             copies_disputed: AtomicBool::new(false),
             quorum,
             boot: rand::random(),
+            archive: OnceLock::new(),
             sequence: AtomicU64::new(0),
         }))
     }
@@ -244,6 +244,50 @@ impl RaftNode {
             }),
             command,
         }
+    }
+
+    pub(crate) async fn propose_command(
+        &self,
+        command: Command,
+        subject: &str,
+        deadline: Instant,
+    ) -> Result<Outcome, LogError> {
+        if self.tasks.is_closing() {
+            return Err(LogError::ShuttingDown);
+        }
+        if self.is_claimed_elsewhere() {
+            return Err(LogError::NoLeader);
+        }
+        self.wait_in_force(command.feature_level(), deadline)
+            .await?;
+        let mut entry = self.entry(command, subject);
+        let encoded = codec::encode_entry(&entry);
+        if encoded.len() > MAX_ENTRY_BYTES {
+            // An entry that fits no message would stop replication for ever: it must not enter the log.
+            let response = Response::Rejected(Rejection::OutOfBounds);
+            return Ok(Outcome {
+                index: self.applied(),
+                response,
+            });
+        }
+        let permits = kibibytes(encoded.len().min(self.options.proposals_in_flight_bytes));
+        let turn =
+            tokio::time::timeout_at(deadline.into(), self.in_flight.acquire_many(permits)).await;
+        let _turn = turn
+            .map_err(|_| LogError::QuorumLost)?
+            .map_err(|_| LogError::ShuttingDown)?;
+        let proposal = crate::observe::Proposal::start();
+        let outcome = self.propose_entry(proposal.mark(encoded), deadline).await;
+        proposal.finish(&outcome);
+        let outcome = outcome?;
+        if outcome.response != Response::Rejected(Rejection::RequestTooOld) {
+            return Ok(outcome);
+        }
+        // Sent once and overtaken by more requests than are remembered: certainly not applied, so a new id
+        // is as good as the first one.
+        entry.request = self.entry(entry.command.clone(), subject).request;
+        self.propose_entry(codec::encode_entry(&entry), deadline)
+            .await
     }
 
     /// Sends one encoded entry until it is answered. After an ambiguous error the very same bytes are sent
@@ -335,42 +379,7 @@ impl MetadataLog for RaftNode {
         subject: &str,
         deadline: Instant,
     ) -> Result<Outcome, LogError> {
-        if self.tasks.is_closing() {
-            return Err(LogError::ShuttingDown);
-        }
-        if self.is_claimed_elsewhere() {
-            return Err(LogError::NoLeader);
-        }
-        self.wait_in_force(command.feature_level(), deadline)
-            .await?;
-        let mut entry = self.entry(command, subject);
-        let encoded = codec::encode_entry(&entry);
-        if encoded.len() > MAX_ENTRY_BYTES {
-            // An entry that fits no message would stop replication for ever: it must not enter the log.
-            let response = Response::Rejected(Rejection::OutOfBounds);
-            return Ok(Outcome {
-                index: self.applied(),
-                response,
-            });
-        }
-        let permits = kibibytes(encoded.len().min(self.options.proposals_in_flight_bytes));
-        let turn =
-            tokio::time::timeout_at(deadline.into(), self.in_flight.acquire_many(permits)).await;
-        let _turn = turn
-            .map_err(|_| LogError::QuorumLost)?
-            .map_err(|_| LogError::ShuttingDown)?;
-        let proposal = crate::observe::Proposal::start();
-        let outcome = self.propose_entry(proposal.mark(encoded), deadline).await;
-        proposal.finish(&outcome);
-        let outcome = outcome?;
-        if outcome.response != Response::Rejected(Rejection::RequestTooOld) {
-            return Ok(outcome);
-        }
-        // Sent once and overtaken by more requests than are remembered: certainly not applied, so a new id
-        // is as good as the first one.
-        entry.request = self.entry(entry.command.clone(), subject).request;
-        self.propose_entry(codec::encode_entry(&entry), deadline)
-            .await
+        self.propose_archived(command, subject, deadline).await
     }
 
     async fn barrier(&self, deadline: Instant) -> Result<LogIndex, LogError> {

@@ -35,6 +35,9 @@ pub enum LogError {
     /// The command was proposed and may or may not be applied; the deadline passed.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
+    /// The bucket did not take the entry, which may be applied all the same.
+    #[error("the change cannot be saved to the bucket; see `clusterctl health`")]
+    NotArchived,
     /// This node has not applied the wanted index before the deadline.
     #[error("this node lags behind")]
     Lagging,
@@ -123,6 +126,15 @@ pub trait MetadataLog: Send + Sync + 'static {
     fn silence(&self, _node: NodeId) -> Option<Duration> {
         None
     }
+}
+
+/// A copy of the log outside the cluster, on which a single voter relies instead of on its disk.
+#[async_trait]
+pub trait Archive: Send + Sync + 'static {
+    /// Refuses if an entry could not be archived now.
+    async fn check(&self) -> Result<(), LogError>;
+    /// Returns once the log is archived through `index`.
+    async fn confirm(&self, index: LogIndex) -> Result<(), LogError>;
 }
 
 /// The condition of jobs that only the leader runs.

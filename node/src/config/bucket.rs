@@ -33,6 +33,9 @@ pub struct BucketSection {
     /// Between two renewals of the cluster's lease on the prefix.
     #[serde(deserialize_with = "values::millis")]
     pub heartbeat_ms: u64,
+    /// Keep tags, manifests and accounts in the bucket too.
+    #[serde(deserialize_with = "values::flag")]
+    pub metadata: bool,
     /// A scrub reads every object, instead of comparing only its size.
     #[serde(deserialize_with = "values::flag")]
     pub scrub_content: bool,
@@ -50,6 +53,7 @@ impl Default for BucketSection {
             options: Vec::new(),
             redirect: false,
             heartbeat_ms: 5000,
+            metadata: true,
             scrub_content: true,
         }
     }

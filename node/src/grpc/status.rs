@@ -146,9 +146,11 @@ pub(super) fn of_restore(error: &RestoreError) -> Status {
 
 pub(super) fn of_log(error: &LogError, message: String) -> Status {
     match error {
-        LogError::NoLeader | LogError::QuorumLost | LogError::Lagging | LogError::ShuttingDown => {
-            Status::unavailable(message)
-        }
+        LogError::NotArchived
+        | LogError::NoLeader
+        | LogError::QuorumLost
+        | LogError::Lagging
+        | LogError::ShuttingDown => Status::unavailable(message),
         LogError::NotInForce { .. } => Status::failed_precondition(message),
         LogError::OutcomeUnknown => Status::unknown(message),
         LogError::Fatal(_) => Status::internal(message),

@@ -1,0 +1,125 @@
+//! Checkpoints, which bound the time of a restore and replace whatever the journal has lost.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt as _;
+use metadata::log;
+use object_store::buffered::BufWriter;
+use runtime::{Clock, Job, Shutdown};
+use tokio::io::AsyncWriteExt as _;
+
+use super::Replica;
+use super::layout::{self, Chain};
+use crate::owner::Journal;
+use crate::{Bucket, Result};
+
+/// Heartbeats between two listings of the journal.
+const INTERVAL_BEATS: u32 = 12;
+/// The log may cost a restore as much as the checkpoint, and at least this.
+const LOG_MIN_BYTES: u64 = 64 << 20;
+/// A request costs as much as reading this.
+const SEGMENT_MIN_BYTES: u64 = 64 << 10;
+const WRITERS_MAX: usize = 8;
+const AGE_MAX_MS: u64 = 86_400_000;
+
+fn is_due(journal: &Journal, chain: &Chain, now_ms: u64) -> bool {
+    let log_bytes: u64 = chain
+        .segments
+        .iter()
+        .map(|one| one.size_bytes.max(SEGMENT_MIN_BYTES))
+        .sum();
+    !chain.is_complete
+        || log_bytes > LOG_MIN_BYTES.max(chain.checkpoint_bytes.unwrap_or(0))
+        || journal.writers.len() > WRITERS_MAX
+        || now_ms.abs_diff(journal.checkpoint_unix_ms) > AGE_MAX_MS
+}
+
+impl Bucket {
+    /// Starts the journal anew, and returns at which index.
+    pub(super) async fn checkpoint(&self, replica: &dyn Replica) -> Result<u64> {
+        let _turn = self.journal.checkpointing.lock().await;
+        let (index, mut chunks) = replica.export_state().await?;
+        let key = layout::checkpoint_key(&self.session, index.0);
+        let mut writer = BufWriter::new(self.store.objects.clone(), self.store.path(&key))
+            .with_max_concurrency(1);
+        let copy = async {
+            while let Some(chunk) = chunks.try_next().await? {
+                writer.write_all(&chunk).await?;
+            }
+            Ok::<_, std::io::Error>(())
+        };
+        if let Err(error) = copy.await {
+            drop(writer.abort().await);
+            return Err(error.into());
+        }
+        writer.shutdown().await?;
+        let journal = Journal {
+            cluster_id: self.facts()?.cluster_id,
+            checkpoint: key,
+            checkpoint_index: index.0,
+            checkpoint_unix_ms: Clock::system().unix_ms(),
+            ..Journal::default()
+        };
+        self.beat(|head| head.journal = Some(journal))
+            .await
+            .map(|_| index.0)
+    }
+
+    pub(crate) async fn compact(self: Arc<Self>, work: Shutdown) {
+        let interval = self.upkeep.heartbeat() * INTERVAL_BEATS;
+        let mut job = Job::new(
+            &work,
+            "bucket-checkpoint",
+            "compact the metadata in the bucket",
+            interval,
+        )
+        .on_leader(log::leading(&self.log))
+        .delayed();
+        loop {
+            job.run(self.compact_once()).await;
+        }
+    }
+
+    /// It deletes what the previous checkpoint replaced, so a late write of the owner object finds its journal intact.
+    pub(crate) async fn compact_once(&self) -> Result<()> {
+        if !self.is_leased() {
+            return Ok(());
+        }
+        self.flush().await?;
+        let turn = self.journal.checkpointing.lock().await;
+        let before = self.beat(|_| {}).await?;
+        let listed = self.store.list_metadata().await?;
+        // A successor's objects are in the listing only if it shows here.
+        let Some(head) = self
+            .own()
+            .await?
+            .0
+            .owner
+            .head
+            .filter(|head| head.session == self.session)
+        else {
+            return Ok(());
+        };
+        let unneeded = listed.iter().filter(|one| {
+            head.journal
+                .as_ref()
+                .is_none_or(|journal| !one.is_part_of(journal))
+        });
+        self.delete_all(unneeded.map(|one| one.key.clone()).collect())
+            .await?;
+        drop(turn);
+        let journal = self.own_journal(&before)?;
+        if let Some(replica) = self.replica()
+            && journal.is_none_or(|journal| {
+                is_due(
+                    &journal,
+                    &Chain::of(&journal, &listed),
+                    Clock::system().unix_ms(),
+                )
+            })
+        {
+            self.checkpoint(replica).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,209 @@
+//! The objects of the journal, under `argosy/metadata/SESSION/`: `state-INDEX` and `log-FIRST-LAST`.
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use object_store::ObjectStoreExt as _;
+use oci::{Algorithm, Digest};
+use prost::Message as _;
+use proto::log::Segment;
+
+use crate::owner::Journal;
+use crate::{BucketError, Result, Store};
+
+const METADATA: &str = "argosy/metadata";
+const CHECKSUM_BYTES: usize = 64;
+/// Twice what a node writes at most.
+const SEGMENT_MAX_BYTES: u64 = 64 << 20;
+
+/// A listed object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Listed {
+    pub(super) key: String,
+    pub(super) size_bytes: u64,
+}
+
+impl Listed {
+    /// Of a segment: its writer, and its first and last index.
+    fn span(&self) -> Option<(&str, u64, u64)> {
+        let (session, name) = self
+            .key
+            .strip_prefix(METADATA)?
+            .strip_prefix('/')?
+            .split_once("/log-")?;
+        let (first, last) = name.split_once('-')?;
+        Some((session, first.parse().ok()?, last.parse().ok()?))
+    }
+
+    /// A segment after a gap stays, since the gap may be a write that the listing missed.
+    pub(super) fn is_part_of(&self, journal: &Journal) -> bool {
+        self.key == journal.checkpoint
+            || self.span().is_some_and(|(session, _, last)| {
+                last > journal.checkpoint_index && journal.writers.contains(session)
+            })
+    }
+}
+
+pub(super) fn checkpoint_key(session: &str, index: u64) -> String {
+    format!("{METADATA}/{session}/state-{index:020}")
+}
+
+fn segment_key(session: &str, first: u64, last: u64) -> String {
+    format!("{METADATA}/{session}/log-{first:020}-{last:020}")
+}
+
+/// The segments that follow a checkpoint without a gap. They may overlap.
+pub(super) struct Chain {
+    /// `None` if the checkpoint is missing.
+    pub(super) checkpoint_bytes: Option<u64>,
+    pub(super) segments: Vec<Listed>,
+    pub(super) end: u64,
+    /// Nothing that is known to have been written is missing.
+    pub(super) is_complete: bool,
+}
+
+impl Chain {
+    pub(super) fn of(journal: &Journal, listed: &[Listed]) -> Chain {
+        let own = listed.iter().filter(|one| one.is_part_of(journal));
+        let mut spans = Vec::from_iter(
+            own.filter_map(|one| one.span().map(|(_, first, last)| (first, last, one))),
+        );
+        spans.sort_by_key(|(first, last, _)| (*first, *last));
+        let (mut segments, mut end, mut written) =
+            (Vec::new(), journal.checkpoint_index, journal.end_index);
+        for (first, last, one) in spans {
+            written = written.max(last);
+            if last > end && first <= end + 1 {
+                segments.push(one.clone());
+                end = last;
+            }
+        }
+        let checkpoint_bytes = listed
+            .iter()
+            .find(|one| one.key == journal.checkpoint)
+            .map(|one| one.size_bytes);
+        Chain {
+            checkpoint_bytes,
+            segments,
+            end,
+            is_complete: checkpoint_bytes.is_some() && end >= written,
+        }
+    }
+}
+
+fn checksum(body: &[u8]) -> String {
+    Digest::of(Algorithm::Sha256, body).hex().to_string()
+}
+
+/// Its key and its bytes.
+pub(super) fn encode(session: &str, segment: &Segment) -> (String, Vec<u8>) {
+    let (body, last) = (
+        segment.encode_to_vec(),
+        segment.first_index + segment.entries.len() as u64 - 1,
+    );
+    (
+        segment_key(session, segment.first_index, last),
+        [checksum(&body).as_bytes(), &body].concat(),
+    )
+}
+
+fn decode(bytes: &Bytes) -> Option<Segment> {
+    let (stated, body) = bytes.split_at_checked(CHECKSUM_BYTES)?;
+    (stated == checksum(body).as_bytes()).then(|| Segment::decode(bytes.slice_ref(body)).ok())?
+}
+
+impl Store {
+    pub(super) async fn list_metadata(&self) -> Result<Vec<Listed>> {
+        let objects = self.objects.list(Some(&self.path(METADATA)));
+        let mut listed: Vec<Listed> = objects
+            .map_ok(|one| Listed {
+                key: self.key(&one.location),
+                size_bytes: one.size,
+            })
+            .try_collect()
+            .await?;
+        // Anything deeper belongs to a cluster whose prefix lies inside this one.
+        listed.retain(|one| {
+            one.key.split('/').count() == 4 && (one.span().is_some() || one.key.contains("/state-"))
+        });
+        Ok(listed)
+    }
+
+    pub(super) async fn segment(&self, listed: &Listed) -> Result<Segment> {
+        let object = self.objects.get(&self.path(&listed.key)).await?;
+        let bytes = if object.meta.size <= SEGMENT_MAX_BYTES {
+            object.bytes().await?
+        } else {
+            Bytes::new()
+        };
+        let fits = |segment: &Segment| {
+            listed.span().is_some_and(|(_, first, last)| {
+                first == segment.first_index
+                    && last.checked_sub(first) == (segment.entries.len() as u64).checked_sub(1)
+            })
+        };
+        decode(&bytes)
+            .filter(fits)
+            .ok_or_else(|| BucketError::Damaged(listed.key.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chain_has_only_its_writers_segments_and_ends_at_a_gap() {
+        let journal = Journal {
+            checkpoint: checkpoint_key("a", 10),
+            checkpoint_index: 10,
+            end_index: 12,
+            writers: ["a", "b"].map(String::from).into(),
+            ..Journal::default()
+        };
+        let chain = |spans: &[(&str, u64, u64)]| {
+            let keys = spans
+                .iter()
+                .map(|(session, first, last)| segment_key(session, *first, *last))
+                .chain([journal.checkpoint.clone()]);
+            let chain = Chain::of(
+                &journal,
+                &Vec::from_iter(keys.map(|key| Listed { key, size_bytes: 1 })),
+            );
+            (chain.segments.len(), chain.end, chain.is_complete)
+        };
+        assert_eq!(
+            chain(&[
+                ("b", 12, 20),
+                ("a", 1, 8),
+                ("a", 9, 14),
+                ("a", 15, 16),
+                ("copy", 21, 30)
+            ]),
+            (2, 20, true)
+        );
+        assert_eq!(chain(&[("a", 11, 14), ("a", 16, 20)]), (1, 14, false));
+        assert_eq!(chain(&[("a", 11, 11)]), (1, 11, false));
+        assert!(!Chain::of(&journal, &[]).is_complete);
+    }
+
+    #[test]
+    fn any_damage_to_a_segment_is_noticed() {
+        let segment = Segment {
+            first_index: 7,
+            entries: vec!["one".into(), Bytes::new()],
+        };
+        let (_, bytes) = encode("a", &segment);
+        assert_eq!(decode(&bytes.clone().into()), Some(segment));
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!(
+                (
+                    decode(&flipped.into()),
+                    decode(&Bytes::copy_from_slice(&bytes[..at]))
+                ),
+                (None, None)
+            );
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The journal: a checkpoint of the state and the log after it, from which the bucket alone restores the registry.
+
+mod compact;
+mod layout;
+mod ship;
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use metadata::ids::LogIndex;
+use tokio::sync::Mutex;
+
+/// This node's copy of the state and the log.
+#[async_trait]
+pub trait Replica: Send + Sync + 'static {
+    /// A bounded batch of the applied entries after `index`; `None` if they are purged.
+    async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>>;
+    /// The whole state as a snapshot stream, and its index.
+    async fn export_state(&self) -> io::Result<(LogIndex, BoxStream<'static, io::Result<Bytes>>)>;
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// Where this process continues the journal. Whoever holds the lock writes for all who wait.
+    cursor: Mutex<Option<u64>>,
+    /// The last index that this process knows to be in the bucket.
+    shipped: AtomicU64,
+    checkpointing: Mutex<()>,
+}

@@ -1,0 +1,201 @@
+//! The leader appends what it has applied.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use metadata::ids::{LogIndex, NodeId};
+use metadata::log::{self, Archive, LogError};
+use metadata::placement::Topology;
+use metadata::{event, query};
+use object_store::ObjectStoreExt as _;
+use proto::log::Segment;
+use runtime::{Job, Shutdown};
+
+use super::Replica;
+use super::layout::{self, Chain};
+use crate::owner::{Head, Journal};
+use crate::{Bucket, BucketError, Result};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_LONGEST: Duration = Duration::from_secs(5);
+/// Ticks, heartbeats and other bookkeeping wait until there are this many entries.
+const IDLE_ENTRIES: u64 = 100;
+
+impl Bucket {
+    /// `None` unless the metadata goes to the bucket.
+    pub(super) fn replica(&self) -> Option<&dyn Replica> {
+        self.upkeep.replica.as_deref().filter(|_| self.is_in_use())
+    }
+
+    /// Not a predecessor's, nor one that `bucket claim` found. Those stay restorable until a checkpoint replaces them.
+    pub(super) fn own_journal(&self, head: &Head) -> Result<Option<Journal>> {
+        let facts = self.facts()?;
+        Ok(head.journal.clone().filter(|journal| {
+            journal.cluster_id == facts.cluster_id
+                && journal.checkpoint != facts.history.claimed_checkpoint
+        }))
+    }
+
+    /// For the next heartbeat.
+    pub(crate) fn describe_journal(&self, head: &mut Head) -> Result<()> {
+        if self.replica().is_none() {
+            head.journal = None;
+        } else if let Some(mut journal) = self.own_journal(head)? {
+            let topology = self.look(Topology::load)?;
+            journal.writers.insert(self.session.clone());
+            journal.end_index = journal
+                .end_index
+                .max(self.journal.shipped.load(Ordering::Relaxed));
+            journal.is_self_contained =
+                topology.nodes.len() == 1 && topology.rules.rules.is_empty();
+            head.journal = Some(journal);
+        }
+        Ok(())
+    }
+
+    /// Whether the journal ends with entries that this log lacks, as on a disk that was copied after the last heartbeat.
+    pub(crate) async fn lacks_tail(&self, head: &Head) -> Result<bool> {
+        let Some((replica, journal)) = self.replica().zip(self.own_journal(head)?) else {
+            return Ok(false);
+        };
+        let Some(last) = Chain::of(&journal, &self.store.list_metadata().await?)
+            .segments
+            .pop()
+        else {
+            return Ok(false);
+        };
+        let segment = match self.store.segment(&last).await {
+            Err(BucketError::Damaged(_)) => return Ok(false),
+            segment => segment?,
+        };
+        let Some(at) = segment.entries.iter().rposition(|entry| !entry.is_empty()) else {
+            return Ok(false);
+        };
+        self.barrier().await?;
+        let own = replica
+            .entries_after(LogIndex(
+                (segment.first_index + at as u64).saturating_sub(1),
+            ))
+            .await?;
+        Ok(own.is_some_and(|own| own.first() != segment.entries.get(at)))
+    }
+
+    /// Returns once the bucket has all that this node has applied.
+    pub(crate) async fn flush(&self) -> Result<()> {
+        self.flush_through(self.look(|view| Ok(view.applied()))?)
+            .await
+    }
+
+    async fn flush_through(&self, index: LogIndex) -> Result<()> {
+        let Some(replica) = self.replica() else {
+            return Ok(());
+        };
+        let mut cursor = self.journal.cursor.lock().await;
+        while cursor.is_none_or(|at| at < index.0) {
+            let end = match cursor.take() {
+                Some(at) => self.append(replica, at).await?,
+                None => self.resume(replica).await?,
+            };
+            self.journal
+                .shipped
+                .store(*cursor.insert(end), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn resume(&self, replica: &dyn Replica) -> Result<u64> {
+        if let Some(journal) = self.own_journal(&self.beat(|_| {}).await?)? {
+            let chain = Chain::of(&journal, &self.store.list_metadata().await?);
+            if chain.is_complete {
+                return Ok(chain.end);
+            }
+        }
+        self.checkpoint(replica).await
+    }
+
+    async fn append(&self, replica: &dyn Replica, after: u64) -> Result<u64> {
+        let Some(entries) = replica.entries_after(LogIndex(after)).await? else {
+            return self.checkpoint(replica).await;
+        };
+        let end = after + entries.len() as u64;
+        if end == after {
+            // The state shows an entry a moment before it counts as applied.
+            tokio::task::yield_now().await;
+            return Ok(end);
+        }
+        let (key, bytes) = layout::encode(
+            &self.session,
+            &Segment {
+                first_index: after + 1,
+                entries,
+            },
+        );
+        self.store
+            .objects
+            .put(&self.store.path(&key), bytes.into())
+            .await
+            .inspect_err(|_| self.note_failed_write())?;
+        // A successor writes the owner object before it lists the segments, so it has this one unless it shows here.
+        let head = self.own().await?.0.owner.head.unwrap_or_default();
+        let is_listed = self
+            .own_journal(&head)?
+            .is_some_and(|journal| journal.writers.contains(&self.session));
+        is_listed.then_some(end).ok_or(BucketError::Contested)
+    }
+
+    pub(crate) async fn ship(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(
+            &work,
+            "bucket-metadata",
+            "save the metadata to the bucket",
+            INTERVAL,
+        )
+        .on_leader(log::leading(&self.log))
+        .retrying(INTERVAL / 4, RETRY_LONGEST);
+        let mut saved = None;
+        loop {
+            let step = async {
+                let now = self.look(|view| {
+                    Ok((
+                        event::chain(view)?.last,
+                        query::copies_on(view, NodeId::BUCKET)?.blobs,
+                        view.applied().0 / IDLE_ENTRIES,
+                    ))
+                })?;
+                if self.is_leased() && saved != Some(now) {
+                    self.flush().await?;
+                    saved = Some(now);
+                }
+                Ok::<_, BucketError>(())
+            };
+            if job.run(step).await.is_none() {
+                (saved, *self.journal.cursor.lock().await) = (None, None);
+            }
+        }
+    }
+}
+
+fn not_archived(error: BucketError) -> LogError {
+    tracing::warn!(%error, "failed to save a change to the bucket");
+    LogError::NotArchived
+}
+
+#[async_trait]
+impl Archive for Bucket {
+    async fn check(&self) -> std::result::Result<(), LogError> {
+        if self.replica().is_none() {
+            return Ok(());
+        }
+        self.verify().await.map_err(not_archived)
+    }
+
+    async fn confirm(&self, index: LogIndex) -> std::result::Result<(), LogError> {
+        // An edge that is not upgraded yet holds the journal back. A node on its own raises the level in a moment.
+        if !self.is_leased() && self.look(query::nodes).map_err(not_archived)?.len() > 1 {
+            return Ok(());
+        }
+        self.flush_through(index).await.map_err(not_archived)
+    }
+}
