@@ -14,6 +14,7 @@ mod hold;
 mod holders;
 mod invocation;
 mod loss;
+mod old_secret;
 mod output;
 mod overview;
 mod placement_rules;

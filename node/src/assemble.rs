@@ -25,6 +25,7 @@ use trust::{Dialer, TrustError};
 use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
 use crate::grpc;
+use crate::journal::restore::Restorer;
 use crate::local_socket::LocalSocket;
 use crate::security::Security;
 use crate::{credentials, descriptors, floors, fronts, otlp, probes};
@@ -152,7 +153,7 @@ pub struct Node {
     state: Arc<RocksState>,
     blobs: Arc<DirectoryBlobs>,
     registry: Arc<Registry>,
-    bucket: Option<Arc<bucket::Bucket>>,
+    bucket: Option<Arc<Restorer>>,
     stopping: Arc<AtomicBool>,
     work: Shutdown,
     http: (CancellationToken, JoinHandle<()>),
@@ -347,6 +348,9 @@ impl Node {
     /// # Errors
     /// The disk of this node is not the one the cluster knows; or a store failed and going on could lose data.
     pub async fn run(&self) -> Result<std::convert::Infallible, StartupError> {
+        if let Some(restorer) = &self.bucket {
+            restorer.before_joining().await;
+        }
         self.raft.join().await?;
         tracing::info!("joined");
         tokio::select! {
@@ -393,8 +397,8 @@ impl Node {
         if let Err(late) = self.work.close_and_wait(STOP_TIME).await {
             tracing::warn!(%late, "failed to finish background tasks before shutdown");
         }
-        if let Some(bucket) = self.bucket {
-            bucket.release().await;
+        if let Some(restorer) = self.bucket {
+            restorer.bucket.release().await;
         }
         if let Err(error) = self.raft.shutdown(Instant::now() + STOP_TIME).await {
             tracing::warn!(%error, "failed to shut down Raft cleanly");

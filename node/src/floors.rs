@@ -20,6 +20,7 @@ use trust::Dialer;
 use crate::assemble::StartupError;
 use crate::config::{self, Config};
 use crate::journal::RaftReplica;
+use crate::journal::restore::Restorer;
 
 /// The offline window of an idle node is shorter than configured by at most twice this.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +31,7 @@ pub(crate) struct Upper {
     pub(crate) blob_server: BlobServer,
     pub(crate) peers: Arc<dyn BlobPeers>,
     pub(crate) directory: Directory,
-    pub(crate) bucket: Option<(Store, Arc<Bucket>)>,
+    pub(crate) bucket: Option<(Store, Arc<Restorer>)>,
 }
 
 /// Starts both on top of `raft`. `clients` are those the front will serve.
@@ -58,13 +59,8 @@ pub(crate) fn start(
         options.copies_timeout,
         work,
     );
-    let store = config
-        .raw
-        .bucket
-        .options()?
-        .as_ref()
-        .map(Store::open)
-        .transpose()?;
+    let settings = config.raw.bucket.options()?;
+    let store = settings.as_ref().map(Store::open).transpose()?;
     let bucket = store.map(|store| {
         (
             store.clone(),
@@ -101,7 +97,8 @@ pub(crate) fn start(
         blob_server,
         peers,
         directory,
-        bucket,
+        bucket: bucket
+            .map(|(store, bucket)| (store, Arc::new(Restorer::new(config, raft.clone(), bucket)))),
     })
 }
 

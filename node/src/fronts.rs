@@ -46,7 +46,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
-    pub(crate) bucket: &'a Option<Arc<bucket::Bucket>>,
+    pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
 }
 

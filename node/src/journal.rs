@@ -1,5 +1,7 @@
 //! Connects consensus to the journal in the bucket.
 
+pub(crate) mod restore;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

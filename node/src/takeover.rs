@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Admin, AdminError, Principal};
-use bucket::{Bucket, BucketError, Store};
+use bucket::{BucketError, Store};
 use consensus::RaftNode;
 use metadata::{log, query, resource};
 use mirror::import::Import;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::assemble::StartupError;
 use crate::config::{Config, WEBHOOK_PREFIX};
+use crate::journal::restore::Restorer;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const BUCKET_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,7 +28,7 @@ pub(crate) struct Takeover<'a> {
     pub(crate) raft: &'a Arc<RaftNode>,
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) admin: &'a Admin,
-    pub(crate) bucket: Option<&'a (Store, Arc<Bucket>)>,
+    pub(crate) bucket: Option<&'a (Store, Arc<Restorer>)>,
 }
 
 impl Takeover<'_> {
@@ -40,7 +41,7 @@ impl Takeover<'_> {
         );
         let is_empty = log::read(&*raft, query::stats).is_ok_and(|stats| stats.repositories == 0);
         // An empty registry in front of a full bucket would look like lost data, and an import must not fill the disk.
-        let bucket = bucket.filter(|bucket| !bucket.is_in_use() && (is_empty || import.is_some()));
+        let bucket = bucket.filter(|one| !one.bucket.is_in_use() && (is_empty || import.is_some()));
         let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
         // Its first push must not go to the disk alone.
@@ -107,10 +108,11 @@ async fn await_misconfiguration(raft: &RaftNode, pending: &watch::Sender<Option<
 }
 
 async fn await_bucket(
-    bucket: &Bucket,
+    restorer: &Restorer,
     until_in_use: bool,
     pending: &watch::Sender<Option<String>>,
 ) {
+    let bucket = &restorer.bucket;
     while !bucket.is_in_use() {
         // The store's own errors may name hosts and keys, and the log has them.
         let reason = match bucket.verify().await {
@@ -121,7 +123,7 @@ async fn await_bucket(
             Err(error @ BucketError::Foreign(_)) => error.to_string(),
             Err(_) => "the bucket cannot be reached; see the node's log".to_owned(),
         };
-        pending.send_replace(Some(reason));
+        pending.send_replace(restorer.waiting.borrow().clone().or(Some(reason)));
         tokio::time::sleep(BUCKET_INTERVAL).await;
     }
 }

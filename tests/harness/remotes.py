@@ -99,6 +99,8 @@ class Tap:
     # Setting a status here keeps the request from the server.
     before: Callable[[Exchange], None] | None = None
     after: Callable[[Exchange], None] | None = None
+    # As a store without conditional writes does.
+    refuses_conditions: bool = False
 
     def count(self, method: str, part: str) -> int:
         return sum(one.method == method and part in one.path for one in self.seen)
@@ -121,6 +123,8 @@ def tap(target: str) -> Iterator[Tap]:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             exchange = Exchange(self.command, self.path, self.headers.get("Authorization"))
             state.seen.append(exchange)
+            if state.refuses_conditions and ("If-Match" in self.headers or "If-None-Match" in self.headers):
+                exchange.status, exchange.headers = 400, {"Content-Length": "0"}
             if state.before:
                 state.before(exchange)
             if not exchange.status:

@@ -124,7 +124,7 @@ def test_garbage_goes_and_a_late_delete_harms_nothing(store):
         with Cluster(1, store.settings(), start=False) as other:
             other.nodes[0].start()
             wait_for(lambda: b"another cluster" in other.registry().request("GET", "/v2/").body, "a refusal", 30)
-            assert attempt(other.nodes[0], "bucket", "status").stdout.startswith("no node has reached")
+            assert "another cluster" in attempt(other.nodes[0], "health").stdout
 
 
 @pytest.mark.parametrize("store", ["moto"], indirect=True)

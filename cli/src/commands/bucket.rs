@@ -2,17 +2,29 @@
 
 use clap::Subcommand;
 use proto::admin::bucket_client::BucketClient;
-use proto::admin::{BucketStatus, BucketStatusRequest, ClaimBucketRequest};
+use proto::admin::{
+    BucketStatus, BucketStatusRequest, ClaimBucketRequest, RestoreBucketReply, RestoreBucketRequest,
+};
 use serde_json::json;
 
 use crate::client::{CommandError, Endpoints, request};
 use crate::confirm::confirm;
+use crate::old_secret::{self, OldSecret};
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show whether a bucket holds the blobs, and how many are still to move there.
     Status,
+    /// Restore the registry from its bucket as a new cluster, on an empty node with the same [bucket]. Refused while the old
+    /// cluster runs.
+    Restore {
+        /// If a part of the log is missing or corrupt, restore the state before it.
+        #[arg(long)]
+        allow_missing: bool,
+        #[command(flatten)]
+        old_secret: OldSecret,
+    },
     /// Make this cluster the bucket's owner, after it was fenced or the bucket was emptied. Refused while the owner runs.
     Claim {
         /// Do not ask for confirmation.
@@ -32,6 +44,18 @@ pub(crate) async fn run(
             .status(request(BucketStatusRequest {}))
             .await?
             .into_inner(),
+        Command::Restore {
+            allow_missing,
+            old_secret,
+        } => {
+            let old = old_secret.read()?;
+            let restored = client
+                .restore(RestoreBucketRequest { allow_missing })
+                .await?
+                .into_inner();
+            let outcome = report_restore(endpoints, format, restored).await;
+            return old_secret::adopt(endpoints, old).await.and(outcome);
+        }
         Command::Claim { yes } => {
             if !yes {
                 confirm(
@@ -44,6 +68,54 @@ pub(crate) async fn run(
     };
     print(format, status);
     Ok(())
+}
+
+async fn report_restore(
+    endpoints: &Endpoints,
+    format: Format,
+    restored: RestoreBucketReply,
+) -> Result<(), CommandError> {
+    let RestoreBucketReply {
+        log_index,
+        is_complete,
+        rules_left_out,
+    } = restored;
+    let status = crate::client::status(endpoints).await?;
+    let (cluster_id, totals) = (status.cluster_id, status.totals.unwrap_or_default());
+    if format == Format::Json {
+        let document = json!({
+            "cluster_id": cluster_id, "log_index": log_index, "is_complete": is_complete, "tags": totals.tags,
+            "lost_blobs": totals.lost_blobs, "rules_left_out": rules_left_out,
+        });
+        println!("{document:#}");
+    } else if log_index == 0 {
+        println!("cluster {cluster_id} was restored from the bucket before");
+    } else {
+        let rest = if is_complete {
+            ""
+        } else {
+            "; LATER CHANGES ARE LOST"
+        };
+        println!(
+            "cluster {cluster_id} restored from the bucket at log index {log_index}, with {} tags{rest}",
+            totals.tags
+        );
+        if rules_left_out > 0 {
+            println!(
+                "{rules_left_out} placement rules were not restored; set them again before anybody pushes"
+            );
+        }
+        println!(
+            "add the other nodes: {}",
+            endpoints.command("member add ID=HOST:PORT")
+        );
+    }
+    match totals.lost_blobs {
+        0 => Ok(()),
+        lost => Err(CommandError::Refused(format!(
+            "{lost} blobs are not in the bucket; supply them with `backup fill`"
+        ))),
+    }
 }
 
 fn print(format: Format, status: BucketStatus) {

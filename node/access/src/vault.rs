@@ -101,6 +101,21 @@ impl Vault {
         Ok(closed.map(|stored| stored.name).collect())
     }
 
+    /// Encrypts a secret of another cluster under this one's secret, if `old` opens it.
+    pub async fn adopt(
+        &self,
+        name: &str,
+        old: &ClusterSecret,
+        principal: &str,
+    ) -> Result<(), VaultError> {
+        if let Some(stored) = log::read(&*self.log, |view| resource::get::<Secrets>(view, name))?
+            && let Some(value) = open(&old.sealing_keys(), name, &stored.body)
+        {
+            self.put(name, &value, stored.revision, principal).await?;
+        }
+        Ok(())
+    }
+
     /// The name of the secret under `prefix` that was written last.
     pub fn newest(&self, prefix: &str) -> Result<Option<String>, VaultError> {
         let all = log::read(&*self.log, |view| {

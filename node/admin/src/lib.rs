@@ -23,6 +23,7 @@ mod principal;
 mod releases;
 mod remotes;
 mod removal;
+mod secrets;
 mod self_service;
 mod skipped;
 pub mod snapshot;

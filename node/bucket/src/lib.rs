@@ -34,7 +34,7 @@ use runtime::Shutdown;
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore};
 
-pub use journal::Replica;
+pub use journal::{Load, Loader, Replica};
 pub use open::{BucketOptions, Store};
 pub use status::{in_use, status};
 
@@ -56,8 +56,8 @@ pub enum BucketError {
     Invalid(#[from] Invalid),
     /// Another cluster keeps its blobs there, and each would delete the other's.
     #[error(
-        "the bucket holds the blobs of another cluster ({0}), whose tags are in its data directory; start with that \
-         directory, or use another prefix"
+        "the bucket holds the blobs of another cluster ({0}); start with its data directory, use another prefix, or run \
+         `clusterctl bucket restore` on an empty node if it kept its metadata there"
     )]
     Foreign(String),
     /// The bucket has heartbeats of this cluster that this state never made.
@@ -75,6 +75,9 @@ pub enum BucketError {
     /// An object with metadata is missing or corrupt.
     #[error("the bucket's {0} is missing or corrupt")]
     Damaged(String),
+    /// Nothing can be restored.
+    #[error("the bucket holds no registry under this prefix")]
+    NoJournal,
     /// The cluster has never used it, or has left it.
     #[error("this cluster keeps no blobs in the bucket")]
     NotInUse,

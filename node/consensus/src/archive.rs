@@ -2,20 +2,29 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use metadata::backup::Keep;
 use metadata::command::Command;
 use metadata::ids::LogIndex;
 use metadata::log::{Archive, LogError};
 use metadata::response::{Outcome, Response};
 use openraft::EntryPayload;
+use storage::state::{Applied, StateStore};
 use tokio::time::timeout_at;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::backup::{StatePart, export_keeping};
+use crate::error::RestoreError;
 use crate::node::RaftNode;
+use crate::restore::FROM_BUCKET;
 use crate::snapshot::{self, Exported};
+use crate::state_machine::apply_commands;
+
+/// The old cluster may have used indexes that never reached the archive, as tickets and as revisions.
+const SKIPPED_INDEXES: u64 = 1 << 24;
 
 /// What a client counts on once it is acknowledged. Administration must go on while the archive is down.
 fn changes_images(command: &Command) -> bool {
@@ -84,6 +93,68 @@ impl RaftNode {
             EntryPayload::Blank | EntryPayload::Membership(_) => Bytes::new(),
         });
         Ok(follows.then(|| commands.collect()))
+    }
+
+    /// Applies archived entries, of which `state` may have the first ones already. Blocks.
+    pub fn replay(
+        &self,
+        state: &dyn StateStore,
+        first: LogIndex,
+        entries: Vec<Bytes>,
+    ) -> io::Result<()> {
+        let applied = state.applied().map_err(io::Error::other)?;
+        if first.0 > applied.index.0 + 1 {
+            return Err(io::Error::other(format!(
+                "the entries after {} are missing",
+                applied.index
+            )));
+        }
+        let index = LogIndex((first.0 + entries.len() as u64).saturating_sub(1)).max(applied.index);
+        let new = (first.0..)
+            .map(LogIndex)
+            .zip(entries)
+            .filter(|(index, entry)| *index > applied.index && !entry.is_empty());
+        let (changes, _) =
+            apply_commands(state, self.options.profile.feature_level, new.collect())?;
+        state
+            .commit(changes, Applied { index, ..applied })
+            .map_err(io::Error::other)
+    }
+
+    /// Makes this empty node a new cluster with a replayed state, as the restore of a backup does.
+    pub async fn restore_replayed(
+        self: &Arc<Self>,
+        state: Arc<dyn StateStore>,
+        keep: Keep,
+    ) -> Result<(), RestoreError> {
+        let mut incoming = self.receive_state()?;
+        let checkpoint = crate::log_store::blocking(move || {
+            let applied = state.applied()?;
+            state.commit(
+                Default::default(),
+                Applied {
+                    index: LogIndex(applied.index.0 + SKIPPED_INDEXES),
+                    ..applied
+                },
+            )?;
+            state.checkpoint()
+        });
+        let mut parts = export_keeping(
+            checkpoint
+                .await
+                .map_err(|error| RestoreError::Raft(error.to_string()))?,
+            keep,
+        );
+        while let Some(part) = parts.recv().await {
+            if let StatePart::Data(bytes) = part? {
+                incoming.write(&bytes).await?;
+            }
+        }
+        match incoming.install(FROM_BUCKET, Duration::ZERO).await {
+            // It registers once it has joined.
+            Ok(_) | Err(RestoreError::Late) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// The whole state as a snapshot stream, and its index.

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::Bytes;
-use metadata::backup;
+use metadata::backup::{self, Keep};
 use metadata::log::{LogError, MetadataLog as _};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
@@ -57,6 +57,13 @@ impl RaftNode {
 pub fn export_backup(
     checkpoint: Box<dyn StateCheckpoint>,
 ) -> mpsc::Receiver<Result<StatePart, StorageError>> {
+    export_keeping(checkpoint, Keep::Nothing)
+}
+
+pub(crate) fn export_keeping(
+    checkpoint: Box<dyn StateCheckpoint>,
+    keep: Keep,
+) -> mpsc::Receiver<Result<StatePart, StorageError>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         let mut outcome = Ok(());
@@ -67,7 +74,7 @@ pub fn export_backup(
                 index,
                 ..Applied::default()
             };
-            outcome = Export::new(&sender).run(view, &applied);
+            outcome = Export::new(&sender).run(view, keep, &applied);
             Ok(())
         });
         let written = read.map_err(unreadable).and(outcome);
@@ -92,11 +99,16 @@ impl<'a> Export<'a> {
         }
     }
 
-    fn run(mut self, view: &dyn MetadataView, applied: &Applied) -> Result<(), StorageError> {
+    fn run(
+        mut self,
+        view: &dyn MetadataView,
+        keep: Keep,
+        applied: &Applied,
+    ) -> Result<(), StorageError> {
         let mut sink = ChunkSink::new(self.sender.clone());
         let mut writer = SnapshotWriter::new(&mut sink, applied)?;
         let mut outcome = Ok(());
-        let visited = backup::visit(view, &mut |key, value| {
+        let visited = backup::visit_keeping(view, keep, &mut |key, value| {
             outcome = writer
                 .record(key, value)
                 .and_then(|()| self.list(key, value));

@@ -56,5 +56,5 @@ pub use obstacle::DutyObstacle;
 pub use options::{Formation, MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, Member, RaftOptions};
 pub use recovery::take_over;
 pub use removal::{DrainStatus, GivenUp, RemoveOptions};
-pub use restore::IncomingState;
+pub use restore::{FROM_BUCKET, IncomingState};
 pub use status::{MemberStatus, Role, Status};

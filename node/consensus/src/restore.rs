@@ -37,6 +37,9 @@ use crate::types::{LogId, Membership, NodeAddress, StoredMembership, Vote};
 /// No node has this number: whose snapshot a restored state is.
 const NOBODY: u64 = 0;
 
+/// In place of a backup ID, which has no space. A node that would form a cluster may do this restore first.
+pub const FROM_BUCKET: &str = "the bucket";
+
 /// A state on its way in. Nothing happened until it is installed.
 pub struct IncomingState {
     node: Arc<RaftNode>,
@@ -61,7 +64,9 @@ impl RaftNode {
                 }),
             };
         }
-        if self.options.formation != Formation::Manual {
+        if self.options.formation != Formation::Manual
+            && (backup_id != FROM_BUCKET || self.has_joined())
+        {
             return Err(RestoreError::NotWaiting);
         }
         if self.log.has_entries()? || !self.state.applied()?.log_id.is_empty() {

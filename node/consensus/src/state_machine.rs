@@ -165,7 +165,7 @@ fn hit_half_of_change(before: &Membership, changed: &Membership) -> io::Result<(
     }
 }
 
-fn apply_commands(
+pub(crate) fn apply_commands(
     state: &dyn StateStore,
     known_level: u32,
     commands: Vec<(LogIndex, bytes::Bytes)>,

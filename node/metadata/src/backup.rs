@@ -12,14 +12,48 @@ use oci::Digest;
 use proto::record::Resource;
 
 use crate::codec::{CodecError, Record};
-use crate::ids::RuleId;
+use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Reader, Table};
 use crate::record::{BlobGroupRecord, BlobRecord, ClusterRecord, LinkRecord, RuleLinks};
-use crate::scan;
 use crate::view::{MetadataView, ViewError};
+use crate::{query, scan};
 
 /// Sees a record, and says whether to go on.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
+
+/// What a state keeps of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// As a backup.
+    Nothing,
+    /// The bucket, and the object of each blob.
+    Bucket,
+    /// Also the progress of sync rules and other jobs, which is safe only if no acknowledged change is missing.
+    BucketAndProgress,
+}
+
+impl Keep {
+    fn holders(self, holders: &[NodeId]) -> &'static [NodeId] {
+        if self != Keep::Nothing && holders.contains(&NodeId::BUCKET) {
+            &[NodeId::BUCKET]
+        } else {
+            &[]
+        }
+    }
+
+    fn resource(self, key: &[u8]) -> Result<bool, CodecError> {
+        Ok(match self {
+            Keep::Nothing => false,
+            Keep::Bucket => Reader::new(Table::Resource, key)?
+                .counted_text()?
+                .starts_with("bucket"),
+            Keep::BucketAndProgress => true,
+        })
+    }
+}
+
+/// The holders that a blob may be left with, in the order of their keys.
+const GROUPS: [&[NodeId]; 2] = [&[], &[NodeId::BUCKET]];
 
 /// What becomes of a table.
 enum Carried {
@@ -91,6 +125,15 @@ fn carried(table: Table) -> Carried {
 /// # Errors
 /// [`ViewError`].
 pub fn visit(view: &dyn MetadataView, visitor: &mut Visitor<'_>) -> Result<(), ViewError> {
+    visit_keeping(view, Keep::Nothing, visitor)
+}
+
+/// [`visit`] for a cluster that takes over the bucket.
+pub fn visit_keeping(
+    view: &dyn MetadataView,
+    keep: Keep,
+    visitor: &mut Visitor<'_>,
+) -> Result<(), ViewError> {
     let mut flow = ControlFlow::Continue(());
     // Tables are in order of their bytes.
     for table in Table::ALL {
@@ -99,9 +142,12 @@ pub fn visit(view: &dyn MetadataView, visitor: &mut Visitor<'_>) -> Result<(), V
             flow
         };
         match carried(table) {
+            _ if table == Table::Placement && keep != Keep::Nothing => {
+                view.scan(&key::placements_of(NodeId::BUCKET), None, &mut emit)?
+            }
             Carried::LeftOut => {}
             Carried::AsItIs => view.scan(&key::table(table), None, &mut emit)?,
-            Carried::Changed => changed(view, table, &mut emit)?,
+            Carried::Changed => changed(view, table, keep, &mut emit)?,
         }
         if flow.is_break() {
             break;
@@ -113,6 +159,7 @@ pub fn visit(view: &dyn MetadataView, visitor: &mut Visitor<'_>) -> Result<(), V
 fn changed(
     view: &dyn MetadataView,
     table: Table,
+    keep: Keep,
     visitor: &mut Visitor<'_>,
 ) -> Result<(), ViewError> {
     match table {
@@ -128,13 +175,7 @@ fn changed(
             }
             Ok(())
         }
-        Table::BlobGroup => {
-            let held = all_blobs(view)?;
-            if held.blobs > 0 {
-                let _ = visitor(&key::blob_group(&[RuleId::DEFAULT], &[]), &held.encode());
-            }
-            Ok(())
-        }
+        Table::BlobGroup | Table::GroupedBlob => regrouped(view, table, keep, visitor),
         Table::Link => scan::visit(view, &key::table(table), None, &mut |key, value| {
             let link = LinkRecord {
                 rule: RuleId::DEFAULT,
@@ -143,43 +184,64 @@ fn changed(
             Ok(visitor(key, &link.encode()))
         }),
         Table::Resource => scan::visit(view, &key::table(table), None, &mut |key, value| {
-            Ok(if Resource::decode(key, value)?.in_backups {
-                visitor(key, value)
-            } else {
-                ControlFlow::Continue(())
-            })
+            Ok(
+                if Resource::decode(key, value)?.in_backups || keep.resource(key)? {
+                    visitor(key, value)
+                } else {
+                    ControlFlow::Continue(())
+                },
+            )
         }),
-        // In the order of the digests, both.
         _ => scan::visit(view, &key::table(Table::Blob), None, &mut |key, value| {
             let mut blob = BlobRecord::decode(key, value)?;
-            blob.holders = Vec::new();
+            blob.holders = keep.holders(&blob.holders).to_vec();
             blob.rules = vec![RuleLinks {
                 rule: RuleId::DEFAULT,
                 links: blob.rules.iter().map(|counted| counted.links).sum(),
             }];
-            if table == Table::Blob {
-                return Ok(visitor(key, &blob.encode()));
-            }
-            if blob.condemned_since.is_some() {
-                return Ok(ControlFlow::Continue(()));
-            }
-            let digest = Reader::new(Table::Blob, key)?.digest()?;
-            let listed = key::grouped_blob(&[RuleId::DEFAULT], &[], Some(&digest));
-            Ok(visitor(&listed, &[]))
+            Ok(visitor(key, &blob.encode()))
         }),
     }
 }
 
-fn all_blobs(view: &dyn MetadataView) -> Result<BlobGroupRecord, ViewError> {
-    let mut all = BlobGroupRecord::default();
-    let groups = key::table(Table::BlobGroup);
-    scan::visit(view, &groups, None, &mut |key, value| {
-        let group = BlobGroupRecord::decode(key, value)?;
-        all.blobs += group.blobs;
-        all.bytes += group.bytes;
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(all)
+fn regrouped(
+    view: &dyn MetadataView,
+    table: Table,
+    keep: Keep,
+    visitor: &mut Visitor<'_>,
+) -> Result<(), ViewError> {
+    let (groups, mut flow) = (query::blob_groups(view)?, ControlFlow::Continue(()));
+    for holders in GROUPS {
+        let mut held = BlobGroupRecord::default();
+        for group in groups
+            .iter()
+            .filter(|group| keep.holders(&group.holders) == holders)
+        {
+            held.blobs += group.held.blobs;
+            held.bytes += group.held.bytes;
+        }
+        if held.blobs == 0 || flow.is_break() {
+            continue;
+        } else if table == Table::BlobGroup {
+            flow = visitor(
+                &key::blob_group(&[RuleId::DEFAULT], holders),
+                &held.encode(),
+            );
+            continue;
+        }
+        scan::visit(view, &key::table(Table::Blob), None, &mut |key, value| {
+            let blob = BlobRecord::decode(key, value)?;
+            if blob.condemned_since.is_none() && keep.holders(&blob.holders) == holders {
+                let digest = Reader::new(Table::Blob, key)?.digest()?;
+                flow = visitor(
+                    &key::grouped_blob(&[RuleId::DEFAULT], holders, Some(&digest)),
+                    &[],
+                );
+            }
+            Ok(flow)
+        })?;
+    }
+    Ok(())
 }
 
 /// The blob whose bytes belong to the backup, when this is the record of one: digest and size. A condemned blob is
@@ -228,6 +290,7 @@ pub fn restored(
         .into_iter()
         .find(|table| byte == Some(*table as u8));
     match table.map(|table| (table, carried(table))) {
+        _ if key.starts_with(&key::placements_of(NodeId::BUCKET)) => Ok(None),
         None | Some((_, Carried::LeftOut)) => Err(CodecError::Key.into()),
         Some((Table::Cluster, _)) => {
             let cluster = ClusterRecord::decode(key, value)?;

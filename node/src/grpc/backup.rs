@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use admin::{Admin, Principal};
 use consensus::{IncomingState, RaftNode, RestoreError, StatePart, export_backup};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -67,6 +68,12 @@ fn failed(error: GcError) -> Status {
     status::of_gc(&error)
 }
 
+fn administration<T>(request: &Request<T>) -> Result<Admin, Status> {
+    Auditor::of(request)
+        .0
+        .ok_or_else(|| Status::internal("administration is not mounted"))
+}
+
 fn not_restored(error: RestoreError) -> Status {
     status::of_restore(&error)
 }
@@ -91,6 +98,21 @@ fn backup_id(text: String) -> Result<String, Status> {
 #[tonic::async_trait]
 impl Backup for BackupFront {
     type ReadStateStream = BoxStream<'static, Result<wire::ReadStateReply, Status>>;
+
+    async fn adopt_secrets(
+        &self,
+        request: Request<wire::AdoptSecretsRequest>,
+    ) -> Result<Response<wire::AdoptSecretsReply>, Status> {
+        let old = Some(&*request.get_ref().old_secret)
+            .filter(|text| !text.is_empty())
+            .map(trust::ClusterSecret::parse);
+        let old = old.transpose().map_err(Status::invalid_argument)?;
+        let unreadable = administration(&request)?
+            .adopt_secrets(&Principal::Operator, old.as_ref())
+            .await
+            .map_err(status::of_admin)?;
+        Ok(Response::new(wire::AdoptSecretsReply { unreadable }))
+    }
 
     async fn open_hold(
         &self,

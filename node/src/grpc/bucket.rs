@@ -3,26 +3,31 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::bucket::BucketError;
+use ::bucket::{BucketError, Load};
 use admin::AdminError;
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin::bucket_server::{Bucket, BucketServer};
-use proto::admin::{BucketStatus, BucketStatusRequest, ClaimBucketRequest, ObjectCursor};
+use proto::admin::{
+    BucketStatus, BucketStatusRequest, ClaimBucketRequest, ObjectCursor, RestoreBucketReply,
+    RestoreBucketRequest,
+};
 use tonic::{Request, Status};
 
 use super::access::{Reply, reply};
+use super::audit::Auditor;
+use crate::journal::restore::{LoadError, Restorer};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct BucketService {
     raft: Arc<RaftNode>,
-    bucket: Option<Arc<::bucket::Bucket>>,
+    bucket: Option<Arc<Restorer>>,
 }
 
 pub(super) fn service(
     raft: Arc<RaftNode>,
-    bucket: Option<Arc<::bucket::Bucket>>,
+    bucket: Option<Arc<Restorer>>,
 ) -> BucketServer<BucketService> {
     BucketServer::new(BucketService { raft, bucket })
 }
@@ -35,7 +40,7 @@ fn failed(error: BucketError) -> Status {
 }
 
 impl BucketService {
-    fn bucket(&self) -> Result<&Arc<::bucket::Bucket>, Status> {
+    fn bucket(&self) -> Result<&Arc<Restorer>, Status> {
         self.bucket.as_ref().ok_or_else(|| {
             Status::failed_precondition("this node has no [bucket] in its configuration")
         })
@@ -59,7 +64,8 @@ impl Bucket for BucketService {
 
     async fn check_objects(&self, request: Request<ObjectCursor>) -> Reply<ObjectCursor> {
         let next = match &self.bucket {
-            Some(bucket) => bucket
+            Some(restorer) => restorer
+                .bucket
                 .check_sizes(request.get_ref().after.parse().ok())
                 .await
                 .map_err(failed)?,
@@ -70,8 +76,29 @@ impl Bucket for BucketService {
         }))
     }
 
+    async fn restore(&self, request: Request<RestoreBucketRequest>) -> Reply<RestoreBucketReply> {
+        let (restorer, load) = (
+            self.bucket()?.clone(),
+            if request.get_ref().allow_missing {
+                Load::Partial
+            } else {
+                Load::Complete
+            },
+        );
+        // A task of its own, because the caller may go away in the middle of it.
+        let restored = tokio::spawn(async move { Box::pin(restorer.restore(load)).await }).await;
+        let restored = restored
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(|error| match error {
+                LoadError::Bucket(error) => failed(error),
+                LoadError::Restore(error) => super::status::of_restore(&error),
+            })?;
+        Auditor::of(&request).record("bucket.restore", "", "").await;
+        reply(Ok(restored))
+    }
+
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {
-        self.bucket()?.take_over().await.map_err(failed)?;
+        self.bucket()?.bucket.take_over().await.map_err(failed)?;
         self.current().await
     }
 }

@@ -66,7 +66,7 @@ pub struct Services {
     /// Repositories and tags.
     pub catalog: ::admin::catalog::Catalog,
     /// Object storage, if this node has any.
-    pub bucket: Option<Arc<::bucket::Bucket>>,
+    pub bucket: Option<Arc<crate::journal::restore::Restorer>>,
     /// The health verdict.
     pub cluster: ::admin::cluster::Cluster,
     /// Air-gap snapshots.

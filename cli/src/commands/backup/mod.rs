@@ -101,6 +101,8 @@ pub(crate) struct RestoreArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
+    #[command(flatten)]
+    old_secret: crate::old_secret::OldSecret,
     /// Skip and list missing or corrupt blobs instead of failing.
     #[arg(long)]
     allow_missing: bool,

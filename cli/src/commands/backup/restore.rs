@@ -52,6 +52,7 @@ async fn restore(
     arguments: &RestoreArguments,
     place: &Place,
 ) -> Result<(), CommandError> {
+    let old_secret = arguments.old_secret.read()?;
     // Read again: it may have been deleted just before.
     let summary = verify::complete(place, &arguments.id).await?;
     let mut client = client::backup(endpoints).await?;
@@ -88,6 +89,7 @@ async fn restore(
         let add = endpoints.command("member add ID=HOST:PORT");
         println!("add the other nodes: {add}");
     }
+    crate::old_secret::adopt(endpoints, old_secret).await?;
     match done.missing.is_empty() || arguments.allow_missing {
         true => Ok(()),
         false => Err(CommandError::Refused(format!(

@@ -32,18 +32,6 @@ impl Admin {
         })
         .await
     }
-
-    /// Those that an operator gave. The leader replaces token keys and ACME's secrets by itself.
-    pub fn unreadable_secrets(&self) -> Result<Vec<String>> {
-        let prefixes = [
-            mirror::cache::secret_name(""),
-            mirror::sync::secret_name(""),
-            webhook::secret_name(""),
-        ];
-        let mut names = self.access.vault().unreadable()?;
-        names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
-        Ok(names)
-    }
 }
 
 fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {

@@ -2,6 +2,7 @@
 
 mod compact;
 mod layout;
+mod load;
 mod ship;
 
 use std::io;
@@ -12,6 +13,8 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use metadata::ids::LogIndex;
 use tokio::sync::Mutex;
+
+pub use load::{Load, Loader};
 
 /// This node's copy of the state and the log.
 #[async_trait]

@@ -1,0 +1,37 @@
+//! Stored secrets that came with a restore.
+
+use trust::ClusterSecret;
+
+use crate::{Admin, Principal, Result};
+
+impl Admin {
+    /// Those that an operator gave. The leader replaces token keys and ACME's secrets by itself.
+    pub fn unreadable_secrets(&self) -> Result<Vec<String>> {
+        let prefixes = [
+            mirror::cache::secret_name(""),
+            mirror::sync::secret_name(""),
+            webhook::secret_name(""),
+        ];
+        let mut names = self.access.vault().unreadable()?;
+        names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        Ok(names)
+    }
+
+    /// Takes over those that the old cluster's secret opens, and returns the rest.
+    pub async fn adopt_secrets(
+        &self,
+        principal: &Principal,
+        old: Option<&ClusterSecret>,
+    ) -> Result<Vec<String>> {
+        self.read(principal, |_| Ok(())).await?;
+        if let Some(old) = old {
+            for name in self.unreadable_secrets()? {
+                self.access
+                    .vault()
+                    .adopt(&name, old, principal.name())
+                    .await?;
+            }
+        }
+        self.unreadable_secrets()
+    }
+}

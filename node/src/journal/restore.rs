@@ -1,0 +1,194 @@
+//! Makes an empty node the successor of the cluster whose metadata is in its bucket.
+
+use std::io::{self, BufReader};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bucket::{Bucket, BucketError, Load, Loader};
+use bytes::Bytes;
+use consensus::{FROM_BUCKET, RaftNode, RestoreError};
+use futures::stream::BoxStream;
+use metadata::backup::Keep;
+use metadata::ids::LogIndex;
+use metadata::placement::Topology;
+use proto::admin::RestoreBucketReply;
+use proto::log::Segment;
+use runtime::Backoff;
+use storage::rocks::{RocksState, StorageOptions};
+use storage::state::StateStore as _;
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+use tokio_util::io::StreamReader;
+
+use crate::config::Config;
+
+const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+/// After a failure that cost a download.
+const SLOW_RETRY: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}
+
+/// A state beside the node's own, so that a crash leaves the node empty.
+struct Scratch {
+    raft: Arc<RaftNode>,
+    directory: PathBuf,
+    state: Option<Arc<RocksState>>,
+}
+
+#[async_trait::async_trait]
+impl Loader for Scratch {
+    async fn install(&mut self, state: BoxStream<'static, io::Result<Bytes>>) -> io::Result<()> {
+        let (file, database) = (
+            self.directory.join("checkpoint"),
+            self.directory.join("state"),
+        );
+        drop(tokio::fs::remove_dir_all(&self.directory).await);
+        tokio::fs::create_dir_all(&database).await?;
+        tokio::io::copy_buf(
+            &mut StreamReader::new(state),
+            &mut tokio::fs::File::create(&file).await?,
+        )
+        .await?;
+        let install = move || {
+            let state = RocksState::open(&database, &StorageOptions::default())
+                .map_err(io::Error::other)?;
+            state
+                .install(&mut BufReader::new(std::fs::File::open(&file)?))
+                .map_err(io::Error::other)?;
+            std::fs::remove_file(file).map(|()| Arc::new(state))
+        };
+        self.state = Some(spawn_blocking(install).await??);
+        Ok(())
+    }
+
+    async fn replay(&mut self, segment: Segment) -> io::Result<()> {
+        let (raft, state) = (
+            self.raft.clone(),
+            self.state.clone().ok_or(io::ErrorKind::NotFound)?,
+        );
+        spawn_blocking(move || raft.replay(&*state, LogIndex(segment.first_index), segment.entries))
+            .await?
+    }
+}
+
+/// Restores from the bucket, at the start or on request.
+pub struct Restorer {
+    raft: Arc<RaftNode>,
+    pub(crate) bucket: Arc<Bucket>,
+    directory: Mutex<PathBuf>,
+    /// It would form a cluster on its own.
+    is_automatic: bool,
+    /// Why it has not done so yet. Clients see it, so it names no host or key.
+    pub(crate) waiting: watch::Sender<Option<String>>,
+}
+
+impl Restorer {
+    pub(crate) fn new(config: &Config, raft: Arc<RaftNode>, bucket: Arc<Bucket>) -> Restorer {
+        let raw = &config.raw;
+        Restorer {
+            raft,
+            bucket,
+            directory: Mutex::new(raw.node.data_dir.join("snapshots/bucket")),
+            is_automatic: raw.bucket.metadata
+                && raw.cluster.members.len() <= 1
+                && !raw.cluster.waits_to_be_added(),
+            waiting: watch::Sender::default(),
+        }
+    }
+
+    /// Returns when the node may join: it has a state, or the prefix is unused.
+    pub(crate) async fn before_joining(&self) {
+        let (mut backoff, mut reported) = (Backoff::new(RETRY.0, RETRY.1), String::new());
+        while self.is_automatic && matches!(self.raft.prepare_restore(FROM_BUCKET), Ok(None)) {
+            if self.waiting.borrow().is_none() {
+                self.waiting.send_replace(Some(
+                    "loading the registry from the bucket, once its last owner's lease has ended"
+                        .to_owned(),
+                ));
+            }
+            let error = match Box::pin(self.restore(Load::Automatic)).await {
+                Ok(_) | Err(LoadError::Bucket(BucketError::NoJournal)) => break,
+                Err(error) => error,
+            };
+            if std::mem::replace(&mut reported, error.to_string()) != reported {
+                tracing::warn!(%error, "failed to load the registry from the bucket");
+            }
+            let (reason, pause) = match error {
+                LoadError::Bucket(
+                    BucketError::Live(_) | BucketError::Foreign(_) | BucketError::Contested,
+                ) => (&*reported, backoff.next_delay()),
+                LoadError::Bucket(BucketError::Store(_) | BucketError::Timeout) => (
+                    "the bucket cannot be reached; see the node's log",
+                    backoff.next_delay(),
+                ),
+                _ => (
+                    "the metadata in the bucket cannot be loaded; see the node's log",
+                    SLOW_RETRY,
+                ),
+            };
+            self.waiting.send_replace(Some(reason.to_owned()));
+            // An operator's restore ends the pause.
+            drop(
+                tokio::time::timeout(pause, self.waiting.subscribe().wait_for(Option::is_none))
+                    .await,
+            );
+        }
+        self.waiting.send_replace(None);
+    }
+
+    pub(crate) async fn restore(&self, load: Load) -> Result<RestoreBucketReply, LoadError> {
+        let directory = self.directory.lock().await;
+        if self.raft.prepare_restore(FROM_BUCKET)?.is_some() {
+            return Ok(RestoreBucketReply::default());
+        }
+        let outcome = self
+            .load(
+                load,
+                Scratch {
+                    raft: self.raft.clone(),
+                    directory: directory.clone(),
+                    state: None,
+                },
+            )
+            .await;
+        drop(tokio::fs::remove_dir_all(&*directory).await);
+        outcome.inspect(|_| drop(self.waiting.send_replace(None)))
+    }
+
+    async fn load(
+        &self,
+        load: Load,
+        mut scratch: Scratch,
+    ) -> Result<RestoreBucketReply, LoadError> {
+        let is_complete = self.bucket.load(load, &mut scratch).await?;
+        let (state, mut old) = (
+            scratch.state.ok_or(BucketError::NoJournal)?,
+            (Topology::default(), 0),
+        );
+        state
+            .read(&mut |view| {
+                Topology::load(view).map(|topology| old = (topology, view.applied().0))
+            })
+            .map_err(BucketError::from)?;
+        let (topology, log_index) = old;
+        let keep = if is_complete && topology.nodes.len() == 1 {
+            Keep::BucketAndProgress
+        } else {
+            Keep::Bucket
+        };
+        self.raft.restore_replayed(state.clone(), keep).await?;
+        tracing::info!(log_index, "loaded the registry from the bucket");
+        Ok(RestoreBucketReply {
+            log_index,
+            is_complete,
+            rules_left_out: topology.rules.rules.len() as u64,
+        })
+    }
+}

@@ -1,0 +1,156 @@
+"""The bucket alone restores the registry, and belongs to one history."""
+
+import shutil
+
+import pytest
+
+from harness.cluster import Cluster, binary, wait_for
+from harness.governance import digest_of, refused
+from harness.probes import admin, attempt
+from harness.registry import expect, sha256
+from harness.remotes import BUCKET, tap
+from harness.shell import run
+
+BEAT = "heartbeat_ms = 1000\n"
+EAGER = "[gc]\nwalk_interval_ms = 1000\n[storage]\ntrash_ttl_ms = 0\ncache_max_bytes = 0\n"
+
+
+def says(node, text):
+    wait_for(lambda: text in attempt(node, "health").stdout, text, 30)
+
+
+def has(node, images):
+    for tag, image in images.items():
+        assert digest_of(node.registry(), "app", tag) == image.digest
+        node.registry().holds("app", sha256(image.config), image.config)
+
+
+def owner(store):
+    return store.api.get_object(Bucket=BUCKET, Key="argosy/owner")["Body"].read()
+
+
+def copy_back(saved, data):
+    """As a volume snapshot would, it keeps the directories' inodes."""
+    for path in data.rglob("*"):
+        if path.is_file() and not (saved / path.relative_to(data)).exists():
+            path.unlink()
+    shutil.copytree(saved, data, dirs_exist_ok=True)
+
+
+@pytest.mark.parametrize("conditional", [True, False])
+def test_an_empty_node_takes_over_once_the_owner_has_stopped(store, conditional):
+    with tap(store.url) as link:
+        link.refuses_conditions = not conditional
+        settings = store.settings(link.url) + BEAT
+        with Cluster(1, settings) as old, Cluster(1, settings, start=False) as new:
+            (first,), (second,) = old.nodes, new.nodes
+            images = {"v1": first.registry().image("app", "v1")}
+            second.start()
+            says(second, "must stop first")
+            link.fail(500, lambda exchange: "/log-" in exchange.path)
+            expect(first.registry().put_manifest("app", "unsaved", images["v1"].body), 503)
+            link.before = None
+            images["v2"] = first.registry().image("app", "v2")
+            first.kill()
+            second.wait_ready()
+            images["v3"] = second.registry().image("app", "v3")
+            first.start()
+            says(first, "another cluster")
+            expect(first.registry().put_manifest("app", "fenced", images["v1"].body), 503)
+
+            second.stop()
+            assert b'"is_released":true' in owner(store)
+            shutil.rmtree(second.directory / "data")
+            second.start()
+            second.wait_ready()
+            has(second, images)
+            admin(second, "check")
+            says(second, "the cluster is healthy")
+
+
+def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
+    with Cluster(1, store.settings() + BEAT + EAGER) as cluster:
+        (node,), registry = cluster.nodes, cluster.registry()
+        images = {"v1": registry.image("app", "v1")}
+        node.stop()
+        shutil.copytree(node.directory / "data", tmp_path / "saved")
+        cluster.start()
+        node.registry().image("app", "later")
+        node.stop()
+        before = store.names()
+        copy_back(tmp_path / "saved", node.directory / "data")
+        cluster.start()
+        says(node, "job bucket-sweep")
+        says(node, "this node is fenced")
+        registry = node.registry()
+        expect(registry.finish(registry.start("app"), sha256(b"x"), b"x"), 503)
+        has(node, images)
+        assert store.names() == before
+
+        admin(node, "bucket", "claim", "--yes")
+        images["v2"] = registry.image("app", "v2")
+        node.stop()
+        shutil.rmtree(node.directory / "data")
+        cluster.start()
+        has(node, images)
+        assert digest_of(node.registry(), "app", "later") is None
+
+
+def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
+    with Cluster(3, store.settings() + BEAT) as old, Cluster(1, store.settings() + BEAT, start=False) as new:
+        first, _, third = old.nodes
+        wait_for(lambda: b"state-" in owner(store), "a checkpoint", 30)
+        admin(first, "leader", "transfer")
+        images = {"v1": first.registry().image("app", "v1")}
+
+        def saved():
+            keys = store.names("argosy/metadata/")
+            return any(images["v1"].body in store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read() for key in keys)
+
+        wait_for(saved, "the push is in the journal", 30)
+        (node,) = new.nodes
+        node.start()
+        says(node, "clusterctl bucket restore")
+        assert "must stop first" in refused(node, "bucket", "restore")
+
+        # Nor does a recovered copy of one node take the bucket from the others.
+        third.stop()
+        old.members, config = False, third.directory / "config.toml"
+        config.write_text(old.configuration(third, store.settings() + BEAT))
+        run(binary(), "recover", "--config", config, "--without", "1,2")
+        third.start()
+        says(third, "holds the blobs of another cluster")
+        for one in old.nodes[:2]:
+            one.kill()
+        assert admin(node, "bucket", "restore")["lost_blobs"] == 0
+        node.wait_ready()
+        has(node, images)
+        admin(node, "check")
+
+
+def test_a_damaged_log_is_restored_only_on_request(store):
+    with Cluster(1, store.settings()) as cluster:
+        (node,), registry = cluster.nodes, cluster.registry()
+        images = {"v1": registry.image("app", "v1")}
+        intact = store.names("argosy/metadata/")
+        registry.image("app", "v2")
+        node.stop()
+        for key in set(store.names("argosy/metadata/")) - set(intact):
+            store.api.put_object(Bucket=BUCKET, Key=key, Body=b"junk")
+        shutil.rmtree(node.directory / "data")
+        node.start()
+        says(node, "cannot be loaded")
+        assert "missing or corrupt" in refused(node, "bucket", "restore")
+        assert not admin(node, "bucket", "restore", "--allow-missing")["is_complete"]
+        node.wait_ready()
+        has(node, images)
+
+
+def test_metadata_can_stay_out_of_the_bucket(store):
+    with Cluster(1, store.settings() + "heartbeat_ms = 200\n") as cluster:
+        (node,) = cluster.nodes
+        node.registry().image("app", "v1")
+        assert store.names("argosy/metadata/")
+        node.environment = {"ARGOSY__BUCKET__METADATA": "false"}
+        node.restart()
+        wait_for(lambda: not store.names("argosy/metadata/"), "the metadata is deleted", 30)
