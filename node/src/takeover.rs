@@ -99,12 +99,19 @@ impl Takeover<'_> {
 
 /// A node without `[bucket]` would promise blobs that it cannot read.
 async fn await_misconfiguration(raft: &RaftNode, pending: &watch::Sender<Option<String>>) {
-    while !matches!(log::read(raft, bucket::in_use), Ok(Some(_))) {
+    let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
+    // It ends when the cluster leaves the bucket, which a node that catches up may not have applied yet.
+    loop {
+        let is_in_use = matches!(log::read(raft, bucket::in_use), Ok(Some(_)));
+        if pending
+            .send_replace(is_in_use.then(|| reason.to_owned()))
+            .is_none()
+            && is_in_use
+        {
+            tracing::error!("{reason}");
+        }
         tokio::time::sleep(4 * BUCKET_INTERVAL).await;
     }
-    let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
-    tracing::error!("{reason}");
-    pending.send_replace(Some(reason.to_owned()));
 }
 
 async fn await_bucket(
@@ -113,7 +120,7 @@ async fn await_bucket(
     pending: &watch::Sender<Option<String>>,
 ) {
     let bucket = &restorer.bucket;
-    while !bucket.is_in_use() {
+    while !bucket.is_in_use() && !bucket.is_leaving() {
         // The store's own errors may name hosts and keys, and the log has them.
         let reason = match bucket.verify().await {
             Ok(()) if !until_in_use => return,

@@ -190,3 +190,20 @@ def test_damaged_objects_count_as_lost_until_they_are_supplied(store, tmp_path):
         assert admin(node, "health")["healthy"]
         stored = [store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read() for key in store.names("argosy/blobs/")]
         assert set(layers) <= set(stored)
+
+
+def test_a_cluster_leaves_its_bucket(store, stable_leader):
+    with Cluster(settings=QUICK + store.settings()) as cluster:
+        node, layers = cluster.nodes[0], [random.randbytes(size) for size in (10, 700_000, 9 << 20)]
+        wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        node.registry().image("app", "v1", layers)
+        assert not admin(node, "bucket", "leave")["is_in_use"]
+        assert not store.names("argosy/metadata/")
+        assert [one["blobs"] for one in admin(node, "status")["nodes"]] == [4, 4, 4]
+        (node.directory / "config.toml").write_text(cluster.configuration(node, QUICK))
+        node.restart()
+        cluster.wait_ready()
+        for data in layers:
+            node.registry().holds("app", sha256(data), data)
+        assert not objects(store, cluster.nodes[1].registry().push_blob("app"))
+        admin(node, "check")

@@ -1,9 +1,12 @@
 //! `clusterctl bucket`.
 
+use std::time::Duration;
+
 use clap::Subcommand;
 use proto::admin::bucket_client::BucketClient;
 use proto::admin::{
-    BucketStatus, BucketStatusRequest, ClaimBucketRequest, RestoreBucketReply, RestoreBucketRequest,
+    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, RestoreBucketReply,
+    RestoreBucketRequest,
 };
 use serde_json::json;
 
@@ -11,11 +14,21 @@ use crate::client::{CommandError, Endpoints, request};
 use crate::confirm::confirm;
 use crate::old_secret::{self, OldSecret};
 use crate::output::{self, Format};
+use crate::progress::Progress;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show whether a bucket holds the blobs, and how many are still to move there.
     Status,
+    /// Move every blob back to the nodes' disks, and wait until the bucket is no longer needed.
+    Leave {
+        /// Return at once; `bucket status` shows the progress.
+        #[arg(long)]
+        no_wait: bool,
+        /// Use the bucket again.
+        #[arg(long)]
+        cancel: bool,
+    },
     /// Restore the registry from its bucket as a new cluster, on an empty node with the same [bucket]. Refused while the old
     /// cluster runs.
     Restore {
@@ -56,6 +69,17 @@ pub(crate) async fn run(
             let outcome = report_restore(endpoints, format, restored).await;
             return old_secret::adopt(endpoints, old).await.and(outcome);
         }
+        Command::Leave { no_wait, cancel } => {
+            let status = client
+                .leave(request(LeaveBucketRequest { cancel }))
+                .await?
+                .into_inner();
+            if no_wait || cancel {
+                status
+            } else {
+                await_leave(endpoints, status).await?
+            }
+        }
         Command::Claim { yes } => {
             if !yes {
                 confirm(
@@ -68,6 +92,39 @@ pub(crate) async fn run(
     };
     print(format, status);
     Ok(())
+}
+
+async fn await_leave(
+    endpoints: &Endpoints,
+    mut status: BucketStatus,
+) -> Result<BucketStatus, CommandError> {
+    let progress = Progress::new("moved", status.blobs);
+    let ask = async || {
+        Ok(BucketClient::new(endpoints.channel().await?)
+            .status(request(BucketStatusRequest {}))
+            .await?
+            .into_inner())
+    };
+    while status.is_in_use {
+        if !status.is_leaving {
+            return Err(CommandError::Refused(
+                "leaving the bucket was cancelled".to_owned(),
+            ));
+        } else if (1..=status.damaged_blobs).contains(&status.blobs) {
+            return Err(CommandError::Refused(format!(
+                "{} objects are missing or corrupt; supply or delete their images, which `repair status` names",
+                status.blobs
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let before = std::mem::replace(
+            &mut status,
+            crate::client::insist_through_election(endpoints, ask).await?,
+        );
+        (status.blobs..before.blobs).for_each(|_| progress.add_blob());
+        progress.add_bytes(before.bytes.saturating_sub(status.bytes));
+    }
+    Ok(status)
 }
 
 async fn report_restore(
@@ -127,10 +184,11 @@ fn print(format: Format, status: BucketStatus) {
         println!(
             "{}: {}",
             output::printable(&status.url),
-            if status.is_in_use {
-                "in use"
-            } else {
-                "not in use until every node has reached it"
+            match (status.is_in_use, status.is_leaving) {
+                (true, false) => "in use",
+                (true, true) => "moving its blobs to the disks",
+                (false, true) => "left; remove [bucket] from the nodes' configuration",
+                (false, false) => "not in use until every node has reached it",
             }
         );
         println!(

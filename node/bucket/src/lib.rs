@@ -11,6 +11,7 @@ mod holder;
 mod journal;
 mod keys;
 mod lease;
+mod leave;
 mod migrate;
 mod open;
 mod owner;

@@ -42,7 +42,7 @@ impl Bucket {
                 break;
             }
         }
-        outcome
+        outcome.and(self.finish_leaving().await)
     }
 
     /// Advances `after` also on a failure.
@@ -65,7 +65,7 @@ impl Bucket {
         let digests =
             self.look(|view| query::blobs_of_groups_after(view, after.as_ref(), BATCH, is_mine))?;
         *after = digests.last().copied();
-        if after.is_some() {
+        if after.is_some() && !self.is_leaving() {
             // An outage must not cost two log entries a blob.
             self.claim().await?;
         }

@@ -97,6 +97,9 @@ impl Bucket {
 
     /// A full or read-only bucket still serves its owner object, so a failed write is repeated with a probe.
     async fn check(&self) -> Result<bool> {
+        if self.is_leaving() && !self.is_in_use() {
+            return Ok(true);
+        }
         let is_set_up = self.register().await?;
         if self.is_suspect.load(Ordering::Relaxed) {
             self.store
@@ -125,7 +128,7 @@ impl Bucket {
         }
         let is_due = self.look(|view| match in_use(view)? {
             Some(used) => Ok(used.owner != bucket.owner),
-            None => Ok(waiting(view, &bucket)?.is_empty()),
+            None => Ok(waiting(view, &bucket)?.is_empty() && !self.is_leaving()),
         })?;
         if is_due {
             self.propose(resource::put::<InUse>(SINGLETON, bucket, None)?)

@@ -79,6 +79,7 @@ pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, View
         ..BucketStatus::default()
     };
     let topology = Topology::load(view)?;
+    status.is_leaving = topology.leaves_bucket;
     for group in query::blob_groups(view)? {
         if group.holders.contains(&NodeId::BUCKET) {
             (status.blobs, status.bytes) = (

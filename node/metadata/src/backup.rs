@@ -301,6 +301,7 @@ pub fn restored(
                 copies: incarnation.copies,
                 write_copies: incarnation.write_copies,
                 restored_from: Some(incarnation.restored_from),
+                leaves_bucket: false,
                 feature_level: cluster.feature_level,
             };
             Ok(Some(restored.encode()))

@@ -110,6 +110,8 @@ pub enum Command {
     ChangeResources(ChangeResources),
     /// One bounded step of counting for the quota with this ID, or of forgetting it.
     CountQuota(String),
+    /// Moves all blobs from the bucket to the disks; false takes that back.
+    LeaveBucket(bool),
     /// Removes unreferenced links ahead of time.
     RemoveLinks(RemoveLinks),
     /// Deletes tags that retention does not keep.

@@ -54,7 +54,7 @@ impl Command {
                 BUCKET_LEVEL
             }
             Command::Publish(publish) if publish.has_source_times() => GUARDS_LEVEL,
-            Command::RemoveLinks(_) => GUARDS_LEVEL,
+            Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::ChangeResources(change) => {
                 let levels = change.puts.iter().map(|put| put.feature_level);

@@ -39,6 +39,8 @@ pub struct Topology {
     pub rules: PlacementRules,
     /// Every registered node.
     pub nodes: BTreeMap<NodeId, Standing>,
+    /// The bucket drains: its objects still serve and count for a push, and each needs copies on disks.
+    pub leaves_bucket: bool,
     default: PlacementTerms,
 }
 
@@ -94,16 +96,15 @@ impl Topology {
     /// [`ViewError`].
     pub fn load(view: &dyn MetadataView) -> Result<Topology, ViewError> {
         let cluster: Option<ClusterRecord> = scan::load(view, &key::single(Table::Cluster))?;
-        let (copies, write_copies) =
-            cluster.map_or((1, 1), |cluster| (cluster.copies, cluster.write_copies));
-        Topology::load_with(view, copies, write_copies)
+        Topology::load_with(view, cluster.as_ref())
     }
 
     pub(crate) fn load_with(
         view: &dyn MetadataView,
-        copies: u32,
-        write_copies: u32,
+        cluster: Option<&ClusterRecord>,
     ) -> Result<Topology, ViewError> {
+        let (copies, write_copies) =
+            cluster.map_or((1, 1), |cluster| (cluster.copies, cluster.write_copies));
         let nodes = scan::page(
             view,
             &key::table(Table::Node),
@@ -125,6 +126,7 @@ impl Topology {
             rules: PlacementRules::load(view)?,
             nodes: nodes.into_iter().collect(),
             default: PlacementTerms::default(),
+            leaves_bucket: cluster.is_some_and(|cluster| cluster.leaves_bucket),
         })
     }
 
@@ -166,6 +168,9 @@ impl Topology {
     /// Whether the bytes of a blob under these rules may be on the disk of the node: it is in a region of one of them. One
     /// that has not said yet where it is may have what may be anywhere.
     pub fn may_store(&self, rules: &[RuleId], node: NodeId) -> bool {
+        if node == NodeId::BUCKET && self.leaves_bucket {
+            return false;
+        }
         let node = self.nodes.get(&node);
         let region = node.map_or("", |node| &node.profile.region);
         let mut terms = rules.iter().filter_map(|rule| self.terms(*rule));
@@ -360,7 +365,7 @@ impl Topology {
     }
 
     fn unmet_of(&self, terms: &PlacementTerms, holders: &[NodeId]) -> usize {
-        if is_in_bucket(terms, holders) {
+        if is_in_bucket(terms, holders) && !self.leaves_bucket {
             return 0;
         }
         let places = self.nodes.iter();

@@ -23,6 +23,8 @@ pub struct ClusterRecord {
     pub write_copies: u32,
     /// The backup this cluster was made from, if it was.
     pub restored_from: Option<String>,
+    /// The bucket may hold no blob.
+    pub leaves_bucket: bool,
     /// The feature level in force.
     pub feature_level: u32,
 }

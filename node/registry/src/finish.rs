@@ -23,6 +23,9 @@ use crate::sessions::{Receiving, Session, Stored, Writer};
 use crate::uploads::Chunk;
 use crate::{BlobInfo, Caller, Registry, Result, Seen};
 
+/// Above any blob that is kept in memory while it arrives.
+const RESPREAD_MAX_BYTES: u64 = 16 << 20;
+
 /// What a PUT wants to have become of an upload.
 pub(crate) struct Goal {
     pub(crate) caller: Caller,
@@ -101,7 +104,13 @@ impl Registry {
         }
         if self.goes_to_bucket(&goal.repository)? {
             self.store_for_bucket(session, writer, &goal.digest).await?;
-            return self.commit_stored(session, writer, goal).await;
+            return match self.commit_stored(session, writer, goal).await {
+                // The cluster has begun to leave the bucket.
+                Err(RegistryError::TooFewCopies { .. }) => {
+                    self.commit_stored(session, writer, goal).await
+                }
+                outcome => outcome,
+            };
         }
         let copies = self.store(session, writer, goal).await?;
         match self.commit_copies(session, writer, goal, copies).await {
@@ -144,6 +153,10 @@ impl Registry {
 
     /// Copies of a small blob, from the one on this node.
     async fn spread_again(&self, session: &Session, stored: &Stored) -> Result<Spread> {
+        // One that was meant for the bucket can have any size. Its client sends it again.
+        if stored.size_bytes > RESPREAD_MAX_BYTES {
+            return Err(RegistryError::BucketUnavailable);
+        }
         let reader = self.blobs.open(&stored.digest).await.map_err(not_stored)?;
         let reader = reader.ok_or_else(|| not_stored(BlobError::Gone))?;
         let mut body = BytesMut::new();

@@ -9,8 +9,8 @@ use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin::bucket_server::{Bucket, BucketServer};
 use proto::admin::{
-    BucketStatus, BucketStatusRequest, ClaimBucketRequest, ObjectCursor, RestoreBucketReply,
-    RestoreBucketRequest,
+    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
+    RestoreBucketReply, RestoreBucketRequest,
 };
 use tonic::{Request, Status};
 
@@ -95,6 +95,15 @@ impl Bucket for BucketService {
             })?;
         Auditor::of(&request).record("bucket.restore", "", "").await;
         reply(Ok(restored))
+    }
+
+    async fn leave(&self, request: Request<LeaveBucketRequest>) -> Reply<BucketStatus> {
+        self.bucket()?
+            .bucket
+            .leave(!request.get_ref().cancel)
+            .await
+            .map_err(failed)?;
+        self.current().await
     }
 
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {

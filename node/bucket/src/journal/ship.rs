@@ -26,7 +26,10 @@ const IDLE_ENTRIES: u64 = 100;
 impl Bucket {
     /// `None` unless the metadata goes to the bucket.
     pub(super) fn replica(&self) -> Option<&dyn Replica> {
-        self.upkeep.replica.as_deref().filter(|_| self.is_in_use())
+        self.upkeep
+            .replica
+            .as_deref()
+            .filter(|_| self.is_in_use() && !self.is_leaving())
     }
 
     /// Not a predecessor's, nor one that `bucket claim` found. Those stay restorable until a checkpoint replaces them.
@@ -106,7 +109,12 @@ impl Bucket {
     }
 
     async fn resume(&self, replica: &dyn Replica) -> Result<u64> {
-        if let Some(journal) = self.own_journal(&self.beat(|_| {}).await?)? {
+        let head = self.beat(|_| {}).await?;
+        // Again: the previous owner could acknowledge until that heartbeat.
+        if self.lacks_tail(&head).await? {
+            return self.fence().await;
+        }
+        if let Some(journal) = self.own_journal(&head)? {
             let chain = Chain::of(&journal, &self.store.list_metadata().await?);
             if chain.is_complete {
                 return Ok(chain.end);

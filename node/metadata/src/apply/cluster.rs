@@ -23,6 +23,7 @@ pub(super) fn initialize(
         copies: command.copies,
         write_copies: command.write_copies,
         restored_from: None,
+        leaves_bucket: false,
         feature_level: FIRST_LEVEL,
     };
     scope.save(key::single(Table::Cluster), &record);
@@ -39,6 +40,18 @@ pub(super) fn set_replication(
         copies: command.copies,
         write_copies: command.write_copies,
         ..cluster
+    };
+    scope.save(key::single(Table::Cluster), &record);
+    Ok(Response::Done)
+}
+
+pub(super) fn leave_bucket(
+    scope: &mut Scope<'_, '_>,
+    leaves_bucket: bool,
+) -> Result<Response, Refusal> {
+    let record = ClusterRecord {
+        leaves_bucket,
+        ..scope.cluster()?
     };
     scope.save(key::single(Table::Cluster), &record);
     Ok(Response::Done)

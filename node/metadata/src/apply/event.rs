@@ -275,6 +275,8 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         }
         Command::SetPlacementRules(c) => about("placement.set", "", format!("{} rules", c.rules.len())),
         Command::PauseGc(c) => about("gc.pause", "", &c.reason),
+        Command::LeaveBucket(true) => about("bucket.leave", "", ""),
+        Command::LeaveBucket(false) => about("bucket.leave", "", "cancelled"),
         Command::ResumeGc => about("gc.resume", "", ""),
         Command::DeleteBlobs(_) => match response {
             Response::BlobsDeleted(done) if !done.digests.is_empty() => {
@@ -313,7 +315,8 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::DropPlacement(_)
         | Command::ReportLost(_)
         | Command::RecountLinks(_)
-        | Command::CountQuota(_) | Command::RemoveLinks(_)
+        | Command::CountQuota(_)
+        | Command::RemoveLinks(_)
         | Command::Tick(_)
         | Command::GcStep(_) => return None,
     })

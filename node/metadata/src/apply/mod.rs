@@ -185,6 +185,7 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::DeleteResource(command) => resource::delete(scope, command),
         Command::ChangeResources(command) => resource::change(scope, command),
         Command::RemoveLinks(command) => collect::remove_links(scope, command),
+        Command::LeaveBucket(leaves) => cluster::leave_bucket(scope, *leaves),
         Command::CountQuota(id) => quota::step(scope, id),
         Command::ExpireTags(command) => expire::expire(scope, command),
         Command::RecordEvent(_) => Ok(Response::Done),
@@ -302,9 +303,7 @@ impl Scope<'_, '_> {
 
     /// What decides where copies belong.
     fn topology(&self) -> Result<Topology, Refusal> {
-        let cluster = self.cluster()?;
-        let (copies, write_copies) = (cluster.copies, cluster.write_copies);
-        Ok(Topology::load_with(self.state, copies, write_copies)?)
+        Ok(Topology::load_with(self.state, Some(&self.cluster()?))?)
     }
 
     /// The rule of a repository.

@@ -57,10 +57,7 @@ pub(super) fn encode(command: &Command) -> Message {
             digest: digest_bytes(&c.digest),
         }),
         Command::ReportLost(c) => Message::ReportLost(placement::encode_report_lost(c)),
-        Command::Tick(c) => Message::Tick(pb::Tick {
-            previous_sequence: c.previous_sequence,
-            elapsed_ms: c.elapsed_ms,
-        }),
+        Command::Tick(c) => Message::Tick(encode_tick(c)),
         Command::GcStep(c) => Message::GcStep(gc::encode_step(c)),
         Command::DeleteBlobs(c) => Message::DeleteBlobs(gc::encode_delete_blobs(c)),
         Command::PauseGc(c) => Message::PauseGc(pb::PauseGc {
@@ -81,6 +78,7 @@ pub(super) fn encode(command: &Command) -> Message {
         Command::Publish(c) => Message::Publish(publish::encode(c)),
         Command::ChangeResources(c) => Message::ChangeResources(policy::encode_changes(c)),
         Command::RemoveLinks(c) => Message::RemoveLinks(gc::encode_remove_links(c)),
+        Command::LeaveBucket(leaves) => Message::LeaveBucket(*leaves),
         Command::CountQuota(id) => Message::CountQuota(id.clone()),
         Command::ExpireTags(c) => Message::ExpireTags(policy::encode_expire(c)),
         Command::PutResource(c) => Message::PutResource(resource::encode_put(c)),
@@ -150,6 +148,7 @@ pub(super) fn decode(message: Message) -> Result<Command, CodecError> {
         Message::Publish(m) => Command::Publish(publish::decode(m)?),
         Message::ChangeResources(m) => Command::ChangeResources(policy::decode_changes(m)),
         Message::RemoveLinks(m) => Command::RemoveLinks(gc::decode_remove_links(&m)?),
+        Message::LeaveBucket(leaves) => Command::LeaveBucket(leaves),
         Message::CountQuota(id) => Command::CountQuota(id),
         Message::ExpireTags(m) => Command::ExpireTags(policy::decode_expire(&m)?),
         Message::PutResource(m) => Command::PutResource(resource::decode_put(m)),
@@ -419,6 +418,13 @@ pub(super) fn decode_annotations(messages: Vec<pb::Annotation>) -> BTreeMap<Stri
         .into_iter()
         .map(|annotation| (annotation.key, annotation.value))
         .collect()
+}
+
+fn encode_tick(command: &Tick) -> pb::Tick {
+    pb::Tick {
+        previous_sequence: command.previous_sequence,
+        elapsed_ms: command.elapsed_ms,
+    }
 }
 
 pub(super) fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {

@@ -38,6 +38,7 @@ impl Record for ClusterRecord {
             copies: self.copies,
             write_copies: self.write_copies,
             restored_from: self.restored_from.clone(),
+            leaves_bucket: self.leaves_bucket,
             // As programs write it that know of no levels: a state must not depend on who applied it.
             feature_level: match self.feature_level {
                 FIRST_LEVEL => 0,
@@ -55,6 +56,7 @@ impl Record for ClusterRecord {
             copies: m.copies,
             write_copies: m.write_copies,
             restored_from: m.restored_from,
+            leaves_bucket: m.leaves_bucket,
             feature_level: m.feature_level.max(FIRST_LEVEL),
         })
     }

@@ -32,6 +32,7 @@ fn topology(places: &[(&str, &str)], terms: &[PlacementTerms]) -> Topology {
             ..PlacementRules::default()
         },
         default: PlacementTerms::default(),
+        leaves_bucket: false,
     }
 }
 

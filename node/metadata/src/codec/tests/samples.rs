@@ -303,6 +303,7 @@ fn cluster_records() -> Vec<(&'static str, Vec<u8>)> {
         copies: 3,
         write_copies: 2,
         restored_from: None,
+        leaves_bucket: false,
         feature_level: 1,
     };
     let raised = ClusterRecord {

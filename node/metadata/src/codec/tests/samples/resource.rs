@@ -65,6 +65,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                 }],
             }),
         ),
+        ("leave_bucket", Command::LeaveBucket(true)),
         ("count_quota", Command::CountQuota("7".to_owned())),
         (
             "expire_tags",
