@@ -298,6 +298,7 @@ impl Node {
         let work = Shutdown::new();
         tend_reserve(stores.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
+        crate::backups::start(config, &security.admin, &credentials);
         let keeper = Keeper::new(config, &credentials);
         keeper.tend(&work);
         if let Some(socket) = socket {

@@ -6,6 +6,7 @@
 //! decides: fronts translate.
 
 pub mod assemble;
+mod backups;
 mod carried;
 mod certificates;
 mod checks;

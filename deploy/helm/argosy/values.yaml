@@ -42,6 +42,11 @@ config:
   registry:
     # Keeps pulls working without a quorum. A tag may then be stale.
     read_level: available
+  backup:
+    # s3://BUCKET/PREFIX for scheduled backups; empty: none. Give its AWS_ variables in extraEnv.
+    to: ""
+    interval_ms: 24h
+    keep: 7
   telemetry:
     format: json
 

@@ -8,6 +8,7 @@
 mod accounts;
 mod audit;
 mod auth;
+pub mod backups;
 pub mod catalog;
 mod change;
 pub mod cluster;

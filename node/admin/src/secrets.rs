@@ -11,6 +11,7 @@ impl Admin {
             mirror::cache::secret_name(""),
             mirror::sync::secret_name(""),
             webhook::secret_name(""),
+            crate::backups::SECRET.to_owned(),
         ];
         let mut names = self.access.vault().unreadable()?;
         names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));

@@ -89,6 +89,7 @@ impl TryFrom<RawConfig> for Config {
         super::bucket::check(&raw)?;
         raw.mirror.upstream()?;
         super::policy::options(&raw)?;
+        raw.backup.check()?;
         raw.notifications.webhooks()?;
         let gc = raw.gc.check()?;
         let heal = heal::check(&raw.repair, &raw.scrub)?;

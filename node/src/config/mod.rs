@@ -3,6 +3,7 @@
 //! Defaults < settings of Docker's registry < TOML file < environment (`ARGOSY__SECTION__KEY`) < flags. A [`Config`] that exists is valid.
 
 mod auth;
+mod backup;
 mod bucket;
 mod check;
 mod distribution;
@@ -23,6 +24,7 @@ mod tls;
 mod values;
 mod web;
 
+pub use self::backup::BackupSection;
 pub use self::bucket::BucketSection;
 pub use self::mirror::MirrorSection;
 pub use self::policy::{RetentionSection, ScanSection};

@@ -50,6 +50,8 @@ pub struct RawConfig {
     pub retention: super::policy::RetentionSection,
     /// The vulnerability scanner.
     pub scan: super::policy::ScanSection,
+    /// Scheduled backups.
+    pub backup: super::backup::BackupSection,
     /// Webhooks.
     pub notifications: super::notifications::NotificationsSection,
     /// Copies of blobs.

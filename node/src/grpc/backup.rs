@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::access::{Reply, reply};
 use super::audit::Auditor;
 use super::status;
 
@@ -98,6 +99,28 @@ fn backup_id(text: String) -> Result<String, Status> {
 #[tonic::async_trait]
 impl Backup for BackupFront {
     type ReadStateStream = BoxStream<'static, Result<wire::ReadStateReply, Status>>;
+
+    async fn set_schedule(
+        &self,
+        request: Request<wire::SetScheduleRequest>,
+    ) -> Reply<wire::BackupScheduleStatus> {
+        reply(
+            administration(&request)?
+                .set_backup_schedule(&Principal::Operator, request.get_ref())
+                .await,
+        )
+    }
+
+    async fn get_schedule(
+        &self,
+        request: Request<wire::GetScheduleRequest>,
+    ) -> Reply<wire::BackupScheduleStatus> {
+        reply(
+            administration(&request)?
+                .backup_schedule(&Principal::Operator)
+                .await,
+        )
+    }
 
     async fn adopt_secrets(
         &self,

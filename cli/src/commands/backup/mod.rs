@@ -22,6 +22,7 @@ mod place;
 
 mod restore;
 mod s3;
+mod schedule;
 mod send;
 mod source;
 mod verify;
@@ -38,6 +39,9 @@ const PARALLEL: usize = 8;
 pub(crate) enum Command {
     /// Create a backup while the cluster is serving. Blobs already in the backup store are not copied again.
     Create(CreateArguments),
+    /// Have the leader make, prune and verify backups.
+    #[command(subcommand)]
+    Schedule(schedule::Command),
     /// List backups, oldest first.
     List(ListArguments),
     /// Verify every byte of backups against their checksums. Exits with 1 if there are problems.
@@ -173,6 +177,7 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     match command {
         Command::Create(arguments) => create::run(&endpoints()?, format, arguments).await,
+        Command::Schedule(command) => schedule::run(&endpoints()?, format, command).await,
         Command::List(arguments) => list::run(format, &arguments.from).await,
         Command::Verify(arguments) => verify::run(format, arguments).await,
         Command::Restore(arguments) => restore::run(&endpoints()?, format, arguments).await,

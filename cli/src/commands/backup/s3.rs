@@ -13,7 +13,7 @@ use object_store::client::{
     ReqwestConnector,
 };
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, Error, ObjectStore, RetryConfig};
 
 /// How long a store may send nothing.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -96,7 +96,17 @@ struct Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> Result<HttpClient, Error> {
         let connect = |options| ReqwestConnector::default().connect(&options);
-        let options = options.clone().with_timeout_disabled();
+        // The container image has no system certificates.
+        let roots = trust::web::roots()
+            .iter()
+            .flat_map(|der| Certificate::from_der(der));
+        let options = roots.fold(
+            options
+                .clone()
+                .with_timeout_disabled()
+                .with_no_system_certificates(true),
+            ClientOptions::with_root_certificate,
+        );
         Ok(HttpClient::new(Service {
             downloads: connect(options.clone().with_read_timeout(self.silence))?,
             uploads: connect(options.with_read_timeout_disabled())?,

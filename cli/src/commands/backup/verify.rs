@@ -37,7 +37,10 @@ pub(super) async fn run(format: Format, arguments: VerifyArguments) -> Result<()
     report(format, &chosen, &read, &findings);
     match findings.count {
         0 => Ok(()),
-        count => Err(CommandError::Refused(format!("{count} problems"))),
+        count => Err(CommandError::Refused(format!(
+            "{count} problems, such as {}",
+            findings.problems.first().map_or("", String::as_str)
+        ))),
     }
 }
 

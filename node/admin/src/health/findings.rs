@@ -6,8 +6,9 @@ use metadata::ids::NodeId;
 use proto::admin::{Findings, JobStatus, SkippedImages};
 use registry::Registry;
 use registry::heal::{LossKind, LossPage};
+use runtime::Clock;
 
-use crate::{Admin, Result, blocking, skipped};
+use crate::{Admin, Result, backups, blocking, skipped};
 
 const IMAGES_SHOWN: usize = 20;
 
@@ -22,6 +23,7 @@ impl Admin {
                 ..Findings::default()
             };
             note_loss(&mut findings, &loss);
+            backups::note_overdue(&mut findings, &admin.look(backups::status)?, Clock::system().unix_ms());
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }

@@ -1,0 +1,172 @@
+//! `clusterctl backup schedule`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use proto::admin::{BackupScheduleStatus, GetScheduleRequest, SetScheduleRequest};
+use proto::resource::BackupSchedule;
+use serde_json::json;
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format};
+use crate::values;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Set the schedule, and wait for its first backup. Exits with 1 if that fails.
+    Set(SetArguments),
+    /// Show the schedule, its last backup and its last error.
+    Status,
+    /// Stop making backups. Those in the store stay.
+    Remove,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetArguments {
+    /// Backup store: s3://BUCKET/PREFIX, or a directory that every voter has mounted under this path.
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Time between two backups.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = values::period_ms)]
+    every: u64,
+    /// Keep the newest N backups of each cluster in the store, and delete the rest.
+    #[arg(long, value_name = "N", default_value_t = 7, value_parser = super::parse_count)]
+    keep: usize,
+    /// Store this shell's AWS_, GOOGLE_ or AZURE_ variables in the cluster, encrypted. Otherwise the nodes use their own.
+    #[arg(long)]
+    store_credentials: bool,
+    /// Return at once.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+async fn status(endpoints: &Endpoints) -> Result<BackupScheduleStatus, CommandError> {
+    let ask = async || {
+        Ok(client::backup(endpoints)
+            .await?
+            .get_schedule(client::request(GetScheduleRequest {}))
+            .await?
+            .into_inner())
+    };
+    client::insist_through_election(endpoints, ask).await
+}
+
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let status = match command {
+        Command::Set(arguments) => set(endpoints, arguments).await?,
+        Command::Status => status(endpoints).await?,
+        Command::Remove => {
+            client::backup(endpoints)
+                .await?
+                .set_schedule(client::request(SetScheduleRequest::default()))
+                .await?;
+            BackupScheduleStatus::default()
+        }
+    };
+    print(format, status);
+    Ok(())
+}
+
+async fn set(
+    endpoints: &Endpoints,
+    arguments: SetArguments,
+) -> Result<BackupScheduleStatus, CommandError> {
+    let scheme = arguments
+        .to
+        .split_once("://")
+        .map(|(scheme, _)| scheme)
+        .filter(|scheme| *scheme != "file");
+    let variables = scheme
+        .filter(|_| arguments.store_credentials)
+        .map(input::cloud::variables)
+        .unwrap_or_default();
+    if arguments.store_credentials && variables.is_empty() {
+        return Err(CommandError::Usage(
+            "--store-credentials found no variables for this store".to_owned(),
+        ));
+    }
+    let request = SetScheduleRequest {
+        schedule: Some(BackupSchedule {
+            store: arguments.to,
+            interval_ms: arguments.every,
+            keep: arguments.keep as u64,
+        }),
+        variables: variables
+            .into_iter()
+            .filter(|(name, _)| {
+                ["aws_", "google_", "azure_"]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
+            })
+            .map(|(name, value)| (name.to_uppercase(), value))
+            .collect(),
+    };
+    let mut now = client::backup(endpoints)
+        .await?
+        .set_schedule(client::request(request))
+        .await?
+        .into_inner();
+    if arguments.no_wait {
+        return Ok(now);
+    }
+    eprintln!(
+        "clusterctl: the schedule is set; waiting for its first backup, which continues if you interrupt this"
+    );
+    loop {
+        match &now.progress {
+            None => return Err(CommandError::Refused("the schedule was removed".to_owned())),
+            Some(progress) if !progress.error.is_empty() => {
+                return Err(CommandError::Refused(format!(
+                    "the leader keeps trying: {}",
+                    progress.error
+                )));
+            }
+            Some(progress) if progress.verified_unix_ms > 0 => return Ok(now),
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+        now = status(endpoints).await?;
+    }
+}
+
+fn print(format: Format, status: BackupScheduleStatus) {
+    if format == Format::Json {
+        return println!("{:#}", json!(status));
+    }
+    let Some(schedule) = status
+        .schedule
+        .or_else(|| status.progress.clone()?.schedule)
+    else {
+        return println!("no backups are scheduled");
+    };
+    println!(
+        "to {} every {}, keeping {}",
+        schedule.store,
+        output::duration(schedule.interval_ms),
+        schedule.keep
+    );
+    let Some(progress) = status.progress else {
+        return println!("PAUSED since a restore; `backup schedule set` resumes it");
+    };
+    if !progress.last_id.is_empty() {
+        println!(
+            "last backup: {}; the next at {}",
+            progress.last_id,
+            output::moment(progress.last_unix_ms.saturating_add(schedule.interval_ms))
+        );
+    }
+    if progress.verified_unix_ms > 0 {
+        println!(
+            "last verified: {}",
+            output::moment(progress.verified_unix_ms)
+        );
+    }
+    if !progress.error.is_empty() {
+        println!("FAILING: {}", output::printable(&progress.error));
+    }
+}

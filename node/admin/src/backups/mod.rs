@@ -1,0 +1,184 @@
+//! Scheduled backups. Their progress is replicated, so the next leader continues.
+
+mod worker;
+
+use access::vault::Vault;
+use metadata::command::{ChangeResources, Command};
+use metadata::feature_level::GUARDS_LEVEL;
+use metadata::resource::{self, Invalid, SINGLETON};
+use metadata::view::MetadataView;
+use proto::admin::{BackupScheduleStatus, Findings, SetScheduleRequest};
+use proto::resource::{BackupProgress, BackupSchedule};
+use runtime::Clock;
+
+use crate::change::Plan;
+use crate::{Admin, AdminError, Principal, Result};
+
+pub use worker::Runner;
+
+pub(crate) const SECRET: &str = "backup-schedule";
+const VARIABLES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+/// A backup may be late by half its interval, and at least by this.
+const LATE_MIN_MS: u64 = 600_000;
+
+metadata::plain_kind! {
+    Schedule(BackupSchedule) = "backup-schedule",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    fn summary(schedule: &BackupSchedule) -> String {
+        format!("to {} every {} ms, keep {}", schedule.store, schedule.interval_ms, schedule.keep)
+    }
+}
+
+metadata::plain_kind! {
+    /// Not in backups, so that a restore drill does not write to the store of production.
+    Progress(BackupProgress) = "backup-progress",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    const IS_BOOKKEEPING: bool = true;
+    const IN_BACKUPS: bool = false;
+}
+
+/// Checks a schedule from a command or a configuration.
+pub fn validate(schedule: &BackupSchedule) -> std::result::Result<(), Invalid> {
+    let store = &schedule.store;
+    let is_store = ["/", "file:///", "s3://", "gs://", "az://"]
+        .iter()
+        .any(|start| store.starts_with(start));
+    if !is_store || store.len() > 1024 || store.contains(char::is_control) {
+        Err(Invalid("the store must be an absolute path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX".to_owned()))
+    } else if schedule.interval_ms < 1000 || schedule.keep == 0 {
+        Err(Invalid(
+            "a schedule needs an interval of at least 1s, and must keep at least one backup"
+                .to_owned(),
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn status(view: &dyn MetadataView) -> Result<BackupScheduleStatus> {
+    Ok(BackupScheduleStatus {
+        schedule: resource::get::<Schedule>(view, SINGLETON)?.map(|stored| stored.body),
+        progress: resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body),
+    })
+}
+
+fn fresh(schedule: &BackupSchedule) -> BackupProgress {
+    BackupProgress {
+        schedule: Some(schedule.clone()),
+        since_unix_ms: Clock::system().unix_ms(),
+        ..BackupProgress::default()
+    }
+}
+
+/// From the state, so it also shows a backup that hangs, or leaders that change too often to finish one.
+pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatus, now_ms: u64) {
+    match &status.progress {
+        Some(
+            progress @ BackupProgress {
+                schedule: Some(schedule),
+                ..
+            },
+        ) => {
+            let age_ms = now_ms.saturating_sub(progress.last_unix_ms.max(progress.since_unix_ms));
+            if age_ms.saturating_sub(schedule.interval_ms)
+                > LATE_MIN_MS.max(schedule.interval_ms / 2)
+            {
+                findings.cluster_problems.push(format!(
+                    "the backup to {} is overdue; see `clusterctl backup schedule status`",
+                    schedule.store
+                ));
+            }
+        }
+        _ if status.schedule.is_some() => findings.cluster_warnings.push(
+            "scheduled backups are paused since a restore; `backup schedule set` resumes them"
+                .to_owned(),
+        ),
+        _ => {}
+    }
+}
+
+impl Admin {
+    /// The schedule and its progress.
+    pub async fn backup_schedule(&self, principal: &Principal) -> Result<BackupScheduleStatus> {
+        self.read(principal, status).await
+    }
+
+    /// Sets or removes the schedule. The first backup starts at once.
+    pub async fn set_backup_schedule(
+        &self,
+        principal: &Principal,
+        request: &SetScheduleRequest,
+    ) -> Result<BackupScheduleStatus> {
+        let is_variable = |name: &String| VARIABLES.iter().any(|prefix| name.starts_with(prefix));
+        if !request.variables.keys().all(is_variable) {
+            return Err(Invalid(format!(
+                "only variables that start with {} can be stored",
+                VARIABLES.join(", ")
+            ))
+            .into());
+        }
+        self.change(principal, |view| {
+            let last = match &request.schedule {
+                Some(schedule) => {
+                    validate(schedule)?;
+                    let puts = vec![
+                        resource::put_command::<Schedule>(SINGLETON, schedule.clone(), None)?,
+                        resource::put_command::<Progress>(SINGLETON, fresh(schedule), None)?,
+                    ];
+                    Command::ChangeResources(ChangeResources {
+                        puts,
+                        deletes: Vec::new(),
+                    })
+                }
+                None if status(view)?.schedule.is_some() => {
+                    resource::delete::<Schedule>(SINGLETON, None)
+                }
+                None => {
+                    return Err(AdminError::NotFound(
+                        "a backup schedule that a command has set".to_owned(),
+                    ));
+                }
+            };
+            let secret = if request.variables.is_empty() {
+                Vault::delete_command(SECRET)
+            } else {
+                self.access.vault().put_command(
+                    SECRET,
+                    serde_json::json!(request.variables).to_string().as_bytes(),
+                    None,
+                )?
+            };
+            Ok(Plan {
+                last: Some(last),
+                ..Plan::from(vec![secret])
+            })
+        })
+        .await?;
+        self.look(status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_daily_backup_is_overdue_after_a_day_and_a_half() {
+        let schedule = Some(BackupSchedule {
+            interval_ms: 86_400_000,
+            ..BackupSchedule::default()
+        });
+        let progress = Some(BackupProgress {
+            schedule: schedule.clone(),
+            last_unix_ms: 1000,
+            ..BackupProgress::default()
+        });
+        let status = BackupScheduleStatus { schedule, progress };
+        let problems = [0, 129_601_000, 129_601_001].map(|now_ms| {
+            let mut findings = Findings::default();
+            note_overdue(&mut findings, &status, now_ms);
+            findings.cluster_problems.len()
+        });
+        assert_eq!(problems, [0, 0, 1]);
+    }
+}

@@ -1,0 +1,250 @@
+//! The leader's job: make, prune and verify.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::vault::VaultError;
+use async_trait::async_trait;
+use metadata::ids::LogIndex;
+use metadata::log;
+use metadata::resource::{self, ABSENT, SINGLETON};
+use proto::resource::{BackupProgress, BackupSchedule};
+use runtime::{Clock, Job};
+
+use super::{Progress, SECRET, Schedule, fresh};
+use crate::{Admin, AdminError, Result, deadline};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Each attempt leaves a copy of the state in the store until a later one is pruned.
+const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+const VERIFY_INTERVAL_MS: u64 = 7 * 86_400_000;
+
+/// Runs `clusterctl backup` against this node (decision 43).
+#[async_trait]
+pub trait Runner: Send + Sync + 'static {
+    /// Returns its JSON output. Dropping the future stops it.
+    async fn run(
+        &self,
+        arguments: &[&str],
+        variables: &BTreeMap<String, String>,
+    ) -> std::io::Result<serde_json::Value>;
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Create,
+    Verify,
+    Prune,
+}
+
+/// Nothing is pruned in favour of a backup that failed its verification.
+fn due(schedule: &BackupSchedule, progress: &BackupProgress, now_ms: u64) -> Option<Step> {
+    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= schedule.interval_ms;
+    if progress.last_id.is_empty() || (is_old && (progress.is_pruned || !progress.error.is_empty()))
+    {
+        Some(Step::Create)
+    } else if progress.is_pruned {
+        None
+    } else if now_ms.abs_diff(progress.verified_unix_ms) >= VERIFY_INTERVAL_MS {
+        Some(Step::Verify)
+    } else {
+        Some(Step::Prune)
+    }
+}
+
+impl Admin {
+    /// Follows the stored schedule, or else `configured`, while this node leads.
+    pub fn start_backups(&self, runner: Arc<dyn Runner>, configured: Option<BackupSchedule>) {
+        let (reader, admin) = (self.clone(), self.clone());
+        // A changed schedule starts again, without its back-off.
+        let wanted = move || {
+            let read = reader.look(|view| {
+                Ok((
+                    resource::get::<Schedule>(view, SINGLETON)?,
+                    resource::get::<Progress>(view, SINGLETON)?,
+                ))
+            });
+            match read.unwrap_or_default() {
+                (Some(stored), progress) => Vec::from_iter(
+                    progress.map(|_| (stored.revision, (stored.revision, Some(stored.body)))),
+                ),
+                (None, None) if configured.is_none() => Vec::new(),
+                (None, _) => vec![(ABSENT, (ABSENT, configured.clone()))],
+            }
+        };
+        runtime::supervise(
+            &self.work,
+            "make backups",
+            wanted,
+            move |(revision, schedule)| {
+                let (admin, runner) = (admin.clone(), runner.clone());
+                async move {
+                    let longest = schedule.as_ref().map_or(RETRY.0, |schedule| {
+                        RETRY.1.min(Duration::from_millis(schedule.interval_ms))
+                    });
+                    let mut job = Job::new(&admin.work, "backup", "make a backup", INTERVAL)
+                        .on_leader(log::leading(&admin.log))
+                        .retrying(RETRY.0, longest);
+                    loop {
+                        job.run(admin.back_up(&*runner, revision, schedule.as_ref()))
+                            .await;
+                    }
+                }
+            },
+        );
+    }
+
+    async fn back_up(
+        &self,
+        runner: &dyn Runner,
+        revision: LogIndex,
+        schedule: Option<&BackupSchedule>,
+    ) -> Result<()> {
+        loop {
+            let (current, stored) = self
+                .read_unchecked(|view| {
+                    Ok((
+                        resource::get::<Schedule>(view, SINGLETON)?,
+                        resource::get::<Progress>(view, SINGLETON)?,
+                    ))
+                })
+                .await?;
+            // This task is cancelled only a moment after a change.
+            if current.map_or(ABSENT, |current| current.revision) != revision {
+                return Ok(());
+            }
+            let expected = Some(stored.as_ref().map_or(ABSENT, |stored| stored.revision));
+            let Some(schedule) = schedule else {
+                return Ok(self
+                    .log
+                    .propose(
+                        resource::delete::<Progress>(SINGLETON, expected),
+                        "",
+                        deadline(),
+                    )
+                    .await
+                    .map(drop)?);
+            };
+            let (mut progress, mut outcome) =
+                (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
+            if progress.schedule.as_ref() != Some(schedule) {
+                progress = fresh(schedule);
+            } else if let Some(step) = due(schedule, &progress, Clock::system().unix_ms()) {
+                outcome = self.take_step(runner, step, schedule, &mut progress).await;
+                progress.error = outcome
+                    .as_ref()
+                    .err()
+                    .map(ToString::to_string)
+                    .unwrap_or_default();
+            } else {
+                return Ok(());
+            }
+            let is_done = progress.is_pruned;
+            self.log
+                .propose(
+                    resource::put::<Progress>(SINGLETON, progress, expected)?,
+                    "",
+                    deadline(),
+                )
+                .await?;
+            if is_done || outcome.is_err() {
+                return outcome;
+            }
+        }
+    }
+
+    async fn take_step(
+        &self,
+        runner: &dyn Runner,
+        step: Step,
+        schedule: &BackupSchedule,
+        progress: &mut BackupProgress,
+    ) -> Result<()> {
+        let (variables, store, now_ms) = (
+            self.store_variables()?,
+            &*schedule.store,
+            Clock::system().unix_ms(),
+        );
+        let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
+        match step {
+            Step::Create => {
+                let made = runner
+                    .run(&["create", "--to", store], &variables)
+                    .await
+                    .map_err(failed)?;
+                let id = made["id"].as_str().ok_or_else(|| {
+                    AdminError::Internal("clusterctl printed no backup ID".to_owned())
+                })?;
+                tracing::info!(id, store, "made a backup");
+                (progress.last_id, progress.last_unix_ms, progress.is_pruned) =
+                    (id.to_owned(), now_ms, false);
+            }
+            Step::Verify => {
+                runner
+                    .run(&["verify", &progress.last_id, "--from", store], &variables)
+                    .await
+                    .map_err(failed)?;
+                progress.verified_unix_ms = now_ms;
+            }
+            Step::Prune => {
+                runner
+                    .run(
+                        &[
+                            "delete",
+                            "--keep",
+                            &schedule.keep.to_string(),
+                            "--from",
+                            store,
+                        ],
+                        &variables,
+                    )
+                    .await
+                    .map_err(failed)?;
+                progress.is_pruned = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn store_variables(&self) -> Result<BTreeMap<String, String>> {
+        let slot = match self.access.vault().get(SECRET) {
+            Err(VaultError::NoKey) => return Ok(BTreeMap::new()),
+            Ok(slot) if slot.revision == ABSENT => return Ok(BTreeMap::new()),
+            slot => slot?,
+        };
+        let variables = slot
+            .value
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        Ok(variables.ok_or_else(|| VaultError::Unreadable(SECRET.to_owned()))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_verification_stops_pruning_but_not_new_backups() {
+        let (schedule, now) = (
+            BackupSchedule {
+                interval_ms: 1000,
+                ..BackupSchedule::default()
+            },
+            VERIFY_INTERVAL_MS,
+        );
+        let mut progress = BackupProgress::default();
+        let steps = |progress: &BackupProgress| {
+            [now, now + 1000].map(|now_ms| due(&schedule, progress, now_ms))
+        };
+        assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
+        (progress.last_id, progress.last_unix_ms) = ("one".to_owned(), now);
+        assert_eq!(steps(&progress), [Some(Step::Verify), Some(Step::Verify)]);
+        progress.error = "corrupt".to_owned();
+        assert_eq!(steps(&progress), [Some(Step::Verify), Some(Step::Create)]);
+        (progress.error, progress.verified_unix_ms) = (String::new(), now);
+        assert_eq!(steps(&progress), [Some(Step::Prune), Some(Step::Prune)]);
+        progress.is_pruned = true;
+        assert_eq!(steps(&progress), [None, Some(Step::Create)]);
+    }
+}

@@ -1,0 +1,47 @@
+//! `[backup]`
+
+use proto::resource::BackupSchedule;
+use serde::{Deserialize, Serialize};
+
+use super::check::{ConfigError, invalid};
+use super::values;
+
+/// `[backup]`: the schedule, unless `clusterctl backup schedule set` has stored one.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupSection {
+    /// The backup store; empty: no backups.
+    pub to: String,
+    /// Between the starts of two backups.
+    #[serde(deserialize_with = "values::period")]
+    pub interval_ms: u64,
+    /// Older backups are deleted.
+    pub keep: u64,
+}
+
+impl Default for BackupSection {
+    fn default() -> Self {
+        BackupSection {
+            to: String::new(),
+            interval_ms: 86_400_000,
+            keep: 7,
+        }
+    }
+}
+
+impl BackupSection {
+    pub(crate) fn schedule(&self) -> Option<BackupSchedule> {
+        (!self.to.is_empty()).then(|| BackupSchedule {
+            store: self.to.trim().to_owned(),
+            interval_ms: self.interval_ms,
+            keep: self.keep,
+        })
+    }
+
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        self.schedule()
+            .iter()
+            .try_for_each(admin::backups::validate)
+            .or_else(|error| invalid("backup", "to", error.0))
+    }
+}
