@@ -16,10 +16,12 @@ use crate::cluster::{Cluster, Plan};
 use crate::collection::{Collection, Pace};
 use crate::history::History;
 use crate::nemesis::{ELECTION, Kind, Stage};
+use crate::outside::Outside;
 use crate::proxy::Weather;
 use crate::report::{Check, Report};
 use crate::run::{self, Workspace};
 use crate::secure;
+use crate::wide::{self, Owed};
 
 /// Clients at once: few enough that the order of operations on one tag can be searched.
 const CLIENTS: usize = 8;
@@ -58,6 +60,9 @@ pub(crate) struct Arguments {
     /// Clients use TLS and log in.
     #[arg(long)]
     secure: bool,
+    /// Add a bucket with its faults, an upstream, sync rules, imports, retention and releases.
+    #[arg(long)]
+    wide: bool,
 }
 
 /// Ways to prove that the checks see something.
@@ -103,6 +108,7 @@ impl Arguments {
             let kinds = Kind::value_variants().iter().copied();
             kinds
                 .filter(|kind| self.nodes >= 3 || *kind != Kind::Members)
+                .filter(|kind| self.wide || !matches!(kind, Kind::BucketDown | Kind::BucketSlow))
                 .collect()
         } else {
             self.nemesis.clone()
@@ -115,8 +121,9 @@ impl Arguments {
             format!(" --sabotage {}", kind.get_name())
         });
         let secure = if self.secure { " --secure" } else { "" };
+        let wide = if self.wide { " --wide" } else { "" };
         format!(
-            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}{secure}",
+            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}{secure}{wide}",
             self.minutes,
             self.nodes,
             run::names(&self.kinds())
@@ -136,12 +143,18 @@ impl Arguments {
             },
             _ => PACE,
         };
+        // So that pulls read the bucket, and its garbage is really deleted.
+        let wide = if self.wide {
+            "cache_max_bytes = 8000000\ntrash_ttl_ms = 5000\n[retention]\ninterval_ms = 3000\n"
+        } else {
+            ""
+        };
         // Frequent snapshots, and few entries behind them: most returning nodes need one.
         format!(
             "[raft]\nheartbeat_ms = 200\nelection_min_ms = {}\nelection_max_ms = {election_ms}\n\
              snapshot_entries = 500\nkeep_entries = 100\ntick_ms = 500\n\n\
              [limits]\nstop_notice_ms = 200\nrequest_deadline_ms = 8000\n\n\
-             [storage]\ndirect_io_after_bytes = 1\n\n\
+             [storage]\ndirect_io_after_bytes = 1\n{wide}\n\
              [registry]\nread_level = \"{level}\"\n\n{}",
             election_ms / 2,
             pace.settings()
@@ -163,6 +176,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     if arguments.secure {
         settings += &secure::prepare(&workspace.path)?;
     }
+    let outside = arguments
+        .wide
+        .then(|| Outside::start(&workspace.path, arguments.port_base, seed))
+        .transpose()?;
+    settings.extend(outside.as_ref().map(|outside| &*outside.settings));
     let cluster = Cluster::start(Plan {
         nodes: arguments.nodes,
         port_base: arguments.port_base,
@@ -191,11 +209,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     if arguments.sabotage != Some(Sabotage::StaleTags) {
         world.grace_ms = PACE.grace_ms;
     }
-    let stage = Stage::new(&cluster, &world, report.clone(), &kinds);
-    work(&stage)?;
-    settle(&stage, arguments.sabotage)?;
+    let mut stage = Stage::new(&cluster, &world, report.clone(), &kinds);
+    stage.outside = outside.as_ref();
+    let owed = work(&stage)?;
+    settle(&stage, owed.as_ref(), arguments.sabotage)?;
     judge(&stage, disk_bytes.is_some(), arguments.sabotage)?;
+    owed.iter().for_each(|owed| owed.check_restored(&stage));
     run::conclude(&stage, &reproduce);
+    drop(outside);
     if let Some(sabotage) = arguments.sabotage {
         drop(cluster);
         world.history.close()?;
@@ -207,7 +228,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 /// Clients and nemesis, until the time is over.
-fn work(stage: &Stage<'_>) -> Result<()> {
+fn work(stage: &Stage<'_>) -> Result<Option<Owed>> {
+    stage
+        .outside
+        .iter()
+        .try_for_each(|outside| wide::set_up(stage.cluster, outside))?;
     let world = stage.world;
     // Once is enough, unless a blob of it is collected because the nodes are told to.
     let mut client = Client::new(CLIENTS, world);
@@ -226,13 +251,20 @@ fn work(stage: &Stage<'_>) -> Result<()> {
             scope.spawn(move || Client::new(number, world).write_through(*node));
         }
         scope.spawn(|| stage.run());
+        let wide = stage.outside.map(|outside| {
+            for node in &stage.cluster.nodes {
+                scope.spawn(|| wide::watch_health(stage, node.id));
+            }
+            scope.spawn(|| wide::work(stage, outside))
+        });
         run::wait(stage);
-    });
-    Ok(())
+        wide.map(|work| work.join().ok().context("the wide workload panicked")?)
+            .transpose()
+    })
 }
 
 /// Ends every fault, and reads everything back.
-fn settle(stage: &Stage<'_>, sabotage: Option<Sabotage>) -> Result<()> {
+fn settle(stage: &Stage<'_>, owed: Option<&Owed>, sabotage: Option<Sabotage>) -> Result<()> {
     stage.recover();
     // The world is not over for those who check it.
     let world = stage.world;
@@ -244,6 +276,9 @@ fn settle(stage: &Stage<'_>, sabotage: Option<Sabotage>) -> Result<()> {
         Client::new(5_001, world).push_after_collection()?;
     }
     state::check_alive(world, &stage.report);
+    if let Some((owed, outside)) = owed.zip(stage.outside) {
+        owed.check(stage, outside);
+    }
     state::check_copies(stage.cluster, &stage.report);
     if sabotage == Some(Sabotage::LoseBlobs) {
         lose_blobs(stage)?;

@@ -80,6 +80,15 @@ pub(crate) struct Request<'a> {
 
 /// Sends `request` to `node` on a connection of its own.
 pub(crate) fn send(node: SocketAddr, request: &Request<'_>) -> Result<Answer, Failure> {
+    send_with(SECURITY.get(), node, request)
+}
+
+/// [`send`] to a server with other security than the nodes'.
+pub(crate) fn send_with(
+    security: Option<&Security>,
+    node: SocketAddr,
+    request: &Request<'_>,
+) -> Result<Answer, Failure> {
     let deadline = Instant::now() + REQUEST_TIME;
     let socket = TcpStream::connect_timeout(&node, CONNECT_TIME).map_err(|_| Failure::NotSent)?;
     let broken = |error: io::Error| Failure::Broken(error.to_string());
@@ -90,7 +99,7 @@ pub(crate) fn send(node: SocketAddr, request: &Request<'_>) -> Result<Answer, Fa
     socket
         .set_read_timeout(Some(REQUEST_TIME))
         .map_err(broken)?;
-    let (mut stream, login): (Box<dyn Stream>, &str) = match SECURITY.get() {
+    let (mut stream, login): (Box<dyn Stream>, &str) = match security {
         None => (Box::new(&socket), ""),
         Some(Security { tls, authorization }) => {
             let session = ClientConnection::new(tls.clone(), node.ip().into());

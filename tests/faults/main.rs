@@ -11,12 +11,14 @@ mod guard;
 mod history;
 mod http;
 mod nemesis;
+mod outside;
 mod proxy;
 mod report;
 mod rng;
 mod run;
 mod secure;
 mod soak;
+mod wide;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

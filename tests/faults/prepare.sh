@@ -3,13 +3,15 @@
 unset SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE
 "$root/deploy/build/packages" e2fsprogs xfsprogs libfaketime util-linux
 
+# Not in a subshell: the program finds the nodes by CARGO_TARGET_DIR.
+source "$root/deploy/build/prepare"
+
 # Builds what is missing and prints the program that makes the faults.
 faults() {
     if [ -n "${ARGOSY_BIN_DIR:-}" ] && [ -x "$ARGOSY_BIN_DIR/faults" ]; then
         printf '%s\n' "$ARGOSY_BIN_DIR/faults"
         return
     fi
-    source "$root/deploy/build/prepare"
     (cd "$root" && cargo build --quiet --package tests --bin faults --config profile.dev.opt-level=1 >&2)
     if [ -z "${ARGOSY_BIN_DIR:-}" ]; then
         (cd "$root" && cargo build --quiet --package node --package cli --bins --features node/failpoints \

@@ -48,6 +48,12 @@ pub(crate) enum Check {
     Fsck,
     /// After a while no file is left without a reason.
     Settled,
+    /// What was synced, imported, released or kept by retention is whole.
+    Kept,
+    /// `health` fails while clients are refused, and passes at the end.
+    Health,
+    /// An empty node restores the images from the bucket.
+    Restored,
     /// The faults could be made.
     Nemesis,
 }
@@ -74,6 +80,9 @@ impl fmt::Display for Check {
             Check::Failpoints => "every failpoint fired",
             Check::Fsck => "data directories are sound",
             Check::Settled => "no file is left without a reason",
+            Check::Kept => "whatever the rules keep is whole",
+            Check::Health => "health fails while clients are refused",
+            Check::Restored => "the bucket alone restores the registry",
             Check::Nemesis => "the faults were made",
         })
     }

@@ -1,5 +1,6 @@
 //! Some real nodes that are one registry, with the network between them.
 
+mod commands;
 pub(crate) mod disk;
 mod lead;
 pub(crate) mod node;
@@ -7,7 +8,6 @@ pub(crate) mod node;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -168,14 +168,6 @@ impl Cluster {
             node.start()?;
         }
         Ok(cluster)
-    }
-
-    /// `clusterctl` as an operator of node 1.
-    pub(crate) fn clusterctl(&self) -> Result<Command> {
-        let mut command = Command::new(node::program("clusterctl")?);
-        command.args(["--endpoints", &self.node(1).grpc.to_string()]);
-        command.arg("--secret-file").arg(self.plan.secret_file());
-        Ok(command)
     }
 
     /// Makes everything that nodes need, and starts none.

@@ -1,5 +1,6 @@
 //! The one who breaks things: a seeded schedule of faults, each begun, held and healed.
 
+mod bucket;
 mod clock;
 mod collection;
 mod disk;
@@ -18,6 +19,7 @@ use clap::ValueEnum;
 
 use crate::client::World;
 use crate::cluster::Cluster;
+use crate::outside::Outside;
 use crate::report::{Check, Report};
 use crate::rng::Rng;
 use turns::Turns;
@@ -64,6 +66,10 @@ pub(crate) enum Kind {
     Crash,
     /// A node leaves for good, alive or dead, and an empty one with another number takes its place.
     Members,
+    /// The bucket resets its connections, or hangs (--wide).
+    BucketDown,
+    /// The bucket is far, narrow and lossy (--wide).
+    BucketSlow,
 }
 
 impl Kind {
@@ -97,6 +103,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) world: &'a World,
     pub(crate) report: Arc<Report>,
+    pub(crate) outside: Option<&'a Outside>,
     turns: Turns,
     /// Whether the fault of the moment has no second one beside it.
     is_alone: AtomicBool,
@@ -115,6 +122,7 @@ impl<'a> Stage<'a> {
             world,
             report,
             turns: Turns::new(kinds),
+            outside: None,
             is_alone: AtomicBool::new(true),
         }
     }
@@ -180,6 +188,8 @@ impl<'a> Stage<'a> {
             Kind::Power => power::cut(self, rng),
             Kind::Crash => power::crash_image(self, rng),
             Kind::Members => members::replace(self, rng),
+            Kind::BucketDown => bucket::fail(self, rng),
+            Kind::BucketSlow => bucket::slow(self, rng),
         };
         let at = self.world.started.elapsed().as_secs();
         match result {
