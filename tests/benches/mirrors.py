@@ -6,6 +6,7 @@ import http.client
 import os
 import statistics
 import tempfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -50,16 +51,20 @@ def cache(bench: Any) -> None:
         say("100 clients on three nodes", f"{counted.count('GET', '/blobs/')} upstream GET")
 
 
-def push_repeated(endpoint: str, piece: bytes, count: int) -> None:
+def push_repeated(endpoint: str, piece: bytes, count: int) -> tuple[float, float]:
+    """Seconds until the last byte is sent, and from then until the response."""
     digest = hashlib.sha256()
     for _ in range(count):
         digest.update(piece)
     target = f"{client(f'http://{endpoint}').start('bench/huge')}&digest=sha256:{digest.hexdigest()}"
     with contextlib.closing(http.client.HTTPConnection(endpoint)) as connection:
         target = target if "?" in target else target.replace("&", "?", 1)
+        started = time.monotonic()
         connection.request("PUT", target, [piece] * count, {"Content-Length": str(count * len(piece))})
+        sent = time.monotonic()
         if connection.getresponse().status != 201:
             raise RuntimeError("the push failed")
+    return sent - started, time.monotonic() - sent
 
 
 def bucket(bench: Any) -> None:
@@ -82,8 +87,9 @@ def bucket(bench: Any) -> None:
             rounds = [(measure(peer), measure(ours)) for _ in range(ROUNDS)]
             theirs, mine = (statistics.median(column) for column in zip(*rounds, strict=True))
             say(title, f"docker-registry {theirs:,.1f}, Argosy {mine:,.1f} ({mine / theirs:.2f}x)")
-        push_repeated(ours.endpoints[0], os.urandom(MIB), 5 << 10)
-        say("peak memory, also with a 5 GiB blob", f"{ours.memory_mib('VmHWM'):.0f} MiB")
+        sending, silence = push_repeated(ours.endpoints[0], os.urandom(MIB), 2 << 10)
+        say("2 GiB blob", f"sent in {sending:.1f} s, response {silence:.2f} s later ({silence / sending:.3f}x)")
+        say("peak memory, also with that blob", f"{ours.memory_mib('VmHWM'):.0f} MiB")
 
 
 PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket}

@@ -7,6 +7,7 @@ mod actions;
 mod bucket;
 mod commands;
 mod mutants;
+mod ownership;
 mod properties;
 mod sets;
 mod state;

@@ -116,6 +116,10 @@ def test_the_minio_set_up_on_existing_data(store, tmp_path):
         registry = logged_in(url)
         registry.image("web/nginx", "new")
         assert registry.tag_names("web/nginx") == ["new", "old"]
+    # The container is gone with its volume, as after `down -v`.
+    with container(f"{tmp_path}/auth:/auth:ro", reaches_host=True, **HTPASSWD, **store.variables()) as (_, url):
+        registry = logged_in(url)
+        assert registry.tag_names("web/nginx") == ["new", "old"]
         registry.holds("web/nginx", sha256(old.layers[0]), old.layers[0])
     assert store.names("docker/") == before
     assert len(store.names("argosy/blobs/")) == 4
