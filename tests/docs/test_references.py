@@ -30,6 +30,7 @@ def test_metrics_reference_lists_every_metric_with_its_type():
 
 def test_http_reference_lists_every_header():
     source = "".join(path.read_text() for path in (ROOT / "node/src/http").glob("*.rs") if path.name != "tests.rs")
+    source += (ROOT / "node/mirror/src/age.rs").read_text()
     served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
     assert served
     assert {name.lower() for name in re.findall(r"\bArgosy-[A-Z][\w-]+", page("http.md"))} == served

@@ -194,3 +194,19 @@ def test_a_tag_list_whose_next_page_is_missing_fails_the_run(origin):
         admin(node, "sync", "add", "in", "--from", source.url, "--repos", "*")
         done = attempt(node, "sync", "run", "in")
         assert (done.returncode, "a further page" in done.stdout) == (1, True)
+
+
+def test_a_push_rule_does_not_make_a_restored_tag_the_newest():
+    with Cluster(1) as near, Cluster(1) as far:
+        (node,), (other,) = near.nodes, far.nodes
+        for tag in ("v1", "v2"):
+            node.registry().image("app", tag)
+        admin(node, "sync", "add", "out", "--to", other.url, "--repos", "app", "--tags", "v2")
+        admin(node, "sync", "run", "out")
+        admin(node, "tag", "delete", "app:v1")
+        admin(node, "tag", "restore", "app:v1")
+        admin(node, "sync", "add", "all", "--to", other.url, "--repos", "app")
+        admin(node, "sync", "run", "all")
+        admin(other, "retention", "add", "app", "--keep-last", "1")
+        admin(other, "retention", "run")
+        assert other.registry().tag_names("app") == ["v1", "v2"]

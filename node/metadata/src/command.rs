@@ -318,6 +318,8 @@ pub struct PutManifest {
     pub allows_missing_manifests: bool,
     /// The registry's host as the client named it, for notifications; empty below feature level 4.
     pub host: String,
+    /// When the tags were set where they are copied from; zero: unknown. From feature level 4.
+    pub source_time: Option<crate::ids::Timestamp>,
 }
 
 /// Accepted when the manifest exists. It can be restored until garbage collection purges it.

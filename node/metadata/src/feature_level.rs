@@ -36,7 +36,9 @@ impl Command {
     /// The level that has to be in force before it is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Command::PutManifest(put) if !put.host.is_empty() => GUARDS_LEVEL,
+            Command::PutManifest(put) if !put.host.is_empty() || put.source_time.is_some() => {
+                GUARDS_LEVEL
+            }
             Command::PutManifest(put)
                 if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) =>
             {

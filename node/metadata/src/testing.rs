@@ -177,6 +177,7 @@ pub(crate) fn manifest(name: &str, body: &str, blobs: &[&str], tags: &[&str]) ->
         precondition: Precondition::None,
         allows_missing_manifests: false,
         host: String::new(),
+        source_time: None,
     }
 }
 

@@ -195,7 +195,12 @@ impl<'a> Copier<'a> {
             _ => {
                 let document = self.read(pair, digest, true).await?;
                 self.destination
-                    .put_manifest(&pair.to, &document, Some(tag))
+                    .put_tag(
+                        &pair.to,
+                        &document,
+                        tag,
+                        self.source.tag_time(&pair.from, tag)?,
+                    )
                     .await
                     .map(|()| Copied::Moved)
             }

@@ -23,8 +23,6 @@ use crate::distribution::Storage;
 use crate::local::Local;
 use crate::{MirrorError, Result};
 
-/// Who sets the imported tags, in their histories and in the audit log.
-pub const SUBJECT: &str = "import";
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(15);
 const REPOSITORIES_AT_ONCE: usize = 4;
 const TAGS_PER_ENTRY: usize = 1000;
@@ -73,7 +71,7 @@ impl Import {
             local: Local {
                 log,
                 registry,
-                subject: SUBJECT.to_owned(),
+                subject: crate::age::IMPORT_SUBJECT.to_owned(),
             },
             storage: Storage(store),
             location,

@@ -5,6 +5,7 @@
 //!
 //! This crate must not know HTTP servers, gRPC or Raft.
 
+mod age;
 pub mod cache;
 mod copy;
 mod distribution;
@@ -15,6 +16,7 @@ mod remote;
 mod store;
 pub mod sync;
 
+pub use age::{TAG_TIME_HEADER, last_change};
 pub use error::{MirrorError, optional};
 pub use local::Local;
 pub use remote::{Challenge, Connector, normalize_endpoint};

@@ -139,6 +139,10 @@ impl Local {
 
 #[async_trait]
 impl Source for Local {
+    fn tag_time(&self, repository: &RepositoryName, tag: &Tag) -> Result<u64> {
+        self.look(|view| crate::age::unix_ms(view, repository, tag))
+    }
+
     async fn repositories(&self) -> Result<Vec<RepositoryName>> {
         self.barrier().await?;
         self.scan(|view| query::repositories(view, None, usize::MAX))

@@ -107,6 +107,10 @@ pub trait Source: Send + Sync {
                 .collect(),
         })
     }
+    /// When a tag was set, in Unix milliseconds; 0: unknown.
+    fn tag_time(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<u64> {
+        Ok(0)
+    }
     /// Unverified: the destination checks it.
     async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream>;
 }
@@ -140,6 +144,16 @@ pub trait Destination: Source {
         blob: &Descriptor,
         bytes: ByteStream,
     ) -> Result<()>;
+    /// [`Destination::put_manifest`] with the [`Source::tag_time`] of its tag.
+    async fn put_tag(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: &Tag,
+        _unix_ms: u64,
+    ) -> Result<()> {
+        self.put_manifest(repository, document, Some(tag)).await
+    }
     /// Stores a manifest whose blobs are there.
     async fn put_manifest(
         &self,

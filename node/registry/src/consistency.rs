@@ -323,6 +323,7 @@ impl Registry {
         let deadline = Instant::now() + UPKEEP_TIMEOUT;
         let caller = Caller {
             host: String::new(),
+            source_time: None,
             subject: String::new(),
             min_revision: None,
             wish: None,

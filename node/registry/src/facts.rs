@@ -54,17 +54,24 @@ impl Registry {
         }
     }
 
-    /// An older node would leave it out of the event, and the states would differ.
-    pub(crate) fn recordable_host(&self, caller: &Caller) -> Result<String> {
-        let is_active = metadata::log::read(&*self.log, |view| {
+    /// An older node would leave them out, and the states would differ.
+    pub(crate) fn recordable_origin(
+        &self,
+        caller: &Caller,
+    ) -> Result<(String, Option<metadata::ids::Timestamp>)> {
+        if !metadata::log::read(&*self.log, |view| {
             feature_level::is_active(view, GUARDS_LEVEL)
-        });
-        let is_recordable = is_active.map_err(unreadable)? && caller.host.len() <= HOST_MAX_BYTES;
-        Ok(if is_recordable {
-            caller.host.clone()
-        } else {
-            String::new()
         })
+        .map_err(unreadable)?
+        {
+            return Ok(Default::default());
+        }
+        Ok((
+            Some(caller.host.clone())
+                .filter(|host| host.len() <= HOST_MAX_BYTES)
+                .unwrap_or_default(),
+            caller.source_time,
+        ))
     }
 
     /// Adds the foreign layers that were pushed all the same to what the manifest needs. Some clients reach nothing but this

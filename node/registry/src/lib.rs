@@ -119,6 +119,8 @@ pub struct Caller {
     pub seen: SeenState,
     /// The registry's host as a manifest push names it; otherwise empty.
     pub host: String,
+    /// The time that a copying client gives the tags of a manifest push; zero: unknown.
+    pub source_time: Option<metadata::ids::Timestamp>,
 }
 
 impl Caller {
@@ -131,6 +133,7 @@ impl Caller {
             deadline,
             seen: SeenState::default(),
             host: String::new(),
+            source_time: None,
         }
     }
 }

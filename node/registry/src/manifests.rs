@@ -158,6 +158,7 @@ impl Registry {
                 subject: parsed.facts.subject,
                 tags: tags.clone(),
             };
+            let (host, source_time) = registry.recordable_origin(&caller)?;
             let command = PutManifest {
                 repository,
                 digest: parsed.digest,
@@ -167,7 +168,8 @@ impl Registry {
                 tags,
                 precondition,
                 allows_missing_manifests: registry.options.sparse_indexes,
-                host: registry.recordable_host(&caller)?,
+                host,
+                source_time,
             };
             hit("manifest_before_propose")?;
             let propose = || {
@@ -182,10 +184,8 @@ impl Registry {
             }
             let seen = outcome?;
             let blobs = command.facts.blobs.iter().map(|blob| blob.digest);
-            registry
-                .gc
-                .claims
-                .settle(&command.repository, blobs, seen.revision);
+            let claims = &registry.gc.claims;
+            claims.settle(&command.repository, blobs, seen.revision);
             hit("manifest_before_reply")?;
             Ok(Seen {
                 revision: seen.revision,

@@ -24,6 +24,7 @@ impl Registry {
         } = request;
         let caller = Caller {
             host: String::new(),
+            source_time: None,
             subject,
             min_revision: None,
             wish: None,

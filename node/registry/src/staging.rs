@@ -147,6 +147,7 @@ impl Registry {
                 precondition: Precondition::None,
                 allows_missing_manifests: false,
                 host: String::new(),
+                source_time: None,
             },
         })
     }

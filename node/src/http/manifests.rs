@@ -158,6 +158,10 @@ impl Front {
         if !head.may(Some(repository), Role::Push) {
             precondition = Precondition::CreateOnly(Box::new(precondition));
         }
+        let time = head.parts.headers.get(mirror::TAG_TIME_HEADER);
+        head.caller.source_time = time.map(|time| {
+            metadata::ids::Timestamp(time.to_str().unwrap_or_default().parse().unwrap_or(0))
+        });
         if !matches!(self.options.locations, Locations::External(_)) {
             let origin = Locations::OfRequest.origin(&head.parts).unwrap_or_default();
             origin

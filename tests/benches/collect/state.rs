@@ -257,6 +257,7 @@ fn push(
         precondition: Precondition::None,
         allows_missing_manifests: false,
         host: String::new(),
+        source_time: None,
     }));
     Ok(commands)
 }

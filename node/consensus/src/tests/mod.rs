@@ -446,6 +446,7 @@ pub(super) fn put_manifest(name: &str, body: Bytes) -> Command {
         precondition: Precondition::None,
         allows_missing_manifests: false,
         host: String::new(),
+        source_time: None,
     })
 }
 

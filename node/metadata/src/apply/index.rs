@@ -8,7 +8,7 @@ use oci::{Digest, Tag};
 use super::{ApplyError, Scope, review};
 use crate::codec::Record;
 use crate::command::TicketKind;
-use crate::ids::{LogTime, NodeId, RepositoryId, RuleId, TicketId};
+use crate::ids::{LogTime, NodeId, RepositoryId, RuleId, TicketId, Timestamp};
 use crate::key::{self, Table};
 use crate::record::{
     BlobGroupRecord, BlobRecord, DeletedManifestRecord, LinkRecord, ManifestRecord,
@@ -277,6 +277,28 @@ pub(super) fn put_ticket(
         kind.filter(|kind| *kind == TicketKind::Export)
     };
     move_key(scope, (export(before), export(after)), |_| key::export(id));
+}
+
+/// Adds its source's time to the change that this entry has made to a tag, if any.
+pub(super) fn date_tag(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    tag: &Tag,
+    source_time: Option<Timestamp>,
+) -> Result<(), ApplyError> {
+    let key = key::tag_change(repository, tag, scope.at);
+    if source_time.is_some()
+        && let Some(change) = scope.load::<TagChange>(&key)?
+    {
+        scope.save(
+            key,
+            &TagChange {
+                source_time,
+                ..change
+            },
+        );
+    }
+    Ok(())
 }
 
 /// Points a tag to `after`, or removes it. Derived: `TagOf`, `TagHistory`, `TagList`, totals.

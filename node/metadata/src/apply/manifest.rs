@@ -45,6 +45,7 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Re
     store(scope, repository, command, old)?;
     for (tag, before) in tags {
         index::put_tag(scope, repository, tag, before, Some(command.digest))?;
+        index::date_tag(scope, repository, tag, command.source_time)?;
     }
     review::manifest_pushed(scope, repository, &command.digest)?;
     Ok(Response::ManifestPut)

@@ -5,7 +5,7 @@ use crate::command::{Publish, PutManifest, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key;
 use crate::policy::Releases;
-use crate::record::{BlobRecord, TagChange};
+use crate::record::BlobRecord;
 use crate::resource::Kind as _;
 use crate::response::{Rejection, Response};
 
@@ -72,18 +72,7 @@ fn update_tags(
             immutable::check_tag(scope, &updates.repository, &update.tag)?;
         }
         index::put_tag(scope, repository, &update.tag, before, update.digest)?;
-        if update.source_time.is_some() {
-            let key = key::tag_change(repository, &update.tag, scope.at);
-            if let Some(change) = scope.load::<TagChange>(&key)? {
-                scope.save(
-                    key,
-                    &TagChange {
-                        source_time: update.source_time,
-                        ..change
-                    },
-                );
-            }
-        }
+        index::date_tag(scope, repository, &update.tag, update.source_time)?;
     }
     Ok(())
 }

@@ -446,6 +446,7 @@ pub(super) fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
         precondition: Some(encode_precondition(&command.precondition)),
         allows_missing_manifests: command.allows_missing_manifests,
         host: command.host.clone(),
+        source_unix_ms: command.source_time.map(|time| time.0),
     }
 }
 
@@ -470,5 +471,6 @@ pub(super) fn decode_put_manifest(message: pb::PutManifest) -> Result<PutManifes
         precondition: decode_precondition(message.precondition)?,
         allows_missing_manifests: message.allows_missing_manifests,
         host: message.host,
+        source_time: message.source_unix_ms.map(crate::ids::Timestamp),
     })
 }

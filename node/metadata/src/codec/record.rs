@@ -249,7 +249,7 @@ impl Record for TagChange {
             proposed_at_unix_ms: self.proposed_at.0,
             subject: self.subject.clone(),
             number: self.number,
-            source_unix_ms: self.source_time.map_or(0, |time| time.0),
+            source_unix_ms: self.source_time.map(|time| time.0),
         };
         message.encode_to_vec()
     }
@@ -265,7 +265,7 @@ impl Record for TagChange {
             proposed_at: Timestamp(m.proposed_at_unix_ms),
             subject: m.subject,
             number: m.number,
-            source_time: (m.source_unix_ms > 0).then_some(Timestamp(m.source_unix_ms)),
+            source_time: m.source_unix_ms.map(Timestamp),
         })
     }
 }

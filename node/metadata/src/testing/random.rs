@@ -90,6 +90,7 @@ fn put_manifest(choice: [u8; 6]) -> PutManifest {
         precondition: precondition(choice[4], choice[5]),
         allows_missing_manifests: choice[5] & 0x80 != 0,
         host: String::new(),
+        source_time: None,
     }
 }
 

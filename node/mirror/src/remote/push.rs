@@ -53,12 +53,14 @@ impl Remote {
         repository: &RepositoryName,
         reference: &str,
         document: &Document,
+        unix_ms: u64,
     ) -> Result<Response> {
         let request = self.small(
             Method::PUT,
             self.url(&format!("{repository}/manifests/{reference}")),
         );
         let request = request
+            .header(crate::TAG_TIME_HEADER, unix_ms)
             .header(CONTENT_TYPE, document.media_type.as_str())
             .body(document.body.clone());
         http::success(
@@ -66,6 +68,29 @@ impl Remote {
             &format!("a push of {repository}:{reference}"),
         )
         .await
+    }
+
+    async fn publish(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: Option<&Tag>,
+        unix_ms: u64,
+    ) -> Result<()> {
+        let reference = tag.map_or_else(|| document.digest.to_string(), Tag::to_string);
+        let has_referrers_api = self
+            .put(repository, &reference, document, unix_ms)
+            .await?
+            .headers()
+            .contains_key("oci-subject");
+        let manifest = document.parse()?;
+        match manifest.subject().filter(|_| !has_referrers_api) {
+            Some(subject) => {
+                self.add_to_fallback_tag(repository, &subject.digest, document, &manifest)
+                    .await
+            }
+            None => Ok(()),
+        }
     }
 
     /// What the specification asks of a client whose registry has no referrers API.
@@ -115,7 +140,9 @@ impl Remote {
         let body =
             json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": listed });
         let index = Document::check(None, Some(&MediaType::oci_index()), body.to_string().into())?;
-        self.put(repository, tag.as_str(), &index).await.map(drop)
+        self.put(repository, tag.as_str(), &index, 0)
+            .await
+            .map(drop)
     }
 }
 
@@ -196,19 +223,16 @@ impl Destination for Remote {
         document: &Document,
         tag: Option<&Tag>,
     ) -> Result<()> {
-        let reference = tag.map_or_else(|| document.digest.to_string(), Tag::to_string);
-        let has_referrers_api = self
-            .put(repository, &reference, document)
-            .await?
-            .headers()
-            .contains_key("oci-subject");
-        let manifest = document.parse()?;
-        match manifest.subject().filter(|_| !has_referrers_api) {
-            Some(subject) => {
-                self.add_to_fallback_tag(repository, &subject.digest, document, &manifest)
-                    .await
-            }
-            None => Ok(()),
-        }
+        self.publish(repository, document, tag, 0).await
+    }
+
+    async fn put_tag(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: &Tag,
+        unix_ms: u64,
+    ) -> Result<()> {
+        self.publish(repository, document, Some(tag), unix_ms).await
     }
 }

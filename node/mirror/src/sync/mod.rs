@@ -15,14 +15,13 @@ use proto::resource::{SyncProgress, SyncRule, SyncRun};
 use registry::Registry;
 use runtime::Shutdown;
 
+pub use crate::age::SYNC_SUBJECT_PREFIX as SUBJECT_PREFIX;
 use crate::cache::Cache;
 use crate::local::Local;
 
 const PATTERNS_MAX: usize = 1000;
 /// Of a run, and of pushes on events.
 const FAILURES_LISTED: usize = 100;
-/// Precedes the name of a rule where it sets tags: in their histories and in the audit log.
-pub const SUBJECT_PREFIX: &str = "sync:";
 
 /// Sync rules, by name.
 pub struct Rules;

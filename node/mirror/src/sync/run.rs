@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use metadata::feature_level::{self, GUARDS_LEVEL};
-use metadata::query;
 use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRun};
 use runtime::Clock;
@@ -127,7 +126,7 @@ impl Worker {
         Ok(())
     }
 
-    /// With their times. A destination dates a tag by its push, so this cluster sends the oldest first.
+    /// With their times. Another registry dates a tag by its push, so this cluster sends the oldest first.
     async fn in_order(
         &self,
         name: &RepositoryName,
@@ -143,9 +142,7 @@ impl Worker {
             .ok()
             .filter(|_| is_dated)
         {
-            Some(tag) => Ok(query::tag_history(view, &name, &tag, 1)?
-                .pop()
-                .map_or(0, |set| set.source_time.unwrap_or(set.proposed_at).0)),
+            Some(tag) => crate::age::unix_ms(view, &name, &tag),
             None => Ok::<_, metadata::view::ViewError>(0),
         };
         let mut dated: Vec<_> = self

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use metadata::apply::TAG_HISTORY_MAX;
 use metadata::ids::LogIndex;
 use metadata::query::{self, TagRecord};
 use metadata::view::{MetadataView, ViewError};
@@ -40,25 +39,13 @@ impl Aged {
         record: TagRecord,
         now_ms: u64,
     ) -> Result<Aged, ViewError> {
-        let history = query::tag_history(view, name, &tag, 2 * TAG_HISTORY_MAX)?;
-        let arrived_ms = history
-            .first()
-            .map_or(now_ms, |change| change.proposed_at.0);
-        let origin = history
-            .split_first()
-            .map_or(Origin::Unknown, |(last, earlier)| {
-                let is_copied = last.subject == mirror::import::SUBJECT
-                    || last.subject.starts_with(mirror::sync::SUBJECT_PREFIX);
-                match last.source_time {
-                    Some(time) => Origin::Dated(time.0.min(arrived_ms)),
-                    None if is_copied
-                        || earlier.iter().any(|change| change.digest == last.digest) =>
-                    {
-                        Origin::Unknown
-                    }
-                    None => Origin::Here,
-                }
-            });
+        let last = mirror::last_change(view, name, &tag)?;
+        let arrived_ms = last.as_ref().map_or(now_ms, |change| change.proposed_at.0);
+        let origin = match last.map(|last| last.source_time.map(|time| time.0)) {
+            None | Some(Some(0)) => Origin::Unknown,
+            Some(Some(time_ms)) => Origin::Dated(time_ms.min(arrived_ms)),
+            Some(None) => Origin::Here,
+        };
         Ok(Aged {
             tag,
             record,

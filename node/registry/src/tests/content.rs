@@ -16,6 +16,7 @@ use crate::{
 pub(super) fn caller() -> Caller {
     Caller {
         host: String::new(),
+        source_time: None,
         subject: "alice".into(),
         min_revision: None,
         wish: None,

@@ -140,6 +140,7 @@ fn manifest_commands() -> Vec<(&'static str, Command)> {
     let sparse = PutManifest {
         allows_missing_manifests: true,
         host: String::new(),
+        source_time: None,
         ..put_manifest()
     };
     vec![
