@@ -78,11 +78,12 @@ def test_images_go_out_and_come_back_with_what_refers_to_them(origin):
 def test_the_next_leader_resumes_and_a_broken_image_holds_up_no_other(origin):
     far, reached, resume = client(origin), threading.Event(), threading.Event()
     images = [far.image("app", f"v{number}") for number in range(6)]
-    broken = sha256(images[4].layers[0])
+    broken, down = sha256(images[4].layers[0]), threading.Event()
 
     def disturb(exchange):
-        if exchange.path.endswith("/manifests/v2") and not reached.is_set():
+        if (down.is_set() or exchange.path.endswith("/manifests/v2")) and not reached.is_set():
             # An outage makes the leader save its position.
+            down.set()
             exchange.status = 503
         elif exchange.path.endswith("/manifests/v2"):
             resume.wait(120)
@@ -210,3 +211,43 @@ def test_a_push_rule_does_not_make_a_restored_tag_the_newest():
         admin(other, "retention", "add", "app", "--keep-last", "1")
         admin(other, "retention", "run")
         assert other.registry().tag_names("app") == ["v1", "v2"]
+
+
+def test_odd_lists_and_one_broken_tag_hide_nothing(origin, tmp_path):
+    far = client(origin)
+    for tag in ("a", "broken", "c"):
+        far.image("app", tag)
+    far.image("other", "v1")
+    next(tmp_path.glob("**/tags/broken/current/link")).write_text("")
+
+    def distort(exchange):
+        if exchange.path.endswith("/app/tags/list"):
+            exchange.body, exchange.headers["Link"] = b'{"tags": ["a"]}', '/v2/app/tags/list?last=a; rel="next"'
+        elif exchange.path.endswith("/other/tags/list"):
+            exchange.body = b'{"message": "try later"}'
+        else:
+            return
+        exchange.headers["Content-Length"] = str(len(exchange.body))
+
+    with Cluster(1) as cluster, tap(origin) as source:
+        node, source.after = cluster.nodes[0], distort
+        admin(node, "sync", "add", "in", "--from", source.url, "--repos", "*")
+        assert attempt(node, "sync", "run", "in").returncode == 1
+        assert [one["name"] for one in admin(node, "skipped", "list")[0]["images"]] == ["app:broken", "other"]
+        assert node.registry().tag_names("app") == ["a", "c"]
+
+
+def test_signatures_made_at_the_destination_stay(origin):
+    far = client(origin)
+    tag = far.image("app", "v1").digest.replace(":", "-") + ".sig"
+    far.image("app", tag, [b"vendor"])
+    with Cluster(1) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        admin(node, "sync", "add", "in", "--from", origin, "--repos", "app")
+        admin(node, "sync", "run", "in")
+        own = registry.image("app", tag, [b"vendor", b"ours"])
+        admin(node, "sync", "run", "in")
+        admin(node, "sync", "verify", "in")
+        far.image("app", tag, [b"vendor", b"second"])
+        assert "each side has signatures" in attempt(node, "sync", "run", "in").stdout
+        assert digest_of(registry, "app", tag) == own.digest

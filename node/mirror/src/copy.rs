@@ -168,6 +168,11 @@ impl<'a> Copier<'a> {
             .destination
             .current(&pair.to, &Reference::Tag(tag.clone()))
             .await?;
+        if let Some(current) = current.filter(|current| *current != digest && pair.overwrites)
+            && self.has_own_signatures(pair, tag, digest, current).await?
+        {
+            return Ok(None);
+        }
         if pair.overwrites || self.only_compares || current.is_none_or(|current| current == digest)
         {
             return Ok(Some(current));
@@ -177,6 +182,49 @@ impl<'a> Copier<'a> {
             "it differs at the destination, and is not overwritten",
         );
         Ok(None)
+    }
+
+    /// Cosign keeps all signatures of an image under one tag, so overwriting it drops those made at the destination.
+    async fn has_own_signatures(
+        &self,
+        pair: &Pair,
+        tag: &Tag,
+        digest: Digest,
+        current: Digest,
+    ) -> Result<bool> {
+        if !matches!(tag.attachment(), Some((_, "sig" | "att"))) {
+            return Ok(false);
+        }
+        let new = self
+            .source
+            .manifest(&pair.from, &Reference::Digest(digest))
+            .await?
+            .parse()?;
+        let old = self
+            .destination
+            .manifest(&pair.to, &Reference::Digest(current))
+            .await?
+            .parse()?;
+        let covers = |all: &Manifest, some: &Manifest| {
+            some.layers()
+                .iter()
+                .all(|layer| all.layers().contains(layer))
+        };
+        // If the source still has the old manifest, the change is its own, such as a withdrawn signature.
+        if covers(&new, &old)
+            || optional(
+                self.source
+                    .resolve(&pair.from, &Reference::Digest(current))
+                    .await,
+            )?
+            .is_some()
+            || self.destination.has_copied(&pair.to, tag)?
+        {
+            return Ok(false);
+        }
+        covers(&old, &new).then_some(true).ok_or_else(|| MirrorError::Invalid(format!(
+        "each side has signatures in {tag} that the other lacks; delete that tag at the destination, and sign again after the next run"
+    )))
     }
 
     async fn set_tag(
@@ -241,6 +289,11 @@ impl<'a> Copier<'a> {
                             manifest,
                             is_new,
                         });
+                    } else if open.is_empty() && !stored.is_empty() {
+                        self.warn(
+                            format!("{}@{digest}", pair.from),
+                            "the source lists this signature or referrer, but does not have it",
+                        );
                     }
                 }
                 Step::Store(digest) => {

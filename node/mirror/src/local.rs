@@ -227,6 +227,13 @@ impl Source for Local {
 
 #[async_trait]
 impl Destination for Local {
+    fn has_copied(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool> {
+        Ok(self
+            .look(|view| query::tag_history(view, repository, tag, 1))?
+            .pop()
+            .is_some_and(|last| last.subject == self.subject))
+    }
+
     async fn claim_blob(
         &self,
         repository: &RepositoryName,

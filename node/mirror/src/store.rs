@@ -122,6 +122,10 @@ pub trait Destination: Source {
     fn is_metered(&self) -> bool {
         false
     }
+    /// Whether this writer is known to have set the tag last.
+    fn has_copied(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<bool> {
+        Ok(false)
+    }
     /// What a reference names here, if anything.
     async fn current(
         &self,

@@ -65,11 +65,22 @@ pub(super) fn retry_after(response: &Response) -> Option<Duration> {
 }
 
 pub(super) fn next_page(response: &Response) -> Result<Option<Url>> {
-    let next = header(response, LINK).and_then(next_link);
+    let next = response
+        .headers()
+        .get_all(LINK)
+        .iter()
+        .find_map(|links| next_link(links.to_str().ok()?));
     next.map(|link| follow(response.url(), link)).transpose()
 }
 
 fn next_link(links: &str) -> Option<&str> {
+    // Some registries leave the brackets out.
+    if !links.contains('<') {
+        let mut links = links.split(',').filter_map(|link| link.split_once(';'));
+        return links
+            .find(|(_, parameters)| parameters.contains("next"))
+            .map(|(target, _)| target.trim());
+    }
     let mut links = links.split('<').filter_map(|link| link.split_once('>'));
     links
         .find(|(_, parameters)| parameters.contains("next"))

@@ -81,7 +81,8 @@ pub(crate) struct Remote {
 /// A page of tags or of the catalog.
 #[derive(Deserialize)]
 struct Names {
-    #[serde(alias = "repositories")]
+    /// Null is an empty list, but a page without the key is no list at all.
+    #[serde(alias = "repositories", deserialize_with = "Option::deserialize")]
     tags: Option<Vec<String>>,
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use metadata::ids::LogIndex;
 use metadata::log;
 use metadata::resource::{self, Stored};
-use oci::{Reference, RepositoryName, glob_matches};
+use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Clock, Job, JobProgress, Shutdown};
 
@@ -86,7 +86,7 @@ impl Worker {
         if progress.requested > progress.finished {
             self.run(&copier(), progress).await
         } else if self.rule.interval_ms > 0
-            && Clock::system().unix_ms() >= last_ms.saturating_add(self.rule.interval_ms)
+            && Clock::system().unix_ms().abs_diff(last_ms) >= self.rule.interval_ms
         {
             self.update(|progress| progress.requested += 1).await
         } else if self.rule.on_events {
@@ -195,9 +195,11 @@ impl Worker {
             match outcome {
                 Err(error @ MirrorError::RateLimited(_)) => return Err(error),
                 Err(error) if error.is_retryable() => {
+                    // Not the same reference: a registry responds with 500 to one broken tag.
+                    let absent = &Reference::Digest(Digest::of(Algorithm::Sha256, b""));
                     let probes = [
-                        copier.source.resolve(&pair.from, reference).await,
-                        copier.destination.resolve(&pair.to, reference).await,
+                        copier.source.resolve(&pair.from, absent).await,
+                        copier.destination.resolve(&pair.to, absent).await,
                     ];
                     if probes
                         .iter()
