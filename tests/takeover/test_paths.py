@@ -318,3 +318,24 @@ def test_real_clients_get_everything_back(origin, tmp_path, monkeypatch):
             assert admin(node, "health")["healthy"]
         admin(swapped, "import", "saved", "--repository", "loaded")
         verify(f"{swapped.host}/loaded@{digest}", formats[0])
+
+
+def test_a_release_from_the_cache_brings_what_no_pull_has_fetched(origin, tmp_path):
+    far = client(origin)
+    image = far.image("app", "v1", [os.urandom(600_000)])
+    tag, layer = image.digest.replace(":", "-") + ".sig", image.layers[0]
+    far.image("app", tag)
+    with one_node() as node:
+        admin(node, "upstream", "add", "up", origin)
+        expect(node.registry().manifest("up/app", "v1"), 200)
+        wait_for(lambda: admin(node, "status")["tags"] == 1, "the image is cached", 30)
+        (tmp_path / "r.json").write_text(json.dumps({"name": "r", "tag": [{"source": "up/app:v1", "target": "b:v1"}]}))
+        admin(node, "release", "apply", tmp_path / "r.json")
+        assert node.registry().tag_names("b") == [tag, "v1"]
+
+        # And the cache replaces a damaged copy.
+        next(node.directory.glob(f"data/blobs/sha256/*/{sha256(layer)[7:]}")).write_bytes(layer[::-1])
+        admin(node, "scrub", "start")
+        wait_for(lambda: "b:v1" in attempt(node, "health").stdout, "the damage is known", 30)
+        assert expect(node.registry().blob("up/app", sha256(layer)), 200).body == layer
+        wait_for(lambda: admin(node, "health"), "the repair", 30)

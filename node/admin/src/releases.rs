@@ -219,6 +219,9 @@ impl Governance {
             principal.require(&one.source.0, Role::Pull)?;
             self.may_release_to(principal, &one.target.0)?;
         }
+        for one in &moves {
+            Box::pin(self.cache.fetch_attachments(&one.source.0, &one.source.1)).await?;
+        }
         let released = self.publish(principal, &name, request.dry_run, |draft| {
             if resource::get::<Releases>(draft.view, &name)?.is_some() {
                 return Err(AdminError::Exists(format!("the release {name}")));

@@ -162,9 +162,14 @@ impl Front {
         target: &Target,
         digest: &Digest,
     ) -> Result<Response, HttpError> {
-        match self.get_blob(head, &target.local, digest).await {
-            Err(error) if error.status() == StatusCode::NOT_FOUND => {}
-            outcome => return outcome,
+        if !self.registry.knows_damage(digest).await {
+            match self.get_blob(head, &target.local, digest).await {
+                Err(error)
+                    if error.status() == StatusCode::NOT_FOUND
+                        || (error.status().is_server_error()
+                            && self.registry.needs_repair(digest).await?) => {}
+                outcome => return outcome,
+            }
         }
         let refused = |error| refusal(error, ErrorCode::BlobUnknown);
         let mut waits = false;

@@ -324,7 +324,7 @@ impl Cache {
     }
 
     /// An image is stored whole, also the layers that its first client had already, so that it outlasts the upstream.
-    async fn store(
+    pub(super) async fn store(
         self: &Arc<Self>,
         target: &Target,
         reference: &Reference,

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use oci::closure::{Links, Step, Walk};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use registry::Caller;
 
 use super::{Blob, Cache, Target};
-use crate::Result;
 use crate::store::{ByteStream, Document, Source};
+use crate::{MirrorError, Result, optional};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+const MANIFESTS_MAX: usize = 5000;
 
 /// Reads through the cache, so what it has read outlasts the upstream. It ignores the names that it is given.
 pub struct View<'a> {
@@ -20,12 +22,82 @@ pub struct View<'a> {
 }
 
 impl Cache {
+    /// Stores what the upstream has attached to a cached image, which no plain pull fetches.
+    pub async fn fetch_attachments(
+        self: &Arc<Self>,
+        name: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<()> {
+        let Some(target) = &self.cached_target(name)? else {
+            return Ok(());
+        };
+        let (view, mut walk) = (
+            self.view(target),
+            Walk::new(optional(self.local.resolve(name, reference).await)?),
+        );
+        let store = async |reference: Reference| {
+            let document = optional(view.manifest(name, &reference).await)?;
+            if let Some(document) = &document
+                && optional(self.local.resolve(name, &reference).await)? != Some(document.digest)
+            {
+                self.store(target, &reference, document).await?;
+            }
+            Ok::<_, MirrorError>(document.is_some())
+        };
+        while let Some(step) = walk.step() {
+            if walk.size() > MANIFESTS_MAX {
+                return Err(MirrorError::Invalid(format!(
+                    "{name} has more than {MANIFESTS_MAX} manifests in one image"
+                )));
+            }
+            let Step::Read(digest) = step else { continue };
+            let Some(document) =
+                optional(self.local.manifest(name, &Reference::Digest(digest)).await)?
+            else {
+                continue;
+            };
+            let mut links = Links {
+                children: document
+                    .parse()?
+                    .manifests()
+                    .map(|child| child.digest)
+                    .collect(),
+                ..Links::default()
+            };
+            for referrer in unless_refused(view.referrers(name, &digest).await)?.unwrap_or_default()
+            {
+                links.referrers.extend(
+                    store(Reference::Digest(referrer))
+                        .await?
+                        .then_some(referrer),
+                );
+            }
+            for found in view.attached_tags(name, &digest).await {
+                if let Some((tag, attached)) = unless_refused(found)? {
+                    links
+                        .referrers
+                        .extend(store(Reference::Tag(tag)).await?.then_some(attached));
+                }
+            }
+            walk.follow(digest, links);
+        }
+        Ok(())
+    }
+
     /// The repository of `target`.
     pub fn view<'a>(self: &'a Arc<Self>, target: &'a Target) -> View<'a> {
         View {
             cache: self,
             target,
         }
+    }
+}
+
+/// Some registries refuse every request for what does not exist.
+fn unless_refused<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(MirrorError::Denied(_)) => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 

@@ -77,6 +77,14 @@ impl Registry {
             .map_err(unreadable)
     }
 
+    /// Whether this node knows, without asking another, that the blob's last copy is damaged.
+    pub async fn knows_damage(&self, digest: &Digest) -> bool {
+        self.is_damaged(digest).await
+            || self
+                .look(|view| bucket::is_damaged(view, digest))
+                .is_ok_and(|seen| seen.value)
+    }
+
     /// How many blobs have no counted copy on any of `nodes`.
     ///
     /// # Errors
