@@ -339,3 +339,34 @@ def test_a_release_from_the_cache_brings_what_no_pull_has_fetched(origin, tmp_pa
         wait_for(lambda: "b:v1" in attempt(node, "health").stdout, "the damage is known", 30)
         assert expect(node.registry().blob("up/app", sha256(layer)), 200).body == layer
         wait_for(lambda: admin(node, "health"), "the repair", 30)
+
+
+def test_an_import_names_linked_repositories_and_broken_tags(origin, tmp_path):
+    old, storage = client(origin), tmp_path / "storage"
+    old.image("linked", "v1")
+    old.image("app", "empty")
+    platform = json.loads(old.manifest("app", artifacts.index(old, "app", "multi")["digest"]).body)["manifests"][0]
+    config = json.loads(old.manifest("app", platform["digest"]).body)["config"]["digest"]
+    shutil.rmtree(next(storage.glob(f"**/blobs/sha256/*/{config[7:]}")))
+    repositories = storage / "docker/registry/v2/repositories"
+    (repositories / "linked").symlink_to((repositories / "linked").rename(tmp_path / "elsewhere"))
+    (repositories / "app/_manifests/tags/empty/current/link").write_text("")
+    with one_node() as node:
+        said = refused(node, "import", storage)
+        assert all(name in said for name in ("repositories/linked", "skipped app:empty", "skipped app:multi"))
+        admin(node, "skipped", "dismiss", storage)
+        assert admin(node, "health")["healthy"]
+
+
+def test_a_missing_platform_is_named_by_the_first_start_and_by_an_export(origin, tmp_path):
+    old, storage = client(origin), tmp_path / "storage"
+    platform = json.loads(old.manifest("app", artifacts.index(old, "app", "multi")["digest"]).body)["manifests"][0]
+    for directory in list(storage.glob(f"**/{platform['digest'][7:]}")):
+        shutil.rmtree(directory)
+    with one_node(ARGOSY__STORAGE__IMPORT_FROM=str(storage)) as node:
+        assert "lacks 1 of its manifests" in str(admin(node, "health")["warnings"])
+        admin(node, "skipped", "dismiss", storage)
+        assert not admin(node, "health")["warnings"]
+        attempt(node, "snapshot", "keygen", "--out", tmp_path / "key")
+        export = attempt(node, "snapshot", "export", "--key", tmp_path / "key", "--dry-run")
+        assert "app:multi lists platforms" in export.stderr

@@ -43,6 +43,7 @@ fn of_import(view: &dyn MetadataView, record: Stored<StorageImport>) -> Result<S
     let mut left = SkippedImages {
         source: record.name,
         count: record.body.skipped,
+        warnings: record.body.warnings,
         ..SkippedImages::default()
     };
     for image in record.body.images {
@@ -105,12 +106,20 @@ pub(crate) fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
 
 fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Plan> {
     let unknown = || AdminError::NotFound(format!("a skipped image of {source}"));
-    if !list(view)?
+    // A rule's warnings end with its next run.
+    let is_dismissable =
+        |one: &SkippedImages| one.count > 0 || !one.source.starts_with(SUBJECT_PREFIX);
+    let sources = Vec::from_iter(
+        list(view)?
+            .into_iter()
+            .filter(is_dismissable)
+            .map(|one| one.source),
+    );
+    let names = [source.to_owned(), format!("{ARCHIVE_PREFIX}{source}")];
+    let source = names
         .iter()
-        .any(|one| one.source == source && one.count > 0)
-    {
-        return Err(unknown());
-    }
+        .find(|name| sources.contains(name))
+        .ok_or_else(unknown)?;
     let command = if let Some(rule) = source.strip_prefix(SUBJECT_PREFIX) {
         let mut progress = resource::get::<Progress>(view, rule)?.ok_or_else(unknown)?;
         let last = progress.body.last.clone().unwrap_or_default();

@@ -162,6 +162,7 @@ impl Import {
             skipped = total.skipped,
             "imported the previous registry's storage"
         );
+        total.warnings = copier.warnings();
         // Another node with the same storage may have finished first.
         self.local
             .propose(resource::put::<Imports>(

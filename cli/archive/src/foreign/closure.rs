@@ -271,7 +271,11 @@ impl Reader<'_> {
         content.push((digest, self.locate(&root.store, &digest)?));
         for child in manifest.manifests() {
             match contents.outcome(child.digest) {
-                Ok(()) | Err(Problem::Missing(_)) => {}
+                Ok(()) => {}
+                // `docker save` lists platforms without their layers. In a registry's storage that is damage.
+                Err(Problem::Missing(missing))
+                    if missing == child.digest || !matches!(root.store, Store::Distribution(_)) => {
+                }
                 Err(problem) => return Err(problem),
             }
         }

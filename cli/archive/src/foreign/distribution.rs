@@ -11,6 +11,23 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
         let Some(link) =
             Link::parse(path).filter(|link| super::is_selected(selection, link.repository))
         else {
+            // Docker's registry follows it, so it may hide whole repositories.
+            if !matches!(entry, Entry::File { .. })
+                && let Some((_, below)) = path.split_once("repositories/")
+            {
+                let name = below.split("/_manifests").next().unwrap_or_default();
+                if super::is_selected(selection, name)
+                    || selection
+                        .repositories
+                        .iter()
+                        .any(|pattern| pattern.starts_with(&format!("{name}/")))
+                {
+                    found.skip(
+                        path,
+                        "it is a link, which is not followed; import a copy made with cp -aL",
+                    );
+                }
+            }
             continue;
         };
         let content = files
@@ -33,7 +50,13 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
                     Entry::Link(_) | Entry::Unsafe => 0,
                 },
             }),
-            Err(error) => found.skip(path, error),
+            Err(error) => found.skip(
+                link.tag.map_or_else(
+                    || path.to_string(),
+                    |tag| format!("{}:{tag}", link.repository),
+                ),
+                error,
+            ),
         }
     }
 }

@@ -10,7 +10,7 @@ use proto::admin::{ExportRequest, FinishExportRequest};
 use serde_json::json;
 use trust::signing::SigningKey;
 
-use super::inspect::{counts, summary};
+use super::inspect::{counts, summary, warn_of_sparse_indexes};
 use super::refused;
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::access::read_input;
@@ -164,6 +164,7 @@ async fn write(
 
 /// A dry run has no paths.
 fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
+    warn_of_sparse_indexes(inventory);
     let paths: Vec<_> = written
         .paths
         .iter()

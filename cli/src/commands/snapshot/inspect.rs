@@ -39,6 +39,26 @@ pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
     summary
 }
 
+/// Names the indexes of which some platforms cannot be pulled on the far side.
+pub(super) fn warn_of_sparse_indexes(inventory: &Inventory) {
+    for repository in &inventory.repositories {
+        for index in repository.manifests.iter().filter(|entry| entry.sparse) {
+            let tag = repository
+                .tags
+                .iter()
+                .find(|tag| tag.digest == index.digest);
+            let reference = tag.map_or_else(
+                || format!("@{}", index.digest),
+                |tag| format!(":{}", tag.name),
+            );
+            eprintln!(
+                "warning: {}{reference} lists platforms that the source does not have",
+                repository.name
+            );
+        }
+    }
+}
+
 fn deletions(inventory: &Inventory) -> usize {
     inventory
         .repositories
