@@ -154,3 +154,16 @@ def test_metadata_can_stay_out_of_the_bucket(store):
         node.environment = {"ARGOSY__BUCKET__METADATA": "false"}
         node.restart()
         wait_for(lambda: not store.names("argosy/metadata/"), "the metadata is deleted", 30)
+
+
+def test_a_change_of_access_is_in_the_bucket_or_warns(store):
+    with tap(store.url) as link, Cluster(1, store.settings(link.url) + BEAT) as cluster:
+        (node,) = cluster.nodes
+        link.fail(500, lambda exchange: "/metadata/" in exchange.path)
+        assert "the bucket does not have it" in attempt(node, "grant", "add", "user:a", "admin", "*").stderr
+        link.before = None
+        admin(node, "grant", "add", "user:last", "pull", "*")
+        node.kill()
+        shutil.rmtree(node.directory / "data")
+        cluster.start()
+        assert "user:last" in str(admin(node, "grant", "list"))

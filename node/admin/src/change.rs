@@ -11,6 +11,7 @@ use crate::{Admin, AdminError, Principal, Result, deadline};
 
 /// Proposals under way at once, so that they share commits.
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
+const ARCHIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// What a change did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,11 +95,16 @@ impl Admin {
             if let Some(last) = plan.last {
                 revision = admin.propose(last, &name).await?;
             }
-            Ok(Change {
+            // Only a warning: a revocation must work while the bucket is down.
+let mut warnings = plan.warnings;
+if admin.log.await_archived(revision, std::time::Instant::now() + ARCHIVE_TIMEOUT).await.is_err() {
+warnings.push("the change holds, but the bucket does not have it yet: losing the disk now would undo it".to_owned());
+}
+Ok(Change {
                 revision,
                 changed,
                 unconfirmed: admin.peers.await_revision(revision).await,
-                warnings: plan.warnings,
+                warnings,
             })
         })
         .await

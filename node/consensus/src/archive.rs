@@ -45,35 +45,46 @@ impl RaftNode {
         self.archive.get_or_init(|| archive);
     }
 
+    fn awaited_archive(&self) -> Option<Arc<dyn Archive>> {
+        let archive = self.archive.get()?.upgrade()?;
+        let is_sole_voter = self
+            .status()
+            .members
+            .iter()
+            .all(|member| member.is_voter == (member.node == self.options.node));
+        is_sole_voter.then_some(archive)
+    }
+
+    pub(crate) async fn confirm_archived(
+        &self,
+        index: LogIndex,
+        deadline: Instant,
+    ) -> Result<(), LogError> {
+        let Some(archive) = self.awaited_archive() else {
+            return Ok(());
+        };
+        timeout_at(deadline.into(), archive.confirm(index))
+            .await
+            .unwrap_or(Err(LogError::NotArchived))
+    }
+
     pub(crate) async fn propose_archived(
         &self,
         command: Command,
         subject: &str,
         deadline: Instant,
     ) -> Result<Outcome, LogError> {
-        let is_sole_voter = || {
-            self.status()
-                .members
-                .iter()
-                .all(|member| member.is_voter == (member.node == self.options.node))
-        };
-        let archive = self
-            .archive
-            .get()
-            .filter(|_| changes_images(&command) && is_sole_voter())
-            .and_then(Weak::upgrade);
+        let archive = changes_images(&command)
+            .then(|| self.awaited_archive())
+            .flatten();
         if let Some(archive) = &archive {
             timeout_at(deadline.into(), archive.check())
                 .await
                 .unwrap_or(Err(LogError::NotArchived))?;
         }
         let outcome = self.propose_command(command, subject, deadline).await?;
-        if let Some(archive) =
-            archive.filter(|_| !matches!(outcome.response, Response::Rejected(_)))
-        {
-            timeout_at(deadline.into(), archive.confirm(outcome.index))
-                .await
-                .unwrap_or(Err(LogError::NotArchived))?;
+        if archive.is_some() && !matches!(outcome.response, Response::Rejected(_)) {
+            self.confirm_archived(outcome.index, deadline).await?;
         }
         Ok(outcome)
     }

@@ -382,6 +382,10 @@ impl MetadataLog for RaftNode {
         self.propose_archived(command, subject, deadline).await
     }
 
+    async fn await_archived(&self, index: LogIndex, deadline: Instant) -> Result<(), LogError> {
+        self.confirm_archived(index, deadline).await
+    }
+
     async fn barrier(&self, deadline: Instant) -> Result<LogIndex, LogError> {
         loop {
             if self.is_claimed_elsewhere() {

@@ -70,6 +70,11 @@ pub trait MetadataLog: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<Outcome, LogError>;
 
+    /// On the only voter, waits until the [`Archive`] has the entry.
+    async fn await_archived(&self, _index: LogIndex, _deadline: Instant) -> Result<(), LogError> {
+        Ok(())
+    }
+
     /// After this returns, [`MetadataLog::read`] shows everything acknowledged before it was called
     /// (read index, batched over concurrent callers). Returns the index waited for.
     async fn barrier(&self, deadline: Instant) -> Result<LogIndex, LogError>;
