@@ -206,4 +206,7 @@ def test_a_cluster_leaves_its_bucket(store, stable_leader):
         for data in layers:
             node.registry().holds("app", sha256(data), data)
         assert not objects(store, cluster.nodes[1].registry().push_blob("app"))
+        (node.directory / "config.toml").write_text(cluster.configuration(node, QUICK + store.settings(prefix="new")))
+        node.restart()
+        wait_for(lambda: "leave --cancel" in attempt(node, "health").stdout, "the unused bucket is named", 30)
         admin(node, "check")

@@ -187,7 +187,7 @@ fn print(format: Format, status: BucketStatus) {
             match (status.is_in_use, status.is_leaving) {
                 (true, false) => "in use",
                 (true, true) => "moving its blobs to the disks",
-                (false, true) => "left; remove [bucket] from the nodes' configuration",
+                (false, true) => "left; remove [bucket], or run `bucket leave --cancel` to use it",
                 (false, false) => "not in use until every node has reached it",
             }
         );

@@ -82,6 +82,11 @@ pub enum BucketError {
     /// The cluster has never used it, or has left it.
     #[error("this cluster keeps no blobs in the bucket")]
     NotInUse,
+    /// Another bucket is configured after `bucket leave`.
+    #[error(
+        "the cluster has left its bucket; run `clusterctl bucket leave --cancel` to use this one"
+    )]
+    Left,
     /// The cluster keeps its blobs in another bucket.
     #[error(
         "this cluster's blobs are in {0}, and the configured bucket is neither that nor a copy of it"

@@ -98,7 +98,13 @@ impl Bucket {
     /// A full or read-only bucket still serves its owner object, so a failed write is repeated with a probe.
     async fn check(&self) -> Result<bool> {
         if self.is_leaving() && !self.is_in_use() {
-            return Ok(true);
+            let reached =
+                self.look(|view| resource::get::<Reached>(view, &self.log.node_id().to_string()))?;
+            return if reached.is_some_and(|reached| reached.body.url != self.store.url) {
+                Err(BucketError::Left)
+            } else {
+                Ok(true)
+            };
         }
         let is_set_up = self.register().await?;
         if self.is_suspect.load(Ordering::Relaxed) {
