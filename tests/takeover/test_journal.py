@@ -167,3 +167,26 @@ def test_a_change_of_access_is_in_the_bucket_or_warns(store):
         shutil.rmtree(node.directory / "data")
         cluster.start()
         assert "user:last" in str(admin(node, "grant", "list"))
+
+
+def test_a_scrub_replaces_corrupt_metadata_and_a_claim_refills_the_bucket(store):
+    with Cluster(1, store.settings() + BEAT) as cluster:
+        (node,) = cluster.nodes
+        images = {"v1": node.registry().image("app", "v1", [b"x" * 700_000])}
+        wait_for(lambda: admin(node, "bucket", "status")["scrub"], "the first scrub", 30)
+        node.stop()
+        count = len(store.names())
+        for key in store.names("argosy/"):
+            store.api.delete_object(Bucket=BUCKET, Key=key)
+        cluster.start()
+        admin(node, "bucket", "claim", "--yes")
+        wait_for(lambda: len(store.names()) == count and b"state-" in owner(store), "the objects are back", 30)
+        images["v2"] = node.registry().image("app", "v2")
+        for key in (corrupt := store.names("argosy/metadata/")):
+            store.api.put_object(Bucket=BUCKET, Key=key, Body=b"junk")
+        admin(node, "scrub", "start")
+        wait_for(lambda: not any(key.encode() in owner(store) for key in corrupt), "a new checkpoint", 30)
+        node.stop()
+        shutil.rmtree(node.directory / "data")
+        cluster.start()
+        has(node, images)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metadata::bucket::History;
+use metadata::bucket::{History, Scrub};
 use metadata::command::{ChangeResources, Command};
 use metadata::entry::OPERATOR;
 use metadata::feature_level::{self, GUARDS_LEVEL};
@@ -12,8 +12,8 @@ use metadata::ids::LogIndex;
 use metadata::log::{self, LogError};
 use metadata::query;
 use metadata::resource::{self, ABSENT, SINGLETON};
-use proto::resource::{BucketHistory, BucketInUse};
-use runtime::{Job, Shutdown};
+use proto::resource::{BucketHistory, BucketInUse, BucketScrub};
+use runtime::{Clock, Job, Shutdown};
 
 use crate::owner::{Head, Owner, Read, Relation};
 use crate::status::{InUse, in_use};
@@ -76,6 +76,7 @@ impl Bucket {
                 cluster_id, used, ..
             } = self.facts()?;
             if let Some(used) = used {
+                *self.verified() = None;
                 return Err(BucketError::Other(used.url));
             }
             self.store
@@ -301,9 +302,15 @@ impl Bucket {
             Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
         }
         history.is_fenced = false;
+        let scrub = BucketScrub {
+            started_unix_ms: Clock::system().unix_ms(),
+            ..BucketScrub::default()
+        };
         let puts = vec![
             resource::put_command::<History>(SINGLETON, history, Some(revision))?,
             resource::put_command::<InUse>(SINGLETON, used, None)?,
+            // The bucket may lack objects that this state needs.
+            resource::put_command::<Scrub>(SINGLETON, scrub, None)?,
         ];
         self.propose_as(
             OPERATOR,

@@ -130,7 +130,10 @@ impl Bucket {
             self.look(|view| query::blobs_of_node(view, NodeId::BUCKET, after.as_ref(), PAGE))?;
         let next = page.last().copied();
         stream::iter(page)
-            .map(|digest| self.check_object(digest, None))
+            .map(|digest| async move {
+                self.check_object(digest, None).await?;
+                self.replace_damaged(&digest).await
+            })
             .buffer_unordered(HEADS_AT_ONCE)
             .try_collect::<()>()
             .await?;
@@ -198,6 +201,9 @@ impl Bucket {
             Clock::system().unix_ms(),
         );
         let is_wanted = self.scrub.is_wanted.load(Ordering::Relaxed);
+        if is_wanted {
+            self.rewrite_journal().await?;
+        }
         let mut pass = match last.map(|stored| stored.body).filter(|_| !is_wanted) {
             Some(pass) if pass.ended_unix_ms == 0 => pass,
             Some(pass)

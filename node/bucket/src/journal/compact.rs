@@ -65,6 +65,15 @@ impl Bucket {
             .map(|_| index.0)
     }
 
+    /// Cheaper than verifying the journal, and it repairs it too.
+    pub(crate) async fn rewrite_journal(&self) -> Result<()> {
+        if let Some(replica) = self.replica() {
+            self.flush().await?;
+            self.checkpoint(replica).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn compact(self: Arc<Self>, work: Shutdown) {
         let interval = self.upkeep.heartbeat() * INTERVAL_BEATS;
         let mut job = Job::new(

@@ -123,7 +123,8 @@ impl Bucket {
             .await?;
         loader
             .install(state.into_stream().err_into().boxed())
-            .await?;
+            .await
+            .map_err(|error| io::Error::other(format!("{}: {error}", journal.checkpoint)))?;
         let fetch = |listed: Listed| async move { self.store.segment(&listed).await };
         let mut segments = stream::iter(chain.segments)
             .map(fetch)
