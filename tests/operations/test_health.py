@@ -52,3 +52,10 @@ def test_a_bucket_that_refuses_writes_is_a_problem(tmp_path):
         wait_for(lambda: "job bucket is failing on node 1" in str(verdict(node)["problems"]), "a problem", 30)
         link.before = None
         wait_for(lambda: verdict(node)["healthy"], "a healthy cluster", 30)
+
+
+def test_paused_garbage_collection_is_a_warning():
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        admin(node, "gc", "pause", "--reason", "audit")
+        assert admin(node, "health")["warnings"] == ["garbage collection is paused: audit"]

@@ -82,6 +82,7 @@ def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
         cluster.start()
         says(node, "job bucket-sweep")
         says(node, "this node is fenced")
+        assert admin(node, "bucket", "status")["is_fenced"]
         registry = node.registry()
         expect(registry.finish(registry.start("app"), sha256(b"x"), b"x"), 503)
         has(node, images)

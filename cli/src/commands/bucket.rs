@@ -191,6 +191,11 @@ fn print(format: Format, status: BucketStatus) {
                 (false, false) => "not in use until every node has reached it",
             }
         );
+        if status.is_fenced {
+            println!(
+                "FENCED: the prefix belongs to the original or to another cluster; delete nothing there"
+            );
+        }
         println!(
             "in the bucket: {} blobs, {}",
             status.blobs,

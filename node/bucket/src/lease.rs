@@ -22,6 +22,7 @@ use crate::{Bucket, BucketError, Result};
 /// Without conditional writes, a rival's write may land this much later.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 const RETRY_FIRST: Duration = Duration::from_millis(100);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the state says, from one view.
@@ -105,6 +106,19 @@ impl Bucket {
         };
         *self.verified() = None;
         Err(refusal)
+    }
+
+    /// Whether the prefix is known to be another history's. It writes nothing.
+    pub async fn is_fenced(&self) -> bool {
+        let relation = async {
+            let read = self.store.owner().await.ok()??;
+            self.barrier().await.ok()?;
+            Some(self.facts().ok()?.relation(&read.owner))
+        };
+        matches!(
+            tokio::time::timeout(STATUS_TIMEOUT, relation).await,
+            Ok(Some(Relation::Diverged | Relation::Foreign))
+        )
     }
 
     pub(crate) async fn keep_lease(self: Arc<Self>, work: Shutdown) {

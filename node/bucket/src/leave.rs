@@ -17,8 +17,9 @@ impl Bucket {
             return Err(BucketError::NotInUse);
         }
         self.propose_as(OPERATOR, Command::LeaveBucket(leaves))
-            .await
-            .map(drop)
+            .await?;
+        self.check_now.notify_one();
+        Ok(())
     }
 
     /// Also once it has left.

@@ -63,7 +63,7 @@ pub enum BucketError {
     Foreign(String),
     /// The bucket has heartbeats of this cluster that this state never made.
     #[error(
-        "this node is fenced: its data directory is a copy, or older than the bucket; give a copy its own bucket, or run \
+        "this node is fenced: its data directory is a copy, or older than the bucket; run `clusterctl bucket leave` on a copy, or \
          `clusterctl bucket claim` to keep this state"
     )]
     Fenced,

@@ -47,12 +47,21 @@ impl BucketService {
     }
 
     async fn current(&self) -> Reply<BucketStatus> {
+        let is_fenced = match &self.bucket {
+            Some(restorer) => restorer.bucket.is_fenced().await,
+            None => false,
+        };
         let fresh = self
             .raft
             .barrier(Instant::now() + TIMEOUT)
             .await
             .map_err(AdminError::from);
-        reply(fresh.and_then(|_| Ok(log::read(&*self.raft, ::bucket::status)?)))
+        reply(fresh.and_then(|_| {
+            Ok(BucketStatus {
+                is_fenced,
+                ..log::read(&*self.raft, ::bucket::status)?
+            })
+        }))
     }
 }
 

@@ -23,12 +23,15 @@ impl Admin {
                 ..Findings::default()
             };
             note_loss(&mut findings, &loss);
+            if let Some(reason) = admin.look(|view| Ok(metadata::query::gc(view)?))?.paused {
+                findings.cluster_warnings.push(format!("garbage collection is paused: {reason}"));
+            }
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, Clock::system().unix_ms());
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }
             findings.problems.extend(admin.unreadable_secrets()?.iter().map(|name| {
-                format!("the stored secret {name} is encrypted with another cluster secret; set it again with --replace")
+                format!("the stored secret {name} is encrypted with another cluster secret; set its upstream, rule, webhook or schedule again")
             }));
             Ok(findings)
         })
@@ -109,7 +112,7 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
     );
     if skipped.is_paused {
         warnings.push(format!(
-            "{source} is paused since a restore or recovery; `sync run` resumes it"
+            "{source} is paused since a restore, recovery or copy; `sync run` resumes it"
         ));
     }
 }
