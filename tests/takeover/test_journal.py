@@ -191,3 +191,18 @@ def test_a_scrub_replaces_corrupt_metadata_and_a_claim_refills_the_bucket(store)
         shutil.rmtree(node.directory / "data")
         cluster.start()
         has(node, images)
+
+
+def test_a_prefix_without_its_owner_object_is_not_taken_for_empty(store):
+    with Cluster(1, store.settings() + BEAT + EAGER) as cluster:
+        (node,) = cluster.nodes
+        images = {"v1": node.registry().image("app", "v1")}
+        node.kill()
+        store.api.delete_object(Bucket=BUCKET, Key="argosy/owner")
+        shutil.rmtree(node.directory / "data")
+        node.start()
+        says(node, "no argosy/owner")
+        admin(node, "bucket", "restore", "--allow-missing")
+        admin(node, "bucket", "claim", "--yes")
+        says(node, "the cluster is healthy")
+        has(node, images)

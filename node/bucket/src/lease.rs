@@ -80,6 +80,7 @@ impl Bucket {
                 *self.verified() = None;
                 return Err(BucketError::Other(used.url));
             }
+            self.store.require_unused().await?;
             self.store
                 .replace_owner(
                     None,

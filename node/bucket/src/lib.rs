@@ -76,6 +76,12 @@ pub enum BucketError {
     /// An object with metadata is missing or corrupt.
     #[error("the bucket's {0} is missing or corrupt")]
     Damaged(String),
+    /// A new cluster would take the objects for garbage.
+    #[error(
+        "the prefix holds a registry but no argosy/owner; put it back, use another prefix, or run `clusterctl bucket restore \
+         --allow-missing` and `bucket claim`"
+    )]
+    Ownerless,
     /// Nothing can be restored.
     #[error("the bucket holds no registry under this prefix")]
     NoJournal,

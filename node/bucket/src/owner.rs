@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use metadata::resource::Invalid;
 use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion};
 use proto::resource::{BucketHistory, BucketSession};
@@ -162,6 +163,14 @@ impl Store {
             owner: Owner::parse(&promptly(object.bytes()).await?)?,
             version,
         }))
+    }
+
+    /// For a prefix without an owner object.
+    pub(crate) async fn require_unused(&self) -> Result<()> {
+        let mut blobs = self.objects.list(Some(&self.path(crate::keys::BLOBS)));
+        let is_unused =
+            promptly(blobs.try_next()).await?.is_none() && self.list_metadata().await?.is_empty();
+        is_unused.then_some(()).ok_or(BucketError::Ownerless)
     }
 
     /// Replaces `read`. Stores refuse conditional writes in many ways, so after any error the content decides.

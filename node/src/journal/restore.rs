@@ -122,7 +122,10 @@ impl Restorer {
             }
             let (reason, pause) = match error {
                 LoadError::Bucket(
-                    BucketError::Live(_) | BucketError::Foreign(_) | BucketError::Contested,
+                    BucketError::Live(_)
+                    | BucketError::Foreign(_)
+                    | BucketError::Contested
+                    | BucketError::Ownerless,
                 ) => (&*reported, backoff.next_delay()),
                 LoadError::Bucket(BucketError::Store(_) | BucketError::Timeout) => (
                     "the bucket cannot be reached; see the node's log",

@@ -17,7 +17,7 @@ const SEGMENT_MAX_BYTES: u64 = 64 << 20;
 
 /// A listed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     pub(super) key: String,
     pub(super) size_bytes: u64,
 }
@@ -45,6 +45,27 @@ impl Listed {
 
 pub(super) fn checkpoint_key(session: &str, index: u64) -> String {
     format!("{METADATA}/{session}/state-{index:020}")
+}
+
+/// The journal of the highest checkpoint, for a prefix that has lost its owner object.
+pub(super) fn infer_journal(listed: &[Listed]) -> Option<Journal> {
+    let checkpoints = listed.iter().filter_map(|one| {
+        Some((
+            one.key.rsplit_once("/state-")?.1.parse::<u64>().ok()?,
+            one.key.clone(),
+        ))
+    });
+    let (checkpoint_index, checkpoint) = checkpoints.max()?;
+    let writers = listed
+        .iter()
+        .filter_map(|one| Some(one.span()?.0.to_owned()))
+        .collect();
+    Some(Journal {
+        checkpoint,
+        checkpoint_index,
+        writers,
+        ..Journal::default()
+    })
 }
 
 fn segment_key(session: &str, first: u64, last: u64) -> String {
@@ -112,7 +133,7 @@ fn decode(bytes: &Bytes) -> Option<Segment> {
 }
 
 impl Store {
-    pub(super) async fn list_metadata(&self) -> Result<Vec<Listed>> {
+    pub(crate) async fn list_metadata(&self) -> Result<Vec<Listed>> {
         let objects = self.objects.list(Some(&self.path(METADATA)));
         let mut listed: Vec<Listed> = objects
             .map_ok(|one| Listed {

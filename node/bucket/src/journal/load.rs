@@ -10,7 +10,7 @@ use object_store::ObjectStoreExt as _;
 use proto::log::Segment;
 use tokio_util::sync::CancellationToken;
 
-use super::layout::{Chain, Listed};
+use super::layout::{Chain, Listed, infer_journal};
 use crate::owner::{Journal, Owner, Read};
 use crate::{Bucket, BucketError, Result};
 
@@ -39,7 +39,15 @@ pub enum Load {
 impl Bucket {
     /// Returns whether the journal was complete. The prefix is this process's afterwards.
     pub async fn load(&self, load: Load, loader: &mut dyn Loader) -> Result<bool> {
-        let read = self.store.owner().await?.ok_or(BucketError::NoJournal)?;
+        let Some(read) = self.store.owner().await? else {
+            if load == Load::Partial
+                && let Some(journal) = infer_journal(&self.store.list_metadata().await?)
+            {
+                return Box::pin(self.read_journal(&journal, load, loader)).await;
+            }
+            self.store.require_unused().await?;
+            return Err(BucketError::NoJournal);
+        };
         let journal = read
             .owner
             .head
