@@ -206,3 +206,25 @@ def test_a_prefix_without_its_owner_object_is_not_taken_for_empty(store):
         admin(node, "bucket", "claim", "--yes")
         says(node, "the cluster is healthy")
         has(node, images)
+
+
+def test_a_copy_without_a_bucket_leaves_the_backups_of_the_original(tmp_path):
+    def listed():
+        return admin(node, "backup", "list", "--from", tmp_path / "store")
+
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        schedule = ("backup", "schedule", "set", "--to", tmp_path / "store", "--keep", "1", "--every")
+        admin(node, *schedule, "2s")
+        node.stop()
+        shutil.copytree(node.directory / "data", tmp_path / "saved")
+        cluster.start()
+        for number in range(30):
+            node.registry().image("app", f"v{number}")
+        admin(node, *schedule, "1h")
+        node.stop()
+        before = listed()
+        copy_back(tmp_path / "saved", node.directory / "data")
+        cluster.start()
+        says(node, "this one is a copy")
+        assert listed() == before

@@ -7,8 +7,8 @@ use std::time::Duration;
 use access::vault::VaultError;
 use async_trait::async_trait;
 use metadata::ids::LogIndex;
-use metadata::log;
 use metadata::resource::{self, ABSENT, SINGLETON};
+use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
 use runtime::{Clock, Job};
 
@@ -167,6 +167,19 @@ impl Admin {
             Clock::system().unix_ms(),
         );
         let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
+        if !progress.is_copy && !progress.last_id.is_empty() {
+            match runner.run(&["list", "--from", store], &variables).await {
+                Ok(listed) => progress.is_copy = self.is_behind(&listed).await?,
+                // An emptied store must not stop new backups.
+                Err(_) if step == Step::Create => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        if progress.is_copy {
+            return Err(AdminError::Precondition(format!(
+                "{store} has the backups of a cluster of which this one is a copy; set the schedule again, with another store"
+            )));
+        }
         match step {
             Step::Create => {
                 let made = runner
@@ -205,6 +218,18 @@ impl Admin {
             }
         }
         Ok(())
+    }
+
+    /// Only a copy of a data directory finds a backup of its cluster from beyond its own log.
+    async fn is_behind(&self, listed: &serde_json::Value) -> Result<bool> {
+        let (cluster, applied) = self
+            .read_unchecked(|view| Ok((query::cluster(view)?, view.applied().0)))
+            .await?;
+        let id = cluster.map(|cluster| cluster.cluster_id);
+        let mut backups = listed.as_array().into_iter().flatten();
+        Ok(backups.any(|one| {
+            one["cluster_id"].as_str() == id.as_deref() && one["log_index"].as_u64() > Some(applied)
+        }))
     }
 
     fn store_variables(&self) -> Result<BTreeMap<String, String>> {
