@@ -127,6 +127,10 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         node.wait_ready()
         has(node, images)
         admin(node, "check")
+        for one in old.nodes[:2]:
+            one.start()
+        says(first, "job bucket is failing on node 1: the bucket holds")
+        expect(first.registry().put_manifest("app", "superseded", images["v1"].body), 503)
 
 
 def test_a_damaged_log_is_restored_only_on_request(store):
@@ -228,3 +232,22 @@ def test_a_copy_without_a_bucket_leaves_the_backups_of_the_original(tmp_path):
         cluster.start()
         says(node, "this one is a copy")
         assert listed() == before
+
+
+def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path):
+    with Cluster(1, store.settings() + BEAT) as cluster, Cluster(1) as far:
+        (node,) = cluster.nodes
+        node.registry().image("app", "v1")
+        admin(node, "sync", "add", "out", "--to", far.nodes[0].url, "--repos", "app", "--every", "1s")
+        node.stop()
+        shutil.copytree(node.directory / "data", tmp_path / "saved")
+        cluster.start()
+        newer = node.registry().image("app", "v1")
+        admin(node, "sync", "run", "out")
+        node.stop()
+        copy_back(tmp_path / "saved", node.directory / "data")
+        cluster.start()
+        says(node, "this node is fenced")
+        admin(node, "bucket", "leave")
+        says(node, "sync:out is paused")
+        assert digest_of(far.registry(), "app", "v1") == newer.digest

@@ -9,7 +9,7 @@ use metadata::command::{ChangeResources, Command};
 use metadata::entry::OPERATOR;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
-use metadata::log::{self, LogError};
+use metadata::log::{self, LogError, Ownership};
 use metadata::query;
 use metadata::resource::{self, ABSENT, SINGLETON};
 use proto::resource::{BucketHistory, BucketInUse, BucketScrub};
@@ -101,11 +101,19 @@ impl Bucket {
             facts = self.facts()?;
         }
         let refusal = match facts.relation(&read.owner) {
-            Relation::Own | Relation::Predecessor => return Ok((read, facts)),
+            Relation::Own | Relation::Predecessor => {
+                self.ownership.send_modify(|seen| {
+                    if *seen == Ownership::Fenced {
+                        *seen = Ownership::Unconfirmed;
+                    }
+                });
+                return Ok((read, facts));
+            }
             Relation::Diverged => BucketError::Fenced,
             Relation::Foreign => BucketError::Foreign(read.owner.cluster_id),
         };
         *self.verified() = None;
+        self.ownership.send_replace(Ownership::Fenced);
         Err(refusal)
     }
 
@@ -181,6 +189,7 @@ impl Bucket {
             },
         )
         .await?;
+        self.ownership.send_replace(Ownership::Own);
         Ok(head)
     }
 
@@ -256,6 +265,7 @@ impl Bucket {
         )?)
         .await?;
         *self.verified() = None;
+        self.ownership.send_replace(Ownership::Fenced);
         self.check_now.notify_one();
         Err(BucketError::Fenced)
     }
@@ -334,7 +344,7 @@ impl Bucket {
                 deletes: Vec::new(),
             }),
         )
-        .await
-        .map(drop)
+        .await?;
+        self.own().await.map(drop)
     }
 }

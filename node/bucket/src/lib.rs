@@ -27,13 +27,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use metadata::command::Command;
-use metadata::log::{self, LogError, MetadataLog};
+use metadata::log::{self, LogError, MetadataLog, Ownership};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use runtime::Shutdown;
 use storage::blob::BlobStore;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub use journal::{Load, Loader, Replica};
 pub use open::{BucketOptions, Store};
@@ -174,6 +174,7 @@ pub struct Bucket {
     /// A write has failed, and the check has not written since.
     is_suspect: AtomicBool,
     check_now: Notify,
+    ownership: watch::Sender<Ownership>,
     journal: journal::State,
     scrub: scrub::State,
     /// For the parts of all uploads, in bytes.
@@ -204,6 +205,7 @@ impl Bucket {
             verified: Mutex::default(),
             is_suspect: AtomicBool::new(false),
             check_now: Notify::new(),
+            ownership: watch::Sender::new(Ownership::Unconfirmed),
             journal: journal::State::default(),
             scrub: scrub::State::default(),
             memory: Semaphore::new(upload::MEMORY_BYTES),

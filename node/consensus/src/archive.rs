@@ -9,7 +9,7 @@ use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use metadata::backup::Keep;
 use metadata::command::Command;
 use metadata::ids::LogIndex;
-use metadata::log::{Archive, LogError};
+use metadata::log::{Archive, LogError, Ownership};
 use metadata::response::{Outcome, Response};
 use openraft::EntryPayload;
 use storage::state::{Applied, StateStore};
@@ -45,6 +45,13 @@ impl RaftNode {
         self.archive.get_or_init(|| archive);
     }
 
+    pub(crate) fn archive_ownership(&self) -> Ownership {
+        self.archive
+            .get()
+            .and_then(Weak::upgrade)
+            .map_or(Ownership::Own, |archive| archive.ownership())
+    }
+
     fn awaited_archive(&self) -> Option<Arc<dyn Archive>> {
         let archive = self.archive.get()?.upgrade()?;
         let is_sole_voter = self
@@ -74,6 +81,9 @@ impl RaftNode {
         subject: &str,
         deadline: Instant,
     ) -> Result<Outcome, LogError> {
+        if changes_images(&command) && self.archive_ownership() == Ownership::Fenced {
+            return Err(LogError::NotArchived);
+        }
         let archive = changes_images(&command)
             .then(|| self.awaited_archive())
             .flatten();

@@ -382,6 +382,10 @@ impl MetadataLog for RaftNode {
         self.propose_archived(command, subject, deadline).await
     }
 
+    fn ownership(&self) -> metadata::log::Ownership {
+        self.archive_ownership()
+    }
+
     async fn await_archived(&self, index: LogIndex, deadline: Instant) -> Result<(), LogError> {
         self.confirm_archived(index, deadline).await
     }

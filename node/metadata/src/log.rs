@@ -70,6 +70,11 @@ pub trait MetadataLog: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<Outcome, LogError>;
 
+    /// What the [`Archive`] says.
+    fn ownership(&self) -> Ownership {
+        Ownership::Own
+    }
+
     /// On the only voter, waits until the [`Archive`] has the entry.
     async fn await_archived(&self, _index: LogIndex, _deadline: Instant) -> Result<(), LogError> {
         Ok(())
@@ -133,9 +138,22 @@ pub trait MetadataLog: Send + Sync + 'static {
     }
 }
 
+/// Whether the [`Archive`] continues this state's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    /// It does, or there is no archive.
+    Own,
+    /// This process has not written to it yet.
+    Unconfirmed,
+    /// This state is a copy, or has a successor.
+    Fenced,
+}
+
 /// A copy of the log outside the cluster, on which a single voter relies instead of on its disk.
 #[async_trait]
 pub trait Archive: Send + Sync + 'static {
+    /// As last seen.
+    fn ownership(&self) -> Ownership;
     /// Refuses if an entry could not be archived now.
     async fn check(&self) -> Result<(), LogError>;
     /// Returns once the log is archived through `index`.
@@ -146,6 +164,12 @@ pub trait Archive: Send + Sync + 'static {
 pub fn leading(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
     let log = log.clone();
     move || log.is_leader() && log.has_quorum()
+}
+
+/// The condition of jobs that change something outside the cluster, which a copy of a data directory must not do.
+pub fn leading_original(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
+    let (leads, log) = (leading(log), log.clone());
+    move || leads() && log.ownership() == Ownership::Own
 }
 
 /// [`MetadataLog::read`] with a result.

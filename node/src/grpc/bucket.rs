@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::bucket::{BucketError, Load};
-use admin::AdminError;
+use admin::{Admin, AdminError, Principal};
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin::bucket_server::{Bucket, BucketServer};
@@ -21,15 +21,21 @@ use crate::journal::restore::{LoadError, Restorer};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct BucketService {
+    admin: Admin,
     raft: Arc<RaftNode>,
     bucket: Option<Arc<Restorer>>,
 }
 
 pub(super) fn service(
     raft: Arc<RaftNode>,
+    admin: Admin,
     bucket: Option<Arc<Restorer>>,
 ) -> BucketServer<BucketService> {
-    BucketServer::new(BucketService { raft, bucket })
+    BucketServer::new(BucketService {
+        admin,
+        raft,
+        bucket,
+    })
 }
 
 fn failed(error: BucketError) -> Status {
@@ -107,8 +113,12 @@ impl Bucket for BucketService {
     }
 
     async fn leave(&self, request: Request<LeaveBucketRequest>) -> Reply<BucketStatus> {
-        self.bucket()?
-            .bucket
+        let bucket = &self.bucket()?.bucket;
+        if bucket.is_in_use() && !bucket.is_leaving() && bucket.is_fenced().await {
+            reply(self.admin.detach_copy(&Principal::Operator).await)?;
+        }
+
+        bucket
             .leave(!request.get_ref().cancel)
             .await
             .map_err(failed)?;

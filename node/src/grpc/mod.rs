@@ -129,9 +129,14 @@ pub fn serve(
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let guard = guard::Guard::new(services.raft.clone(), credentials.clone());
     let administration = services.administration;
+    let bucket = bucket::service(
+        services.raft.clone(),
+        administration.clone(),
+        services.bucket,
+    );
     let router = Routes::new(consensus::service(services.raft.clone()))
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
-        .add_service(bucket::service(services.raft.clone(), services.bucket))
+        .add_service(bucket)
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(health::service(services.cluster))
         .add_service(audit::service(administration.clone()))

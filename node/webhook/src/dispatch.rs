@@ -96,7 +96,7 @@ impl Worker {
             "deliver an event",
             PAUSE,
         )
-        .on_leader(log::leading(&self.dispatcher.log));
+        .on_leader(log::leading_original(&self.dispatcher.log));
         loop {
             job.run(self.step()).await;
         }

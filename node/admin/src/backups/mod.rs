@@ -1,5 +1,6 @@
 //! Scheduled backups. Their progress is replicated, so the next leader continues.
 
+mod copies;
 mod worker;
 
 use access::vault::Vault;

@@ -84,7 +84,7 @@ impl Admin {
                         RETRY.1.min(Duration::from_millis(schedule.interval_ms))
                     });
                     let mut job = Job::new(&admin.work, "backup", "make a backup", INTERVAL)
-                        .on_leader(log::leading(&admin.log))
+                        .on_leader(log::leading_original(&admin.log))
                         .retrying(RETRY.0, longest);
                     loop {
                         job.run(admin.back_up(&*runner, revision, schedule.as_ref()))

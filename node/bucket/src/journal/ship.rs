@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use metadata::ids::{LogIndex, NodeId};
-use metadata::log::{self, Archive, LogError};
+use metadata::log::{self, Archive, LogError, Ownership};
 use metadata::placement::Topology;
 use metadata::{event, query};
 use object_store::ObjectStoreExt as _;
@@ -192,6 +192,14 @@ fn not_archived(error: BucketError) -> LogError {
 
 #[async_trait]
 impl Archive for Bucket {
+    fn ownership(&self) -> Ownership {
+        if self.is_leased() && !self.is_leaving() {
+            *self.ownership.borrow()
+        } else {
+            Ownership::Own
+        }
+    }
+
     async fn check(&self) -> std::result::Result<(), LogError> {
         if self.replica().is_none() {
             return Ok(());

@@ -55,7 +55,7 @@ impl Worker {
 
     pub(super) async fn work(mut self, work: Shutdown) {
         let job = Job::new(&work, &self.local.subject, "sync", IDLE_INTERVAL);
-        let (mut job, mut remote) = (job.on_leader(log::leading(&self.local.log)), None);
+        let (mut job, mut remote) = (job.on_leader(log::leading_original(&self.local.log)), None);
         self.job = job.progress();
         loop {
             if let Some(Err(error)) = job.run(self.step(&mut remote)).await {
