@@ -118,7 +118,7 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         third.stop()
         old.members, config = False, third.directory / "config.toml"
         config.write_text(old.configuration(third, store.settings() + BEAT))
-        run(binary(), "recover", "--config", config, "--without", "1,2")
+        assert "no counted copy" not in run(binary(), "recover", "--config", config, "--without", "1,2")
         third.start()
         says(third, "holds the blobs of another cluster")
         for one in old.nodes[:2]:
@@ -251,3 +251,13 @@ def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path)
         admin(node, "bucket", "leave")
         says(node, "sync:out is paused")
         assert digest_of(far.registry(), "app", "v1") == newer.digest
+
+
+def test_a_backup_restored_beside_the_prefix_of_another_cluster_says_so(store, tmp_path):
+    with Cluster(1, store.settings()) as old, Cluster(1, store.settings(), members=False, start=False) as new:
+        admin(old.nodes[0], "backup", "create", "--to", tmp_path / "store")
+        (node,) = new.nodes
+        node.environment = {"ARGOSY__CLUSTER__WAIT_FOR_INIT": "true"}
+        node.start()
+        node.wait_answers()
+        assert "another prefix" in refused(node, "backup", "restore", "latest", "--from", tmp_path / "store")

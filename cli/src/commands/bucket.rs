@@ -94,6 +94,20 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// A backup is restored to the disk, so it also succeeds beside another cluster's prefix.
+pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let status = BucketClient::new(endpoints.channel().await?)
+        .status(request(BucketStatusRequest {}))
+        .await;
+    if status.is_ok_and(|status| status.get_ref().is_fenced) {
+        return Err(CommandError::Refused(
+            "the node's bucket.url belongs to another cluster; restart it with another prefix"
+                .to_owned(),
+        ));
+    }
+    Ok(())
+}
+
 async fn await_leave(
     endpoints: &Endpoints,
     mut status: BucketStatus,

@@ -90,6 +90,7 @@ async fn restore(
         println!("add the other nodes: {add}");
     }
     crate::old_secret::adopt(endpoints, old_secret).await?;
+    crate::commands::bucket::require_unfenced(endpoints).await?;
     match done.missing.is_empty() || arguments.allow_missing {
         true => Ok(()),
         false => Err(CommandError::Refused(format!(

@@ -279,7 +279,7 @@ pub fn needed_copies_on(
     })
 }
 
-/// The blobs that count no copy on `node`, and their sizes.
+/// The blobs that count no copy on `node` or in the bucket, and their sizes.
 ///
 /// # Errors
 /// [`ViewError`].
@@ -287,7 +287,9 @@ pub fn blobs_elsewhere(
     view: &dyn MetadataView,
     node: NodeId,
 ) -> Result<BlobGroupRecord, ViewError> {
-    sum_of(view, |group| !group.holders.contains(&node))
+    sum_of(view, |group| {
+        !group.holders.contains(&node) && !group.holders.contains(&NodeId::BUCKET)
+    })
 }
 
 /// The blobs of every group that is chosen.
