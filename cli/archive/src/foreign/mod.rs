@@ -73,11 +73,13 @@ fn parse<T: serde::de::DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> {
     })
 }
 
-/// An invalid name is selected, so that it is reported.
+/// An invalid name can match too, so that it is reported.
 fn is_selected(selection: &Selection, repository: &str) -> bool {
-    RepositoryName::parse(repository)
-        .ok()
-        .is_none_or(|name| selection.has_repository(&name))
+    let (patterns, name) = (&selection.repositories, repository.to_ascii_lowercase());
+    patterns.is_empty()
+        || patterns
+            .iter()
+            .any(|pattern| oci::glob_matches(pattern, &name))
 }
 
 /// The images that an archive names.
