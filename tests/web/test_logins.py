@@ -165,6 +165,8 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     expect(page.get_by_role("status")).to_contain_text("Rolled back r1")
     assert root.manifest("ruled/app", "live").header("Docker-Content-Digest") != old
+    # A tag that was rolled back makes no other tag older.
+    artifacts.image(root, "ruled/app", "new")
 
     page.get_by_role("link", name="Policies").click()
     page.get_by_role("link", name="Retention").click()
