@@ -133,6 +133,7 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         expect(first.registry().put_manifest("app", "superseded", images["v1"].body), 503)
 
 
+@pytest.mark.full
 def test_a_damaged_log_is_restored_only_on_request(store):
     with Cluster(1, store.settings()) as cluster:
         (node,), registry = cluster.nodes, cluster.registry()
@@ -151,6 +152,7 @@ def test_a_damaged_log_is_restored_only_on_request(store):
         has(node, images)
 
 
+@pytest.mark.full
 def test_metadata_can_stay_out_of_the_bucket(store):
     with Cluster(1, store.settings() + "heartbeat_ms = 200\n") as cluster:
         (node,) = cluster.nodes
@@ -174,6 +176,7 @@ def test_a_change_of_access_is_in_the_bucket_or_warns(store):
         assert "user:last" in str(admin(node, "grant", "list"))
 
 
+@pytest.mark.full
 def test_a_scrub_replaces_corrupt_metadata_and_a_claim_refills_the_bucket(store):
     with Cluster(1, store.settings() + BEAT) as cluster:
         (node,) = cluster.nodes
@@ -212,6 +215,7 @@ def test_a_prefix_without_its_owner_object_is_not_taken_for_empty(store):
         has(node, images)
 
 
+@pytest.mark.full
 def test_a_copy_without_a_bucket_leaves_the_backups_of_the_original(tmp_path):
     def listed():
         return admin(node, "backup", "list", "--from", tmp_path / "store")
@@ -234,6 +238,7 @@ def test_a_copy_without_a_bucket_leaves_the_backups_of_the_original(tmp_path):
         assert listed() == before
 
 
+@pytest.mark.full
 def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path):
     with Cluster(1, store.settings() + BEAT) as cluster, Cluster(1) as far:
         (node,) = cluster.nodes
@@ -253,6 +258,7 @@ def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path)
         assert digest_of(far.registry(), "app", "v1") == newer.digest
 
 
+@pytest.mark.full
 def test_a_backup_restored_beside_the_prefix_of_another_cluster_says_so(store, tmp_path):
     with Cluster(1, store.settings()) as old, Cluster(1, store.settings(), members=False, start=False) as new:
         admin(old.nodes[0], "backup", "create", "--to", tmp_path / "store")
