@@ -46,10 +46,7 @@ pub(crate) fn announce(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
         }
         tracing::info!("{line}");
     };
-    drop(work.spawn(
-        "announce readiness",
-        work.token().run_until_cancelled_owned(wait),
-    ));
+    work.background("announce readiness", wait);
 }
 
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {

@@ -253,6 +253,16 @@ def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path)
         copy_back(tmp_path / "saved", node.directory / "data")
         cluster.start()
         says(node, "this node is fenced")
+        with tap(store.url) as broken:
+            broken.fail(503)
+            node.environment["ARGOSY__BUCKET__ENDPOINT"] = broken.url
+            node.restart()
+            wait_for(lambda: admin(node, "bucket", "status")["owner_error"], "the owner is unknown", 30)
+            assert attempt(node, "bucket", "leave").returncode == 1
+        node.environment.clear()
+        node.restart()
+        says(node, "this node is fenced")
+        assert not admin(node, "bucket", "status")["is_leaving"]
         admin(node, "bucket", "leave")
         says(node, "sync:out is paused")
         assert digest_of(far.registry(), "app", "v1") == newer.digest

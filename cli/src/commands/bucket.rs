@@ -99,7 +99,17 @@ pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), Comman
     let status = BucketClient::new(endpoints.channel().await?)
         .status(request(BucketStatusRequest {}))
         .await;
-    if status.is_ok_and(|status| status.get_ref().is_fenced) {
+    let status = match status {
+        // Version 0.1.0 has no bucket.
+        Err(error) if error.code() == tonic::Code::Unimplemented => return Ok(()),
+        status => status?.into_inner(),
+    };
+    if !status.owner_error.is_empty() {
+        return Err(CommandError::Refused(format!(
+            "failed to determine who owns the node's bucket.url: {}",
+            status.owner_error
+        )));
+    } else if status.is_fenced {
         return Err(CommandError::Refused(
             "the node's bucket.url belongs to another cluster; restart it with another prefix"
                 .to_owned(),

@@ -12,6 +12,8 @@ use crate::{Admin, AdminError, Principal, Result, deadline};
 /// Proposals under way at once, so that they share commits.
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
 const ARCHIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+const NOT_ARCHIVED: &str =
+    "the change holds, but the bucket does not have it yet: losing the disk now would undo it";
 
 /// What a change did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,11 +98,16 @@ impl Admin {
                 revision = admin.propose(last, &name).await?;
             }
             // Only a warning: a revocation must work while the bucket is down.
-let mut warnings = plan.warnings;
-if admin.log.await_archived(revision, std::time::Instant::now() + ARCHIVE_TIMEOUT).await.is_err() {
-warnings.push("the change holds, but the bucket does not have it yet: losing the disk now would undo it".to_owned());
-}
-Ok(Change {
+            let mut warnings = plan.warnings;
+            if admin
+                .log
+                .await_archived(revision, std::time::Instant::now() + ARCHIVE_TIMEOUT)
+                .await
+                .is_err()
+            {
+                warnings.push(NOT_ARCHIVED.to_owned());
+            }
+            Ok(Change {
                 revision,
                 changed,
                 unconfirmed: admin.peers.await_revision(revision).await,

@@ -22,7 +22,7 @@ use crate::{Bucket, BucketError, Result};
 /// Without conditional writes, a rival's write may land this much later.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 const RETRY_FIRST: Duration = Duration::from_millis(100);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the state says, from one view.
@@ -81,15 +81,7 @@ impl Bucket {
                 return Err(BucketError::Other(used.url));
             }
             self.store.require_unused().await?;
-            self.store
-                .replace_owner(
-                    None,
-                    &Owner {
-                        cluster_id,
-                        head: None,
-                    },
-                )
-                .await?;
+            self.store.create_owner(cluster_id).await?;
             read = self.store.owner().await?;
         }
         let read = read.ok_or(BucketError::Contested)?;
@@ -117,17 +109,21 @@ impl Bucket {
         Err(refusal)
     }
 
-    /// Whether the prefix is known to be another history's. It writes nothing.
-    pub async fn is_fenced(&self) -> bool {
-        let relation = async {
-            let read = self.store.owner().await.ok()??;
-            self.barrier().await.ok()?;
-            Some(self.facts().ok()?.relation(&read.owner))
+    /// Whether the prefix is another history's. It writes nothing.
+    pub async fn is_fenced(&self) -> Result<bool> {
+        let check = async {
+            let Some(read) = self.store.owner().await? else {
+                return Ok(false);
+            };
+            self.barrier().await?;
+            Ok(matches!(
+                self.facts()?.relation(&read.owner),
+                Relation::Diverged | Relation::Foreign
+            ))
         };
-        matches!(
-            tokio::time::timeout(STATUS_TIMEOUT, relation).await,
-            Ok(Some(Relation::Diverged | Relation::Foreign))
-        )
+        tokio::time::timeout(STATUS_TIMEOUT, check)
+            .await
+            .unwrap_or(Err(BucketError::Timeout))
     }
 
     pub(crate) async fn keep_lease(self: Arc<Self>, work: Shutdown) {
@@ -304,17 +300,7 @@ impl Bucket {
         } = self.facts()?;
         let mut used = used.ok_or(BucketError::NotInUse)?;
         match self.store.owner().await? {
-            None => {
-                self.store
-                    .replace_owner(
-                        None,
-                        &Owner {
-                            cluster_id,
-                            head: None,
-                        },
-                    )
-                    .await?
-            }
+            None => self.store.create_owner(cluster_id).await?,
             Some(Read { owner, .. }) if self.store.has_stopped(&owner).await? => {
                 owner.head.iter().for_each(|head| head.add_to(&mut history));
                 used.owner = owner.cluster_id;

@@ -10,6 +10,12 @@ use crate::status::InUse;
 use crate::{Bucket, BucketError, Result};
 
 impl Bucket {
+    /// Whether leaving would lift a fence. It fails while that is unknown, since a copy must first stop its jobs.
+    pub async fn leaves_as_copy(&self) -> Result<bool> {
+        self.barrier().await?;
+        Ok(self.is_in_use() && !self.is_leaving() && self.is_fenced().await?)
+    }
+
     /// Starts moving every blob to the disks, or takes that back.
     pub async fn leave(&self, leaves: bool) -> Result<()> {
         self.barrier().await?;

@@ -147,6 +147,17 @@ pub(crate) struct Read {
 }
 
 impl Store {
+    pub(crate) async fn create_owner(&self, cluster_id: String) -> Result<()> {
+        self.replace_owner(
+            None,
+            &Owner {
+                cluster_id,
+                head: None,
+            },
+        )
+        .await
+    }
+
     pub(crate) async fn owner(&self) -> Result<Option<Read>> {
         let object = match promptly(self.objects.get(&self.path(OWNER))).await {
             Err(BucketError::Store(Error::NotFound { .. })) => return Ok(None),

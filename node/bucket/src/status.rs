@@ -4,39 +4,24 @@ use metadata::bucket::{DAMAGED_COUNTED_MAX, Scrub, damaged};
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use metadata::query;
-use metadata::resource::{self, Kind, SINGLETON};
+use metadata::resource::{self, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use proto::admin::BucketStatus;
 use proto::resource::BucketInUse;
 
-/// Exists once pushes go to the bucket.
-pub(crate) struct InUse;
-/// By node ID: that node has reached the bucket.
-pub(crate) struct Reached;
-
-impl Kind for InUse {
-    type Body = BucketInUse;
-    const NAME: &'static str = "bucket";
+metadata::plain_kind! {
+    /// Exists once pushes go to the bucket.
+    pub(crate) InUse(BucketInUse) = "bucket",
     const IN_BACKUPS: bool = false;
-
-    fn redact(body: BucketInUse) -> BucketInUse {
-        body
-    }
-
     fn summary(body: &BucketInUse) -> String {
         body.url.clone()
     }
 }
-
-impl Kind for Reached {
-    type Body = BucketInUse;
-    const NAME: &'static str = "bucket-node";
+metadata::plain_kind! {
+    /// By node ID: that node has reached the bucket.
+    pub(crate) Reached(BucketInUse) = "bucket-node",
     const IN_BACKUPS: bool = false;
     const IS_BOOKKEEPING: bool = true;
-
-    fn redact(body: BucketInUse) -> BucketInUse {
-        body
-    }
 }
 
 /// The bucket that the cluster keeps its blobs in.

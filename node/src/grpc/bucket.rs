@@ -55,7 +55,7 @@ impl BucketService {
     async fn current(&self) -> Reply<BucketStatus> {
         let is_fenced = match &self.bucket {
             Some(restorer) => restorer.bucket.is_fenced().await,
-            None => false,
+            None => Ok(false),
         };
         let fresh = self
             .raft
@@ -64,7 +64,11 @@ impl BucketService {
             .map_err(AdminError::from);
         reply(fresh.and_then(|_| {
             Ok(BucketStatus {
-                is_fenced,
+                is_fenced: matches!(is_fenced, Ok(true)),
+                owner_error: is_fenced
+                    .err()
+                    .map(|error| error.to_string())
+                    .unwrap_or_default(),
                 ..log::read(&*self.raft, ::bucket::status)?
             })
         }))
@@ -114,7 +118,7 @@ impl Bucket for BucketService {
 
     async fn leave(&self, request: Request<LeaveBucketRequest>) -> Reply<BucketStatus> {
         let bucket = &self.bucket()?.bucket;
-        if bucket.is_in_use() && !bucket.is_leaving() && bucket.is_fenced().await {
+        if !request.get_ref().cancel && bucket.leaves_as_copy().await.map_err(failed)? {
             reply(self.admin.detach_copy(&Principal::Operator).await)?;
         }
 
