@@ -176,7 +176,13 @@ pub(crate) fn serve_http(
             stop.clone(),
         )
     });
-    let main = http::serve_either(
+    let proxies = if config.raw.http.proxy_protocol {
+        config.trusted_proxies.clone()
+    } else {
+        Vec::new()
+    };
+    let main = http::serve_behind(
+        proxies,
         listeners.main,
         front.site_router(site),
         https,

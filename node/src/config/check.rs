@@ -84,6 +84,9 @@ impl TryFrom<RawConfig> for Config {
         check_limits(&raw)?;
         check_external_url(&raw.http.external_url)?;
         check_times(&raw)?;
+        if raw.http.proxy_protocol && raw.http.trusted_proxies.is_empty() {
+            return invalid("http", "proxy_protocol", "needs http.trusted_proxies");
+        }
         raw.telemetry.check()?;
         super::web::check(&raw)?;
         super::bucket::check(&raw)?;

@@ -140,6 +140,9 @@ pub struct HttpSection {
     /// Addresses or CIDR ranges of proxies whose `X-Forwarded-For` names the client.
     #[serde(deserialize_with = "values::list")]
     pub trusted_proxies: Vec<String>,
+    /// Also accept the PROXY protocol from them.
+    #[serde(deserialize_with = "values::flag")]
+    pub proxy_protocol: bool,
     /// Origins whose pages may call `/v2/` and `/api/`, or `*`.
     #[serde(deserialize_with = "values::list")]
     pub cors_origins: Vec<String>,
@@ -154,6 +157,7 @@ impl Default for HttpSection {
             external_url: String::new(),
             prefix: String::new(),
             trusted_proxies: Vec::new(),
+            proxy_protocol: false,
             cors_origins: Vec::new(),
         }
     }

@@ -16,6 +16,7 @@ mod measure;
 mod peer;
 mod prefix;
 mod probes;
+mod proxy_protocol;
 mod pull_rules;
 mod ranges;
 mod read_buffer;
@@ -47,6 +48,7 @@ use tokio::sync::Semaphore;
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use location::Locations;
+pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};
 pub use web::WebServices;
 

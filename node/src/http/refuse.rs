@@ -40,13 +40,15 @@ impl Refusals {
     }
 
     /// Answers and closes in the background; waits only while too many are being refused.
-    pub(super) async fn refuse(&self, stream: TcpStream, tls: Option<Arc<Tls>>) {
+    pub(super) async fn refuse(&self, stream: TcpStream, is_proxy: bool, tls: Option<Arc<Tls>>) {
         let Ok(place) = self.places.clone().acquire_owned().await else {
             return;
         };
         tokio::spawn(RequestScope::fresh().run(async move {
             tracing::debug!("connection limit reached; refusing a connection");
-            if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer(stream, tls)).await {
+            if let Ok(Err(error)) =
+                tokio::time::timeout(PATIENCE, answer(stream, is_proxy, tls)).await
+            {
                 tracing::debug!(%error, "a refused connection ended early");
             }
             drop(place);
@@ -69,7 +71,14 @@ fn refusal(request_id: &str) -> String {
     )
 }
 
-async fn answer(stream: TcpStream, tls: Option<Arc<Tls>>) -> std::io::Result<()> {
+async fn answer(
+    mut stream: TcpStream,
+    is_proxy: bool,
+    tls: Option<Arc<Tls>>,
+) -> std::io::Result<()> {
+    if is_proxy {
+        super::proxy_protocol::client(&mut stream).await?;
+    }
     match tls {
         Some(tls) if starts_tls(&stream).await? => {
             match Box::pin(tls.accept_http1(stream)).await? {

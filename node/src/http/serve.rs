@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::peer::Peer;
+use super::proxy_protocol;
 use super::read_buffer::{LimitedReader, ReadBuffers};
 use super::refuse::{Refusals, starts_tls};
 use super::send_file::{FileQueue, FileStream};
@@ -80,6 +81,18 @@ pub async fn serve_either(
     options: ServeOptions,
     stop: CancellationToken,
 ) {
+    serve_behind(Vec::new(), listener, router, https, options, stop).await;
+}
+
+/// [`serve_either`], accepting the PROXY protocol from `proxies`.
+pub(crate) async fn serve_behind(
+    proxies: Vec<ipnet::IpNet>,
+    listener: TcpListener,
+    router: Router,
+    https: Option<Https>,
+    options: ServeOptions,
+    stop: CancellationToken,
+) {
     let graceful = GracefulShutdown::new();
     let places = Arc::new(Semaphore::new(options.connections_max));
     let refusals = Refusals::new();
@@ -104,17 +117,16 @@ pub async fn serve_either(
                 continue;
             }
         };
+        let peer = Peer::plain(address.ip());
+        let is_proxy = proxies.iter().any(|proxy| proxy.contains(&peer.address));
         let Ok(place) = places.clone().try_acquire_owned() else {
             let tls = server.https.as_ref().map(|https| https.tls.clone());
-            refusals.refuse(stream, tls).await;
+            refusals.refuse(stream, is_proxy, tls).await;
             continue;
         };
         let (server, watcher) = (server.clone(), graceful.watcher());
         tokio::spawn(async move {
-            if let Err(error) = server
-                .connection(stream, Peer::plain(address.ip()), watcher)
-                .await
-            {
+            if let Err(error) = server.connection(stream, peer, is_proxy, watcher).await {
                 tracing::debug!(error = %error, "connection ended early");
             }
             drop(place);
@@ -168,8 +180,9 @@ struct Server {
 impl Server {
     async fn connection(
         &self,
-        stream: TcpStream,
-        peer: Peer,
+        mut stream: TcpStream,
+        mut peer: Peer,
+        is_proxy: bool,
         watcher: Watcher,
     ) -> Result<(), BoxError> {
         // Small answers must not wait for a full segment.
@@ -178,6 +191,13 @@ impl Server {
         }
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, STALL_MS) {
             tracing::debug!(%error, "failed to set TCP_USER_TIMEOUT");
+        }
+        if is_proxy
+            && let Some(client) = self
+                .in_handshake(proxy_protocol::client(&mut stream))
+                .await?
+        {
+            peer = Peer::plain(client);
         }
         let router = match &self.https {
             None => &self.router,

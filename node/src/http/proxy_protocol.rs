@@ -1,0 +1,100 @@
+//! The PROXY protocol, versions 1 and 2, with which a TCP balancer names its client.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ppp::{v1, v2};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::net::TcpStream;
+
+const V1_START: &[u8] = b"PROXY ";
+const V1_MAX_BYTES: usize = 107;
+const V2_FIXED_BYTES: usize = 16;
+/// Addresses and extensions.
+const V2_MAX_BYTES: usize = 4096;
+/// `peek` cannot wait for further bytes.
+const PEEK_PAUSE: Duration = Duration::from_millis(10);
+
+/// Consumes a header, if the stream starts with one: a proxy's health checks often send none.
+pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+    let mut start = [0; V1_START.len()];
+    loop {
+        let length = stream.peek(&mut start).await?;
+        let seen = &start[..length];
+        if length == 0 || !(V1_START.starts_with(seen) || v2::PROTOCOL_PREFIX.starts_with(seen)) {
+            return Ok(None);
+        } else if seen == V1_START {
+            return read_v1(stream).await;
+        } else if length == start.len() {
+            return read_v2(stream).await;
+        }
+        tokio::time::sleep(PEEK_PAUSE).await;
+    }
+}
+
+async fn read_v1(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
+    let mut line = Vec::new();
+    while line.len() < V1_MAX_BYTES && !line.ends_with(b"\r\n") {
+        line.push(stream.read_u8().await?);
+    }
+    if !line.is_ascii() || !line.ends_with(b"\r\n") {
+        return Err(io::Error::other("malformed PROXY header"));
+    }
+    Ok(
+        match v1::Header::try_from(&line[..])
+            .map_err(io::Error::other)?
+            .addresses
+        {
+            v1::Addresses::Tcp4(both) => Some(both.source_address.into()),
+            v1::Addresses::Tcp6(both) => Some(both.source_address.into()),
+            v1::Addresses::Unknown => None,
+        },
+    )
+}
+
+async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
+    let mut bytes = vec![0; V2_FIXED_BYTES];
+    stream.read_exact(&mut bytes).await?;
+    let length = usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
+    if length > V2_MAX_BYTES {
+        return Err(io::Error::other("PROXY header too long"));
+    }
+    bytes.resize(V2_FIXED_BYTES + length, 0);
+    stream.read_exact(&mut bytes[V2_FIXED_BYTES..]).await?;
+    let header = v2::Header::try_from(&bytes[..]).map_err(io::Error::other)?;
+    Ok(match (header.command, header.addresses) {
+        (v2::Command::Proxy, v2::Addresses::IPv4(both)) => Some(both.source_address.into()),
+        (v2::Command::Proxy, v2::Addresses::IPv6(both)) => Some(both.source_address.into()),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::executor::block_on;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn exactly_the_header_is_consumed(source: [u8; 4], rest: Vec<u8>) {
+            let address = IpAddr::from(source);
+            let text = [format!("PROXY TCP4 {address} 10.0.0.1 1 2\r\n").as_bytes(), &rest].concat();
+            let binary = [v2::PROTOCOL_PREFIX, &[0x21, 0x11, 0, 12], &source, &[1; 8], &rest].concat();
+            let (mut text, mut binary) = (&text[..], &binary[..]);
+            prop_assert_eq!(block_on(read_v1(&mut text))?, Some(address));
+            prop_assert_eq!(block_on(read_v2(&mut binary))?, Some(address));
+            prop_assert_eq!((text, binary), (&rest[..], &rest[..]));
+        }
+
+        #[test]
+        fn garbage_names_no_client(text in "[ \r\na-zé0-9]{0,120}", kind: [u8; 2], short in prop::collection::vec(any::<u8>(), 0..12)) {
+            let text = format!("PROXY {text}\r\n");
+            let binary = [v2::PROTOCOL_PREFIX, &kind, &[0, u8::try_from(short.len())?], &short].concat();
+            prop_assert_eq!(block_on(read_v1(&mut text.as_bytes())).ok().flatten(), None);
+            prop_assert_eq!(block_on(read_v2(&mut &binary[..])).ok().flatten(), None);
+        }
+    }
+}
