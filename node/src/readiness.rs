@@ -1,7 +1,8 @@
 //! Whether this node can serve.
 
 use consensus::RaftNode;
-use metadata::log;
+use metadata::log::{self, MetadataLog as _};
+use metadata::profile::BlobDuty;
 use metadata::query;
 use registry::Registry;
 use storage::blob::DirectoryBlobs;
@@ -19,7 +20,22 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
 /// Why the node cannot serve pulls at its configured read level; `None` when it can. A blob directory that takes no writes
 /// is no reason.
 pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
-    of_raft(raft).filter(|_| !registry.serves_stale_reads())
+    if is_drained(raft) {
+        return Some("this node is drained".to_owned());
+    }
+    // A rollout must not take a restarted node for ready, and stop the next one, before the leader has found it.
+    of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
+}
+
+/// It could be removed at any moment. An edge or a witness that once held copies stays marked as draining.
+fn is_drained(raft: &RaftNode) -> bool {
+    let node = raft.node_id();
+    let read = log::read(raft, |view| {
+        let drains = query::node(view, node)?
+            .is_some_and(|own| own.state.is_draining && own.profile.blobs == BlobDuty::Hold);
+        Ok(drains && query::needed_copies_on(view, node)?.blobs == 0)
+    });
+    matches!(read, Ok(true))
 }
 
 fn of_raft(raft: &RaftNode) -> Option<String> {

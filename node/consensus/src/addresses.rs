@@ -68,6 +68,13 @@ impl RaftNode {
             self.note_removal();
             return;
         }
+        if answers
+            .iter()
+            .flatten()
+            .any(|answer| answer.has_quorum.unwrap_or(answer.leader.is_some()))
+        {
+            self.quorum.note_report();
+        }
         // One that moved as well is reached by what the others know of it, and hears then where this node is.
         let leaders = answers.into_iter().flatten();
         let leaders = leaders.filter_map(|answer| answer.leader);

@@ -271,6 +271,7 @@ impl RaftNode {
             feature_level: self.options.profile.feature_level,
             leader,
             replication: Some(self.replication_settings()),
+            has_quorum: Some(self.quorum.has_quorum()),
         })
     }
 }

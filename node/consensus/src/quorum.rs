@@ -18,6 +18,8 @@ pub(crate) struct QuorumContact {
     election_timeout: Duration,
     started: Instant,
     last: Mutex<Option<Instant>>,
+    /// When a peer last reported a quorum.
+    reported: Mutex<Option<Instant>>,
     /// Raft's network needs this contact before Raft exists.
     metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
 }
@@ -28,6 +30,7 @@ impl QuorumContact {
             election_timeout,
             started: Instant::now(),
             last: Mutex::default(),
+            reported: Mutex::default(),
             metrics: OnceLock::new(),
         }
     }
@@ -81,6 +84,17 @@ impl QuorumContact {
             QuorumLoss::Noticed => self.election_timeout * 2,
             QuorumLoss::Lasting => self.election_timeout * 6,
         }
+    }
+
+    pub(crate) fn note_report(&self) {
+        *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        let reported = *self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = reported.is_some_and(|at| at.elapsed() < self.limit(QuorumLoss::Lasting));
+        self.last().is_none()
+            && (is_recent || self.started.elapsed() < self.limit(QuorumLoss::Noticed))
     }
 
     pub(crate) fn has_quorum(&self) -> bool {

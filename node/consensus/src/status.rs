@@ -118,6 +118,11 @@ impl RaftNode {
             && metrics.cluster_committed.is_some()
     }
 
+    /// Whether no leader has reached this node since its start, although the cluster may have one.
+    pub fn awaits_leader(&self) -> bool {
+        self.quorum.is_awaited()
+    }
+
     /// On the leader: how long ago a member answered it, as of its last answer.
     pub(crate) fn silence_of(&self, node: NodeId) -> Option<Duration> {
         let metrics = self.cluster.raft.metrics();
