@@ -1,0 +1,245 @@
+//! The planner: a pure function from the cluster as the leader sees it to the next change.
+
+#[cfg(test)]
+pub(crate) mod tests;
+mod voters;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use metadata::ids::NodeId;
+use metadata::profile::{BlobDuty, NodeProfile};
+use proto::resource::AutopilotSettings;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Health {
+    #[default]
+    Stable,
+    /// Caught up, but not for long enough to rely on.
+    Stabilizing,
+    /// Reachable, but behind or not registered.
+    Lagging,
+    Unreachable {
+        seconds_left: u64,
+    },
+    Dead,
+    /// A newer node responds at its address.
+    Replaced,
+}
+
+impl Health {
+    pub(crate) fn is_healthy(self) -> bool {
+        matches!(self, Health::Stable | Health::Stabilizing)
+    }
+
+    pub(crate) fn is_reachable(self) -> bool {
+        self.is_healthy() || self == Health::Lagging
+    }
+
+    fn is_gone(self) -> bool {
+        matches!(self, Health::Dead | Health::Replaced)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Health::Stable => "stable",
+            Health::Stabilizing => "stabilizing",
+            Health::Lagging => "lagging",
+            Health::Unreachable { .. } => "unreachable",
+            Health::Dead => "dead",
+            Health::Replaced => "replaced",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    pub(crate) id: NodeId,
+    pub(crate) address: String,
+    pub(crate) profile: NodeProfile,
+    pub(crate) health: Health,
+    pub(crate) is_voter: bool,
+    pub(crate) is_draining: bool,
+    /// Pushes would find enough nodes without it.
+    pub(crate) can_drain: bool,
+    /// The platform has scaled it away.
+    pub(crate) is_leaving: bool,
+    /// Autopilot has drained it.
+    pub(crate) is_retired: bool,
+    pub(crate) is_rebalanced: bool,
+    /// Its blobs that have too few copies on healthy nodes.
+    pub(crate) needed_blobs: u64,
+    /// Those that have none.
+    pub(crate) last_copies: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Cluster {
+    pub(crate) settings: AutopilotSettings,
+    pub(crate) leader: NodeId,
+    pub(crate) nodes: Vec<Node>,
+    /// The voters changed a moment ago, perhaps in the middle of an operator's command.
+    pub(crate) is_changing: bool,
+    pub(crate) missing_copies: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    SetVoters {
+        from: BTreeSet<NodeId>,
+        to: BTreeSet<NodeId>,
+    },
+    Transfer(NodeId),
+    Drain(NodeId),
+    /// Takes a drain back.
+    Reinstate(NodeId),
+    Remove(NodeId),
+    Rebalance(NodeId),
+}
+
+pub(crate) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    Vec::from_iter(nodes.into_iter().map(NodeId::to_string)).join(", ")
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Action::SetVoters { from, to } => {
+                write!(f, "change the voters from {} to {}", list(from), list(to))
+            }
+            Action::Transfer(node) => write!(f, "transfer leadership to node {node}"),
+            Action::Drain(node) => write!(f, "drain node {node}"),
+            Action::Reinstate(node) => write!(f, "stop draining node {node}"),
+            Action::Remove(node) => write!(f, "remove node {node}"),
+            Action::Rebalance(node) => write!(f, "rebalance blobs onto node {node}"),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub(crate) action: Option<Action>,
+    pub(crate) waiting: Vec<String>,
+}
+
+/// How many more of these voters may fail; `None` if they lack a healthy majority.
+pub(crate) fn tolerance(voters: &[&Node]) -> Option<usize> {
+    voters
+        .iter()
+        .filter(|node| node.health.is_healthy())
+        .count()
+        .checked_sub(voters.len() / 2 + 1)
+}
+
+impl Cluster {
+    pub(crate) fn voters(&self) -> Vec<&Node> {
+        self.nodes.iter().filter(|node| node.is_voter).collect()
+    }
+
+    /// The quorum comes first. While autopilot is off, it only carries out a scale-down.
+    pub(crate) fn plan(&self) -> Plan {
+        let mut waiting = Vec::new();
+        if tolerance(&self.voters()).is_none() {
+            waiting.push("a majority of the voters is not healthy".to_owned());
+            return Plan {
+                action: None,
+                waiting,
+            };
+        }
+        let mut action = voters::plan(self, &mut waiting);
+        for node in &self.nodes {
+            action = action.or(self.retire(node, &mut waiting));
+        }
+        if self.settings.enabled {
+            waiting.extend(self.nodes.iter().filter_map(unsettled));
+            action = action
+                .or(self.move_leader(&mut waiting))
+                .or_else(|| self.rebalance());
+        }
+        Plan { action, waiting }
+    }
+
+    fn retire(&self, node: &Node, waiting: &mut Vec<String>) -> Option<Action> {
+        let id = node.id;
+        // Far sites go offline for days, and an edge holds nothing that counts.
+        let is_offline_edge = node.profile.blobs == BlobDuty::Cache && node.health == Health::Dead;
+        if !node.is_leaving && (!self.settings.enabled || !node.health.is_gone() || is_offline_edge)
+        {
+            return (node.is_retired && node.health == Health::Stable)
+                .then_some(Action::Reinstate(id));
+        } else if node.is_voter {
+            return None;
+        }
+        waiting.push(if !node.is_draining {
+            if node.can_drain {
+                return Some(Action::Drain(id));
+            }
+            format!("node {id} cannot be drained: pushes would find too few nodes")
+        } else if node.last_copies > 0 && node.health.is_gone() {
+            format!("{} blobs of node {id} have no reachable copy; start their holders, use `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
+        } else if node.needed_blobs > 0 {
+            format!("node {id} is removed once {} of its blobs have enough copies on other nodes", node.needed_blobs)
+        } else if node.health.is_reachable() {
+            format!("node {id} is removed once it has stopped")
+        } else {
+            return Some(Action::Remove(id));
+        });
+        None
+    }
+
+    /// Lower is better.
+    fn leader_rank(&self, node: &Node) -> (bool, bool, bool) {
+        let region = &self.settings.leader_region;
+        (
+            node.is_leaving || node.is_draining,
+            node.profile.blobs != BlobDuty::Hold,
+            !region.is_empty() && node.profile.region != *region,
+        )
+    }
+
+    fn move_leader(&self, waiting: &mut Vec<String>) -> Option<Action> {
+        let leader = self.nodes.iter().find(|node| node.id == self.leader)?;
+        let stable = self
+            .voters()
+            .into_iter()
+            .filter(|node| node.health == Health::Stable);
+        let best = stable.min_by_key(|node| self.leader_rank(node))?;
+        let rank @ (_, _, is_elsewhere) = self.leader_rank(leader);
+        if self.leader_rank(best) < rank {
+            // An election without a voter to spare could stall the cluster, and the voters may be about to change.
+            return (!self.is_changing && tolerance(&self.voters()) > Some(0))
+                .then_some(Action::Transfer(best.id));
+        }
+        waiting.extend(is_elsewhere.then(|| {
+            format!(
+                "no stable voter in region {} can lead",
+                self.settings.leader_region
+            )
+        }));
+        None
+    }
+
+    /// After repair, which a pass would leave its blobs to.
+    fn rebalance(&self) -> Option<Action> {
+        let is_new = |node: &&Node| {
+            node.profile.blobs == BlobDuty::Hold
+                && node.health == Health::Stable
+                && !(node.is_rebalanced || node.is_draining || node.is_leaving)
+        };
+        let node = self.nodes.iter().find(is_new)?;
+        (self.missing_copies == 0 && !self.is_changing).then_some(Action::Rebalance(node.id))
+    }
+}
+
+fn unsettled(node: &Node) -> Option<String> {
+    let id = node.id;
+    match node.health {
+        _ if node.is_leaving || node.profile.blobs == BlobDuty::Cache => None,
+        Health::Unreachable { seconds_left } => Some(format!(
+            "node {id} is unreachable, and counts as dead in {seconds_left} s"
+        )),
+        Health::Lagging => Some(format!("node {id} is catching up")),
+        Health::Stabilizing if !node.is_voter => Some(format!("node {id} is not stable yet")),
+        _ => None,
+    }
+}

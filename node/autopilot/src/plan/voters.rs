@@ -1,0 +1,126 @@
+//! Chooses the voters: an odd number, spread over the zones, with as few changes as that allows.
+
+use std::collections::BTreeSet;
+
+use metadata::profile::BlobDuty;
+
+use super::{Action, Cluster, Health, Node, tolerance};
+
+pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Action> {
+    let current = cluster.voters();
+    if !cluster.settings.enabled && !current.iter().any(|node| node.is_leaving) {
+        return None;
+    }
+    let wanted = choose(cluster);
+    for node in wanted.iter().filter(|node| node.health.is_gone()) {
+        waiting.push(format!(
+            "voter {} is gone, and there is no stable spare to replace it",
+            node.id
+        ));
+    }
+    if wanted.len() < 3
+        && cluster
+            .nodes
+            .iter()
+            .filter(|node| node.profile.blobs != BlobDuty::Cache && !node.is_leaving)
+            .count()
+            == 2
+    {
+        waiting.push("two nodes tolerate no failure; join a third".to_owned());
+    }
+    let [from, to] =
+        [&current, &wanted].map(|nodes| BTreeSet::from_iter(nodes.iter().map(|node| node.id)));
+    if from == to {
+        return None;
+    }
+    let is_urgent = current
+        .iter()
+        .any(|node| node.is_leaving || node.health.is_gone());
+    let is_safe = tolerance(&wanted) >= tolerance(&current)
+        || wanted.iter().all(|node| node.health.is_healthy());
+    let (leader_stays, change) = (to.contains(&cluster.leader), Action::SetVoters { from, to });
+    let successors = wanted
+        .iter()
+        .filter(|node| node.is_voter && node.health.is_healthy());
+    let obstacle = match successors.min_by_key(|node| cluster.leader_rank(node)) {
+        None => "no healthy voter would remain",
+        Some(_) if !is_safe => "some of them are not healthy",
+        Some(_) if cluster.is_changing && !is_urgent => {
+            "the voters or the leader changed a moment ago"
+        }
+        Some(_) if leader_stays => return Some(change),
+        Some(successor) => return Some(Action::Transfer(successor.id)),
+    };
+    waiting.push(format!("cannot {change} yet: {obstacle}"));
+    None
+}
+
+fn is_unwanted(node: &Node) -> bool {
+    node.health.is_gone() || node.is_draining
+}
+
+/// Failures never lower the number: the copy counts follow it, and a dead voter may come back.
+fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
+    let usable = candidates.iter().filter(|node| !is_unwanted(node));
+    let holders = usable
+        .clone()
+        .filter(|node| node.profile.blobs == BlobDuty::Hold)
+        .count();
+    // Witnesses stay a minority.
+    let possible = usable.count().min(2 * holders);
+    let kept = cluster.voters().len().min(candidates.len());
+    let limit = if cluster.settings.enabled {
+        cluster.settings.max_voters as usize
+    } else {
+        kept
+    };
+    match possible.max(kept).min(limit) {
+        2 if kept == 2 => 2,
+        count if count.is_multiple_of(2) => count.saturating_sub(1),
+        count => count,
+    }
+}
+
+fn choose(cluster: &Cluster) -> Vec<&Node> {
+    let is_spare = |node: &Node| {
+        node.health == Health::Stable && node.profile.blobs != BlobDuty::Cache && !node.is_draining
+    };
+    let mut candidates = Vec::from_iter(
+        cluster
+            .nodes
+            .iter()
+            .filter(|node| !node.is_leaving && (node.is_voter || is_spare(node))),
+    );
+    let mut chosen: Vec<&Node> = Vec::new();
+    for _ in 0..count(cluster, &candidates) {
+        candidates.sort_by_key(|node| {
+            let neighbours = chosen
+                .iter()
+                .filter(|other| other.profile.region == node.profile.region);
+            let in_zone = neighbours.clone().filter(|other| {
+                !node.profile.zone.is_empty() && other.profile.zone == node.profile.zone
+            });
+            let is_witness = node.profile.blobs == BlobDuty::None;
+            (
+                // A witness in place of a holder would lower the number of copies.
+                (
+                    node.health.is_gone(),
+                    node.is_draining,
+                    is_witness && !node.is_voter,
+                ),
+                in_zone.count(),
+                (
+                    !node.is_voter,
+                    !node.health.is_healthy(),
+                    cluster.leader_rank(node),
+                    node.id != cluster.leader,
+                ),
+                // A spare near the other voters keeps commits fast.
+                neighbours.count() == 0,
+                node.id,
+            )
+        });
+        chosen.push(candidates.remove(0));
+    }
+    chosen
+}
