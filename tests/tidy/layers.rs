@@ -151,6 +151,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "input", "oci", "metadata", "runtime", "trust", "proto", "registry", "mirror",
         ],
     ),
+    room("autopilot", &["metadata", "runtime", "proto", "consensus"]),
     room("airgap", &["oci", "trust"]),
     room(
         "admin",
@@ -184,7 +185,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 18] = [
+const ALL_OF_THE_NODE: [&str; 19] = [
+    "autopilot",
     "input",
     "policy",
     "bucket",

@@ -43,6 +43,7 @@ mod standing;
 mod state_machine;
 mod status;
 mod types;
+mod voters;
 
 #[cfg(test)]
 mod tests;

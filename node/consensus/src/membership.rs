@@ -415,7 +415,7 @@ impl RaftNode {
 
     /// Waits until `node` lacks only a few entries, and has answered since the call: a vote for a node that is gone could cost
     /// the quorum for good.
-    async fn wait_until_caught_up(
+    pub(crate) async fn wait_until_caught_up(
         &self,
         node: NodeId,
         deadline: Instant,

@@ -86,6 +86,17 @@ impl RaftNode {
         draining: Option<bool>,
         deadline: Instant,
     ) -> Result<DrainStatus, MembershipError> {
+        self.drain_as(OPERATOR, node, draining, deadline).await
+    }
+
+    /// [`RaftNode::drain`] under another name in the audit log.
+    pub async fn drain_as(
+        &self,
+        principal: &str,
+        node: NodeId,
+        draining: Option<bool>,
+        deadline: Instant,
+    ) -> Result<DrainStatus, MembershipError> {
         self.check_leads()?;
         let before = self.registered(node)?.state;
         if let Some(is_draining) = draining.filter(|wanted| *wanted != before.is_draining) {
@@ -96,7 +107,7 @@ impl RaftNode {
                 self.check_room_without(node)?;
             }
             let change = SetNodeState::draining(node, is_draining);
-            self.decided_for(OPERATOR, Command::SetNodeState(change), deadline)
+            self.decided_for(principal, Command::SetNodeState(change), deadline)
                 .await?;
         }
         let look = |view: &dyn MetadataView| {
@@ -164,7 +175,7 @@ impl RaftNode {
     }
 
     /// Pushes must find enough nodes without it, whatever rule their repository has, if it is one that the node serves.
-    fn check_room_without(&self, node: NodeId) -> Result<(), MembershipError> {
+    pub fn check_room_without(&self, node: NodeId) -> Result<(), MembershipError> {
         let topology = log::read(self, Topology::load)?.leaving(node);
         let others = topology.up();
         let rules = topology.rules.rules.iter().map(|rule| rule.id);

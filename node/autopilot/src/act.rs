@@ -1,0 +1,189 @@
+//! The leader's loop: observe, plan, audit, and make one change.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use consensus::{Member, MembershipError, RemoveOptions};
+use metadata::ids::NodeId;
+use metadata::log::{self, MetadataLog};
+use runtime::Job;
+
+use crate::observe::History;
+use crate::plan::{Action, Cluster, list};
+use crate::{Autopilot, Platform, Result, deadline, lock, status};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(4);
+/// A removal takes an entry for each copy. The next attempt continues it, after any more urgent change.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
+
+struct Pilot {
+    autopilot: Arc<Autopilot>,
+    platform: Arc<dyn Platform>,
+    history: History,
+    /// Its retries are not audited again.
+    failed: Option<Action>,
+}
+
+impl Autopilot {
+    /// Makes changes whenever this node leads.
+    pub fn start(self: &Arc<Self>, platform: Arc<dyn Platform>) {
+        let log: Arc<dyn MetadataLog> = self.raft.clone();
+        let mut job = Job::new(&self.work, "autopilot", "maintain the membership", INTERVAL)
+            .on_leader(log::leading(&log))
+            .retrying(INTERVAL, RETRY_MAX);
+        let mut pilot = Pilot {
+            autopilot: self.clone(),
+            platform,
+            history: History::default(),
+            failed: None,
+        };
+        self.work.background("autopilot", async move {
+            loop {
+                job.run(Box::pin(pilot.step())).await;
+            }
+        });
+    }
+
+    async fn perform(self: Arc<Self>, action: Action, platform: Arc<dyn Platform>) -> Result<()> {
+        match action {
+            Action::SetVoters { from, to } => self.raft.set_voters(&from, &to, deadline()).await?,
+            Action::Transfer(node) => self
+                .raft
+                .transfer_leadership(Some(node), deadline())
+                .await
+                .map(drop)?,
+            Action::Drain(node) => {
+                self.update(node, |managed| managed.is_retired = true)
+                    .await?;
+                self.set_draining(node, true).await?;
+            }
+            Action::Reinstate(node) => {
+                self.set_draining(node, false).await?;
+                self.update(node, |managed| {
+                    (managed.is_retired, managed.is_rebalanced) = (false, false)
+                })
+                .await?;
+            }
+            Action::Remove(node) => self
+                .raft
+                .remove(
+                    node,
+                    RemoveOptions::default(),
+                    Instant::now() + REMOVE_TIMEOUT,
+                )
+                .await
+                .map(drop)?,
+            Action::Rebalance(node) => {
+                platform.rebalance(node).await?;
+                self.update(node, |managed| managed.is_rebalanced = true)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<()> {
+        match self
+            .raft
+            .drain_as(crate::PRINCIPAL, node, Some(is_draining), deadline())
+            .await
+        {
+            // It never registered, so it holds nothing.
+            Ok(_) | Err(MembershipError::Unknown { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Pilot {
+    async fn step(&mut self) -> Result<()> {
+        let members = self.autopilot.raft.status().members.into_iter();
+        let members = Vec::from_iter(members.map(|member| Member {
+            node: member.node,
+            grpc_address: member.grpc_address,
+        }));
+        // An outage of the orchestrator fails the job, but must not keep a dead voter in place.
+        let scaled = self.platform.leaving(&members).await;
+        let leaving = scaled.as_deref().unwrap_or_default();
+        if self.plan(leaving)?.is_some() {
+            // A new leader may not have applied `autopilot disable` yet.
+            self.autopilot.raft.barrier(deadline()).await?;
+            if let Some((cluster, action)) = self.plan(leaving)? {
+                self.act(&cluster, action).await?;
+            }
+        }
+        scaled.map(drop)
+    }
+
+    fn plan(&mut self, leaving: &[NodeId]) -> Result<Option<(Cluster, Action)>> {
+        let cluster = self.autopilot.observe(&mut self.history, leaving)?;
+        let plan = cluster.plan();
+        *lock(&self.autopilot.latest) = (
+            self.autopilot.raft.status().term,
+            status::of(&cluster, &plan),
+        );
+        Ok(plan.action.map(|action| (cluster, action)))
+    }
+
+    /// The event comes first, so that a crash leaves no change unaudited.
+    async fn act(&mut self, cluster: &Cluster, action: Action) -> Result<()> {
+        let (name, nodes) = match &action {
+            Action::SetVoters { from, to } => {
+                ("voters", Vec::from_iter(from.symmetric_difference(to)))
+            }
+            Action::Transfer(node) => ("transfer", vec![node]),
+            Action::Drain(node) => ("drain", vec![node]),
+            Action::Reinstate(node) => ("reinstate", vec![node]),
+            Action::Remove(node) => ("remove", vec![node]),
+            Action::Rebalance(node) => ("rebalance", vec![node]),
+        };
+        let affected = cluster
+            .nodes
+            .iter()
+            .filter(|node| nodes.contains(&&node.id));
+        let reasons = String::from_iter(affected.map(|node| {
+            format!(
+                "; node {} is {}",
+                node.id,
+                if node.is_leaving {
+                    "scaled away"
+                } else {
+                    node.health.name()
+                }
+            )
+        }));
+        let (autopilot, target, is_retry) = (
+            &self.autopilot,
+            list(nodes),
+            self.failed.take().as_ref() == Some(&action),
+        );
+        if !is_retry {
+            autopilot
+                .audit(name, target.clone(), format!("{action}{reasons}"))
+                .await?;
+        }
+        let outcome = autopilot
+            .tracked(Box::pin(
+                autopilot
+                    .clone()
+                    .perform(action.clone(), self.platform.clone()),
+            ))
+            .await;
+        self.failed = outcome.is_err().then(|| action.clone());
+        match &outcome {
+            Err(error) if !is_retry => {
+                autopilot
+                    .audit("fail", target, format!("failed to {action}: {error}"))
+                    .await?
+            }
+            Ok(()) if is_retry => {
+                autopilot
+                    .audit(name, target, format!("{action}; a retry succeeded"))
+                    .await?
+            }
+            _ => {}
+        }
+        outcome
+    }
+}

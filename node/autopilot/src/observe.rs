@@ -1,0 +1,271 @@
+//! Builds the planner's input from Raft's status and the replicated state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use consensus::Status;
+use metadata::ids::NodeId;
+use metadata::log;
+use metadata::placement::Topology;
+use metadata::query::{self, BlobGroup};
+use metadata::record::NodeRecord;
+
+use crate::plan::{Cluster, Health, Node};
+use crate::settings::managed;
+use crate::{Autopilot, Result};
+
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+const LAG_MAX_ENTRIES: u64 = 1000;
+/// A leader that was paused has not watched anybody meanwhile.
+const STEP_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contact {
+    Current,
+    Behind,
+    None,
+}
+
+/// What one leader has seen during its term.
+#[derive(Default)]
+pub(crate) struct History {
+    term: u64,
+    looked: Option<Instant>,
+    /// The clock of the fields below.
+    watched: Duration,
+    contacts: BTreeMap<NodeId, (Contact, Duration)>,
+    voters: (Vec<Vec<NodeId>>, Duration),
+}
+
+impl History {
+    fn advance(&mut self, term: u64, now: Instant) {
+        if term != self.term {
+            *self = History {
+                term,
+                ..History::default()
+            };
+        }
+        self.watched += self
+            .looked
+            .replace(now)
+            .map_or(Duration::ZERO, |before| (now - before).min(STEP_MAX));
+    }
+
+    /// `down_for` is what earlier leaders have recorded.
+    fn health(
+        &mut self,
+        node: NodeId,
+        contact: Contact,
+        down_for: Duration,
+        replace_after: Duration,
+    ) -> Health {
+        let known = self.contacts.entry(node).or_insert((contact, self.watched));
+        if known.0 != contact {
+            *known = (contact, self.watched);
+        }
+        let lasted = self.watched - known.1;
+        let has_lasted = lasted >= STABLE_AFTER.min(replace_after);
+        let left = replace_after.saturating_sub(lasted.max(down_for));
+        match contact {
+            Contact::Current if has_lasted => Health::Stable,
+            Contact::Current => Health::Stabilizing,
+            Contact::Behind => Health::Lagging,
+            Contact::None if has_lasted && left.is_zero() => Health::Dead,
+            Contact::None => Health::Unreachable {
+                seconds_left: left.as_secs() + 1,
+            },
+        }
+    }
+
+    fn is_changing(&mut self, status: &Status, replace_after: Duration) -> bool {
+        if self.voters.0 != status.voter_sets {
+            self.voters = (status.voter_sets.clone(), self.watched);
+        }
+        self.watched - self.voters.1 < STABLE_AFTER.min(replace_after)
+    }
+}
+
+impl Autopilot {
+    pub(crate) fn observe(&self, history: &mut History, leaving: &[NodeId]) -> Result<Cluster> {
+        let (status, (settings, _)) = (self.raft.status(), self.settings()?);
+        let replace_after = Duration::from_millis(settings.replace_after_ms);
+        let (records, (now, _), topology, groups) = log::read(&*self.raft, |view| {
+            Ok((
+                query::nodes(view)?,
+                query::time(view)?,
+                Topology::load(view)?,
+                query::blob_groups(view)?,
+            ))
+        })?;
+        // After a recovery, the lost nodes are registered but no members.
+        let ids = BTreeSet::from_iter(
+            status
+                .members
+                .iter()
+                .map(|member| member.node)
+                .chain(records.iter().map(|record| record.node)),
+        );
+        history.advance(status.term, Instant::now());
+        history.contacts.retain(|node, _| ids.contains(node));
+        let mut nodes = Vec::new();
+        for id in ids {
+            let member = status.members.iter().find(|member| member.node == id);
+            let record = records.iter().find(|record| record.node == id);
+            let contact = match member.and_then(|member| member.lag_entries) {
+                _ if !self.raft.is_reachable(id) => Contact::None,
+                Some(..=LAG_MAX_ENTRIES) if record.is_some() => Contact::Current,
+                _ => Contact::Behind,
+            };
+            let down = record.filter(|record| record.state.is_down);
+            let down_for = Duration::from_millis(
+                down.map_or(0, |record| now.0.saturating_sub(record.state_since.0)),
+            );
+            let (managed, _) = log::read(&*self.raft, |view| managed(view, id))?;
+            nodes.push(Node {
+                id,
+                address: record
+                    .map(|record| &record.grpc_address)
+                    .or(member.map(|member| &member.grpc_address))
+                    .cloned()
+                    .unwrap_or_default(),
+                profile: record
+                    .map(|record| record.profile.clone())
+                    .unwrap_or_default(),
+                health: history.health(id, contact, down_for, replace_after),
+                is_voter: member.is_some_and(|member| member.is_voter),
+                is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),
+                can_drain: down.is_some() || self.raft.check_room_without(id).is_ok(),
+                is_leaving: leaving.contains(&id),
+                is_retired: managed.is_retired,
+                is_rebalanced: managed.is_rebalanced,
+                needed_blobs: 0,
+                last_copies: 0,
+            });
+        }
+        mark_replaced(&mut nodes, &records);
+        let missing_copies = groups
+            .iter()
+            .map(|group| {
+                u64::from(topology.missing(&group.rules, &group.holders)) * group.held.blobs
+            })
+            .sum();
+        count_needed(&mut nodes, topology, &groups);
+        Ok(Cluster {
+            is_changing: history.is_changing(&status, replace_after),
+            leader: status.node,
+            settings,
+            nodes,
+            missing_copies,
+        })
+    }
+}
+
+fn mark_replaced(nodes: &mut [Node], records: &[NodeRecord]) {
+    let age = |id| {
+        records
+            .iter()
+            .find(|record| record.node == id)
+            .map(|record| record.registered_at)
+    };
+    let stable = nodes.iter().filter(|node| node.health == Health::Stable);
+    let successors = BTreeMap::from_iter(stable.map(|node| (node.address.clone(), age(node.id))));
+    for node in nodes.iter_mut().filter(|node| !node.health.is_reachable()) {
+        if successors
+            .get(&node.address)
+            .is_some_and(|newer| *newer > age(node.id))
+        {
+            node.health = Health::Replaced;
+        }
+    }
+}
+
+/// Only copies on healthy nodes count: the cluster takes minutes to mark a node down, and its disk may be gone.
+fn count_needed(nodes: &mut [Node], mut topology: Topology, groups: &[BlobGroup]) {
+    for node in &*nodes {
+        if let Some(standing) = topology.nodes.get_mut(&node.id) {
+            standing.state.is_down |= !node.health.is_healthy();
+        }
+    }
+    for node in nodes.iter_mut().filter(|node| node.is_draining) {
+        // A dead node may return, so it stays while there is no room for all copies without it.
+        let may_return = node.health == Health::Dead && !node.is_leaving;
+        for BlobGroup {
+            rules,
+            holders,
+            held,
+        } in groups
+            .iter()
+            .filter(|group| group.holders.contains(&node.id))
+        {
+            let lasting = topology.lasting(rules, holders);
+            let mut wanted = rules
+                .iter()
+                .filter_map(|rule| topology.terms(*rule))
+                .map(|terms| topology.copies_of(terms) as usize);
+            let is_short =
+                !lasting.contains(&NodeId::BUCKET) && wanted.any(|copies| lasting.len() < copies);
+            if !topology.is_settled(rules, holders) || (may_return && is_short) {
+                node.needed_blobs += held.blobs;
+                node.last_copies += held.blobs * u64::from(topology.live_copies(holders) == 0);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::ids::RuleId;
+    use metadata::placement::Standing;
+    use metadata::record::BlobGroupRecord;
+
+    use super::*;
+    use crate::plan::tests::cluster;
+
+    #[test]
+    fn only_watched_time_makes_a_node_dead_or_stable() {
+        let (mut history, start) = (History::default(), Instant::now());
+        let mut look = |term, seconds, contact| {
+            history.advance(term, start + Duration::from_secs(seconds));
+            history
+                .health(NodeId(2), contact, Duration::ZERO, Duration::from_secs(10))
+                .name()
+        };
+        assert_eq!(
+            [0, 900, 905].map(|at| look(1, at, Contact::None)),
+            ["unreachable", "unreachable", "dead"]
+        );
+        assert_eq!(look(2, 906, Contact::None), "unreachable");
+        assert_eq!(
+            [910, 915, 920].map(|at| look(2, at, Contact::Current)),
+            ["stabilizing", "stabilizing", "stable"]
+        );
+    }
+
+    #[test]
+    fn copies_count_only_on_healthy_nodes() {
+        for (words, expected) in [
+            ("sD! V V V", (0, 0)),
+            ("sD! V V V?", (7, 0)),
+            ("sD= V V", (0, 0)),
+            ("sD= V V?", (7, 0)),
+            ("sD= V? V?", (7, 7)),
+        ] {
+            let (mut nodes, mut topology) = (cluster(words).nodes, Topology::default());
+            (topology.copies, topology.write_copies) = (3, 2);
+            topology
+                .nodes
+                .extend(nodes.iter().map(|node| (node.id, Standing::default())));
+            let group = BlobGroup {
+                rules: vec![RuleId::DEFAULT],
+                holders: topology.up(),
+                held: BlobGroupRecord { blobs: 7, bytes: 7 },
+            };
+            count_needed(&mut nodes, topology, &[group]);
+            assert_eq!(
+                (nodes[0].needed_blobs, nodes[0].last_copies),
+                expected,
+                "{words}"
+            );
+        }
+    }
+}

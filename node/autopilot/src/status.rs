@@ -1,0 +1,101 @@
+//! What `autopilot status` and `health` report.
+
+use std::time::Duration;
+
+use metadata::log::MetadataLog as _;
+use metadata::profile::BlobDuty;
+use proto::admin::{AutopilotNode, AutopilotStatus};
+
+use crate::plan::{Cluster, Node, Plan, list, tolerance};
+use crate::{Autopilot, Result, lock};
+
+/// Empty nodes ask more often than this.
+const EMPTY_FOR: Duration = Duration::from_secs(30);
+
+pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
+    let node = |node: &Node| AutopilotNode {
+        id: node.id.0,
+        grpc_address: node.address.clone(),
+        role: match node.profile.blobs {
+            _ if node.id == cluster.leader => "leader",
+            _ if node.is_voter => "voter",
+            BlobDuty::Cache => "edge",
+            BlobDuty::Hold | BlobDuty::None => "spare",
+        }
+        .to_owned(),
+        health: node.health.name().to_owned(),
+        region: node.profile.region.clone(),
+        zone: node.profile.zone.clone(),
+    };
+    AutopilotStatus {
+        settings: Some(cluster.settings.clone()),
+        failure_tolerance: u32::try_from(tolerance(&cluster.voters()).unwrap_or(0)).ok(),
+        action: plan.action.iter().map(ToString::to_string).collect(),
+        waiting: plan.waiting.clone(),
+        nodes: cluster.nodes.iter().map(node).collect(),
+    }
+}
+
+impl Autopilot {
+    /// Complete only on the leader.
+    pub fn status(&self) -> Result<AutopilotStatus> {
+        let status = self.current_plan().unwrap_or_else(|| {
+            let reason = if self.raft.has_quorum() {
+                "the leader has not reported yet".to_owned()
+            } else {
+                self.explain_no_quorum()
+            };
+            AutopilotStatus {
+                waiting: vec![reason],
+                ..AutopilotStatus::default()
+            }
+        });
+        Ok(AutopilotStatus {
+            settings: Some(self.settings()?.0),
+            ..status
+        })
+    }
+
+    fn current_plan(&self) -> Option<AutopilotStatus> {
+        let (term, status) = lock(&self.latest).clone();
+        (self.raft.is_leader() && self.raft.has_quorum() && term == self.raft.status().term)
+            .then_some(status)
+    }
+
+    /// On the leader, the reasons for waiting.
+    pub fn warnings(&self) -> Vec<String> {
+        let plan = self.current_plan().filter(|plan| {
+            plan.settings
+                .as_ref()
+                .is_some_and(|settings| settings.enabled)
+        });
+        plan.iter()
+            .flat_map(|plan| &plan.waiting)
+            .map(|reason| format!("autopilot: {reason}"))
+            .collect()
+    }
+
+    pub(crate) fn explain_no_quorum(&self) -> String {
+        self.lost_majority()
+            .unwrap_or_else(|| "the cluster has no quorum".to_owned())
+    }
+
+    /// The remedy, if so many voters have lost their disks that the others can never form a quorum.
+    pub fn lost_majority(&self) -> Option<String> {
+        let (status, emptied) = (self.raft.status(), lock(&self.emptied));
+        let empty = status
+            .voter_sets
+            .iter()
+            .filter(|_| !status.has_quorum)
+            .find_map(|voters| {
+                let empty =
+                    Vec::from_iter(voters.iter().filter(|node| {
+                        emptied.get(node).is_some_and(|at| at.elapsed() < EMPTY_FOR)
+                    }));
+                (!empty.is_empty() && 2 * empty.len() >= voters.len()).then(|| list(empty))
+            })?;
+        Some(format!(
+            "voters {empty} came back with empty disks, so autopilot can do nothing; mount their old disks, or run `clusterctl recover` and follow its plan"
+        ))
+    }
+}

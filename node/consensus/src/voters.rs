@@ -1,0 +1,58 @@
+//! Replaces the set of voters in one change, so that their number is never even in between.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use metadata::ids::NodeId;
+use openraft::ChangeMembers;
+
+use crate::error::{MembershipError, log_hit};
+use crate::node::RaftNode;
+
+impl RaftNode {
+    /// On the leader: whether `node` has responded within two election timeouts.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.options.node
+            || self
+                .silence_of(node)
+                .is_some_and(|silence| silence < self.options.election_timeout_max * 2)
+    }
+
+    /// Makes `wanted` the voters, if they are still `expected`. The others stay as learners. Only on the leader, which
+    /// must be among them.
+    pub async fn set_voters(
+        &self,
+        expected: &BTreeSet<NodeId>,
+        wanted: &BTreeSet<NodeId>,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let _turn = self.begin_change(deadline).await?;
+        if BTreeSet::from_iter(self.cluster.raft.voter_ids().map(NodeId)) != *expected {
+            return Err(MembershipError::Busy);
+        } else if !wanted.contains(&self.options.node) {
+            return Err(MembershipError::Leads {
+                node: self.options.node,
+            });
+        }
+        for &node in wanted.difference(expected) {
+            if self.is_edge(node, deadline).await? {
+                return Err(MembershipError::Edge { node });
+            }
+            self.wait_until_caught_up(node, deadline).await?;
+        }
+        self.confirm_leads(deadline).await?;
+        let (answering, needed) = (
+            wanted
+                .iter()
+                .filter(|node| self.is_reachable(**node))
+                .count(),
+            wanted.len() / 2 + 1,
+        );
+        if answering < needed {
+            return Err(MembershipError::NoMajority { answering, needed });
+        }
+        log_hit("member_before_vote")?;
+        let change = ChangeMembers::ReplaceAllVoters(wanted.iter().map(|node| node.0).collect());
+        self.change_members(change, true, deadline).await
+    }
+}
