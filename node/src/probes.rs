@@ -55,9 +55,10 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose)
         parts.blobs.clone(),
         parts.registry.clone(),
     );
-    let stopping = stopping.clone();
+    let (stopping, tls) = (stopping.clone(), parts.security.tls.clone());
     Arc::new(move || {
         let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
+        let lacks_certificate = tls.as_ref().is_some_and(|tls| tls.awaits_authority());
         let is_stopping = stopping.load(Ordering::Relaxed);
         Box::pin(async move {
             if is_stopping {
@@ -67,7 +68,10 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose)
                 Purpose::All => readiness::reason(&raft, &blobs).await,
                 Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),
             };
-            reason.or_else(|| registry.alarm()).map_or(Ok(()), Err)
+            reason
+                .or_else(|| registry.alarm())
+                .or_else(|| lacks_certificate.then(|| "no TLS certificate yet".to_owned()))
+                .map_or(Ok(()), Err)
         })
     })
 }

@@ -13,6 +13,9 @@ use metadata::view::ViewError;
 use proto::resource as pb;
 use trust::{ClusterSecret, SealingKey, TrustError};
 
+/// The prefix of the CAs that issue certificates for the registry port.
+pub const AUTHORITIES: &str = "tls-ca/";
+
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node's cluster secret at this moment; `None` with an external CA and no encryption key.

@@ -26,7 +26,10 @@ impl Admin {
     ) -> Result<Vec<String>> {
         self.read(principal, |_| Ok(())).await?;
         if let Some(old) = old {
-            for name in self.unreadable_secrets()? {
+            // Clients trust the old CA, so it is better than the one that the leader has made meanwhile.
+            let mut names = self.access.vault().unreadable()?;
+            names.retain(|name| name.starts_with(access::vault::AUTHORITIES));
+            for name in names.into_iter().chain(self.unreadable_secrets()?) {
                 self.access
                     .vault()
                     .adopt(&name, old, principal.name())

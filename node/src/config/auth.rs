@@ -160,7 +160,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         );
     }
     let has_secret = file(&raw.grpc.authorities_file).is_none();
-    let needs_key = !options.sources().is_empty() || !raw.acme.domains.is_empty();
+    let needs_key =
+        !options.sources().is_empty() || !raw.acme.domains.is_empty() || !raw.tls.hosts.is_empty();
     match (has_secret, file(&raw.cluster.encryption_key_file)) {
         (true, Some(_)) => invalid(
             "cluster",

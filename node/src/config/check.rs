@@ -99,7 +99,7 @@ impl TryFrom<RawConfig> for Config {
         let prefetch = edge::check(&raw)?;
         let (http_advertise, grpc_advertise) = advertised(&raw)?;
         Ok(Config {
-            tls: super::tls::check(&raw)?,
+            tls: super::tls::check(&raw, &http_advertise)?,
             access: super::auth::check(&raw)?,
             trusted_proxies: trusted_proxies(&raw.http.trusted_proxies)?,
             raw,

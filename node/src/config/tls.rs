@@ -13,6 +13,9 @@ use super::values::{self, file};
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSection {
+    /// Names and addresses for a certificate from the cluster's own CA; empty: none.
+    #[serde(deserialize_with = "values::list")]
+    pub hosts: Vec<String>,
     /// The HTTP port's certificate, then its chain; empty: plain HTTP, or ACME.
     pub certificate_file: PathBuf,
     /// Its key.
@@ -72,7 +75,7 @@ pub enum AcmeChallenge {
     Http,
 }
 
-pub(super) fn check(raw: &RawConfig) -> Result<Option<TlsOptions>, ConfigError> {
+pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptions>, ConfigError> {
     let section = &raw.tls;
     let certificate = match (
         file(&section.certificate_file),
@@ -80,6 +83,16 @@ pub(super) fn check(raw: &RawConfig) -> Result<Option<TlsOptions>, ConfigError> 
         acme(&raw.acme)?,
     ) {
         (None, None, None) if *section == TlsSection::default() => return Ok(None),
+        (None, None, None) if !section.hosts.is_empty() => {
+            CertificateSource::Cluster(hosts(&section.hosts, advertised)?)
+        }
+        _ if !section.hosts.is_empty() => {
+            return invalid(
+                "tls",
+                "hosts",
+                "cannot be combined with certificate files or ACME",
+            );
+        }
         (Some(certificate), Some(key), None) => CertificateSource::Files { certificate, key },
         (None, None, Some(acme)) => CertificateSource::Acme(acme),
         (_, _, Some(_)) => {
@@ -117,21 +130,56 @@ pub(super) fn check(raw: &RawConfig) -> Result<Option<TlsOptions>, ConfigError> 
     }))
 }
 
+fn normalized(name: &str) -> String {
+    name.trim().trim_end_matches('.').to_lowercase()
+}
+
+fn is_name(name: &str) -> bool {
+    name.len() <= 253
+        && name.split('.').all(|label| {
+            !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        })
+}
+
+/// Adds this node's own address and loopback, so that it can be reached past the balancer.
+fn hosts(given: &[String], advertised: &str) -> Result<Vec<String>, ConfigError> {
+    let is_host = |host: &String| is_name(host) || host.parse::<std::net::IpAddr>().is_ok();
+    let mut hosts = Vec::from_iter(given.iter().map(|host| normalized(host)));
+    if hosts.len() > 100 || !hosts.iter().all(is_host) {
+        return invalid(
+            "tls",
+            "hosts",
+            "must be at most 100 DNS names or IP addresses, without a scheme or port",
+        );
+    }
+    let own = advertised
+        .rsplit_once(':')
+        .unwrap_or_default()
+        .0
+        .trim_matches(['[', ']']);
+    hosts.extend(
+        [own, "localhost", "127.0.0.1"]
+            .map(normalized)
+            .into_iter()
+            .filter(is_host),
+    );
+    hosts.sort();
+    hosts.dedup();
+    Ok(hosts)
+}
+
 fn acme(section: &AcmeSection) -> Result<Option<AcmeOptions>, ConfigError> {
     if *section == AcmeSection::default() {
         return Ok(None);
     }
-    let normalized = |domain: &String| domain.trim().trim_end_matches('.').to_lowercase();
-    let mut domains: Vec<String> = section.domains.iter().map(normalized).collect();
+    let mut domains: Vec<String> = section
+        .domains
+        .iter()
+        .map(|domain| normalized(domain))
+        .collect();
     domains.sort();
     domains.dedup();
-    let is_name = |domain: &String| {
-        (1..=253).contains(&domain.len())
-            && domain
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
-    };
-    if !(1..=100).contains(&domains.len()) || !domains.iter().all(is_name) {
+    if !(1..=100).contains(&domains.len()) || !domains.iter().all(|domain| is_name(domain)) {
         return invalid(
             "acme",
             "domains",

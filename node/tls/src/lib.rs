@@ -1,13 +1,15 @@
-//! TLS for clients: certificates from files or from ACME, replaced while the node runs.
+//! TLS for clients: certificates from files, ACME or the cluster's CA, replaced while the node runs.
 //!
 //! Connections between nodes are the `trust` crate's. This crate must not know HTTP.
 
 mod acme;
+mod authority;
 mod challenge;
 mod error;
 mod options;
 mod server;
 
+pub use authority::Authority;
 pub use error::TlsError;
 pub use options::{AcmeOptions, CertificateSource, ChallengeType, TlsOptions};
 pub use server::{Accepted, Tls};

@@ -25,6 +25,8 @@ pub enum CertificateSource {
     },
     /// One order for the whole cluster.
     Acme(AcmeOptions),
+    /// The cluster's own CA, for these names and addresses.
+    Cluster(Vec<String>),
 }
 
 /// An ACME CA.
@@ -56,7 +58,7 @@ impl TlsOptions {
     pub fn files(&self) -> Vec<PathBuf> {
         let own = match &self.certificate {
             CertificateSource::Files { certificate, key } => vec![certificate, key],
-            CertificateSource::Acme(_) => Vec::new(),
+            CertificateSource::Acme(_) | CertificateSource::Cluster(_) => Vec::new(),
         };
         own.into_iter()
             .chain(&self.client_ca_file)

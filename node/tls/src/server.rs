@@ -23,6 +23,7 @@ use trust::pem;
 use trust::x509::Certificate;
 
 use crate::acme::Acme;
+use crate::authority::Authority;
 use crate::challenge::{self, Challenges};
 use crate::error::TlsError;
 use crate::options::{CertificateSource, TlsOptions};
@@ -61,6 +62,7 @@ impl Active {
     fn load(options: &TlsOptions, ordered: Option<Arc<CertifiedKey>>) -> Result<Active, TlsError> {
         let key = match &options.certificate {
             CertificateSource::Files { certificate, key } => Some(load_pair(certificate, key)?),
+            CertificateSource::Cluster(_) => ordered,
             CertificateSource::Acme(acme) => {
                 acme.ca_file
                     .as_deref()
@@ -96,14 +98,24 @@ impl Tls {
         work: &Shutdown,
     ) -> Result<Arc<Tls>, TlsError> {
         let acme = match &options.certificate {
-            CertificateSource::Acme(acme) => Some(Acme::new(acme.clone(), log.clone(), vault)),
-            CertificateSource::Files { .. } => None,
+            CertificateSource::Acme(acme) => {
+                Some(Acme::new(acme.clone(), log.clone(), vault.clone()))
+            }
+            CertificateSource::Files { .. } | CertificateSource::Cluster(_) => None,
         };
         let tls = Arc::new(Tls {
             active: Mutex::new(Active::load(&options, None)?),
-            challenges: acme.is_some().then(|| Challenges::new(log)),
+            challenges: acme.is_some().then(|| Challenges::new(log.clone())),
             options,
         });
+        if let CertificateSource::Cluster(hosts) = tls.options.certificate.clone() {
+            let (tls, tasks) = (tls.clone(), work.clone());
+            work.background("issue the certificate", async move {
+                Authority(vault)
+                    .run(&hosts, &*log, &tasks, |key| tls.install(key))
+                    .await
+            });
+        }
         if let Some(acme) = acme {
             let (tls, tasks) = (tls.clone(), work.clone());
             work.background("renew the certificate", async move {
@@ -131,6 +143,12 @@ impl Tls {
     pub fn certificate(&self) -> Option<Certificate> {
         let key = self.active().key.clone()?;
         Certificate::parse(key.cert.first()?)
+    }
+
+    /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.
+    pub fn awaits_authority(&self) -> bool {
+        matches!(self.options.certificate, CertificateSource::Cluster(_))
+            && self.active().key.is_none()
     }
 
     /// The response to the HTTP-01 challenge with this token, if it is pending.
