@@ -194,19 +194,45 @@ struct Authority {
 impl Authority {
     fn of(secret: &[u8; 32]) -> Result<Authority, rcgen::Error> {
         let key = key_of(&derive(secret, PURPOSE))?;
-        let print = Sha256::digest(key.public_key_raw());
-        let print = hexadecimal(&print[..8]);
-        let mut own = CertificateParams::default();
-        own.distinguished_name = named(&format!("Argosy cluster {print}"));
-        own.serial_number = Some(SerialNumber::from(1));
-        own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        own.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let own = authority_parameters(key.public_key_raw());
         let pem = own.self_signed(&key)?.pem();
         Ok(Authority {
             issuer: Issuer::new(own, key),
             pem,
         })
     }
+}
+
+fn authority_parameters(public_key: &[u8]) -> CertificateParams {
+    let print = Sha256::digest(public_key);
+    let print = hexadecimal(&print[..8]);
+    let mut own = CertificateParams::default();
+    own.distinguished_name = named(&format!("Argosy cluster {print}"));
+    own.serial_number = Some(SerialNumber::from(1));
+    own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    own.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    own
+}
+
+/// The public key of a secret's CA.
+pub(crate) fn authority_key(secret: &[u8; 32]) -> Result<Vec<u8>, rcgen::Error> {
+    Ok(key_of(&derive(secret, PURPOSE))?.public_key_raw().to_vec())
+}
+
+/// Stands for the certificate of the CA with this key. Only the name and key of a trust anchor count, so any key may sign it.
+pub(crate) fn anchor_for(public_key: [u8; 32]) -> Result<String, rcgen::Error> {
+    struct Public([u8; 32]);
+    impl rcgen::PublicKeyData for Public {
+        fn der_bytes(&self) -> &[u8] {
+            &self.0
+        }
+        fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+            &PKCS_ED25519
+        }
+    }
+    let own = authority_parameters(&public_key);
+    let signer = Issuer::new(own.clone(), key_of(&rand::random())?);
+    Ok(own.signed_by(&Public(public_key), &signer)?.pem())
 }
 
 /// In the form that OpenSSL reads, too; the cryptographic library would write a newer one.

@@ -120,20 +120,7 @@ impl ClusterSecret {
         if before == *self {
             return Ok(());
         }
-        let text = self.to_text();
-        let write = || -> std::io::Result<()> {
-            let file = OpenOptions::new().write(true).open(path)?;
-            let length = usize::try_from(file.metadata()?.len()).unwrap_or_default();
-            if length < text.len() {
-                file.set_len(text.len() as u64)?;
-                file.sync_all()?;
-            }
-            file.write_all_at(format!("{text:\n<length$}").as_bytes(), 0)?;
-            file.sync_all()?;
-            file.set_len(text.len() as u64)?;
-            file.sync_all()
-        };
-        write().map_err(|source| TrustError::file(path, source))
+        overwrite(path, &self.to_text())
     }
 
     /// These, and behind them those of `others` that are not among them.
@@ -166,6 +153,23 @@ impl ClusterSecret {
     pub(crate) fn each(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.0.iter()
     }
+}
+
+/// In place, as [`ClusterSecret::replace`] explains.
+pub(crate) fn overwrite(path: &Path, text: &str) -> Result<(), TrustError> {
+    let write = || -> std::io::Result<()> {
+        let file = OpenOptions::new().write(true).open(path)?;
+        let length = usize::try_from(file.metadata()?.len()).unwrap_or_default();
+        if length < text.len() {
+            file.set_len(text.len() as u64)?;
+            file.sync_all()?;
+        }
+        file.write_all_at(format!("{text:\n<length$}").as_bytes(), 0)?;
+        file.sync_all()?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()
+    };
+    write().map_err(|source| TrustError::file(path, source))
 }
 
 fn parse_line(line: &str) -> Option<[u8; 32]> {

@@ -20,7 +20,7 @@ const MAC_BYTES: usize = 32;
 /// More are of no use to a node that needs one that answers.
 const ADDRESSES_MAX: usize = 16;
 /// A token with everything in it has a tenth of this.
-const TEXT_MAX_BYTES: usize = 16 * 1024;
+pub(crate) const TEXT_MAX_BYTES: usize = 16 * 1024;
 
 /// What a token says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,7 +145,7 @@ fn parts(text: &str) -> Result<(Vec<u8>, Vec<u8>), TokenError> {
     Ok((said, sum))
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (taken, rest) = bytes.split_at_checked(N)?;
     *bytes = rest;
     taken.try_into().ok()
