@@ -22,6 +22,7 @@ use std::sync::{Mutex, PoisonError};
 use metadata::ids::NodeId;
 use rustix::fs::{Mode, OFlags};
 
+pub mod assigned;
 mod check;
 
 pub use self::check::check;
