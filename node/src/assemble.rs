@@ -27,6 +27,7 @@ use crate::config::{BlobDuty, Config};
 use crate::grpc;
 use crate::journal::restore::Restorer;
 use crate::local_socket::LocalSocket;
+use crate::membership::Membership;
 use crate::security::Security;
 use crate::{credentials, descriptors, floors, fronts, otlp, probes};
 
@@ -83,6 +84,9 @@ pub enum StartupError {
     /// The cluster does not take the join token.
     #[error("failed to join the cluster: {0}")]
     Join(String),
+    /// Autopilot has removed this node. The next start empties its data directory, and enrolls it again.
+    #[error("autopilot has removed this node; it rejoins as a new one at its next start")]
+    Retired,
     /// An address cannot be listened on.
     #[error("{key} = {address:?}: {source}")]
     Listen {
@@ -129,6 +133,7 @@ impl StartupError {
             | StartupError::Bucket(_)
             | StartupError::Import(_)
             | StartupError::NoSecret
+            | StartupError::Retired
             | StartupError::NotOurs(_)
             | StartupError::Join(_)
             | StartupError::Listen { .. }
@@ -153,6 +158,7 @@ pub struct Node {
     state: Arc<RocksState>,
     blobs: Arc<DirectoryBlobs>,
     registry: Arc<Registry>,
+    membership: Membership,
     bucket: Option<Arc<Restorer>>,
     stopping: Arc<AtomicBool>,
     work: Shutdown,
@@ -251,7 +257,7 @@ fn snapshot_directory(data: &Path) -> std::path::PathBuf {
     data.join("snapshots")
 }
 
-async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
+pub(crate) async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
     TcpListener::bind(&*crate::preflight::reachable(address))
         .await
         .map_err(|source| {
@@ -310,7 +316,9 @@ impl Node {
         let bucket = upper.bucket.map(|(_, bucket)| bucket);
         let grpc_stop = CancellationToken::new();
         let stopping = Arc::new(AtomicBool::new(false));
+        let membership = Membership::start(config, &raft, &credentials, &work);
         let parts = fronts::Parts {
+            autopilot: &membership.autopilot,
             security: &security,
             config,
             raft: &raft,
@@ -333,6 +341,7 @@ impl Node {
             state: stores.state,
             blobs: stores.blobs.clone(),
             registry: upper.registry,
+            membership,
             bucket,
             stopping,
             work,
@@ -356,6 +365,7 @@ impl Node {
         tracing::info!("joined");
         tokio::select! {
             refused = self.bind_to_cluster() => Err(refused),
+            retired = self.membership.retired() => Err(retired.map_or_else(Into::into, |()| StartupError::Retired)),
             failed = self.raft.failed() => Err(StartupError::Failed(failed)),
             damage = self.state.damaged() => Err(damage.into()),
             damage = self.blobs.damaged() => Err(damage.into()),
@@ -395,6 +405,7 @@ impl Node {
         }
         // Clients that go on later do so when this node is back.
         let _ = tokio::time::timeout_at(drained, self.registry.uploads_at_rest()).await;
+        self.membership.leave_if_scaled_away().await;
         if let Err(late) = self.work.close_and_wait(STOP_TIME).await {
             tracing::warn!(%late, "failed to finish background tasks before shutdown");
         }

@@ -17,6 +17,7 @@ use crate::takeover::Pending;
 pub(crate) struct Checks {
     pub(crate) node: NodeId,
     pub(crate) admin: Admin,
+    pub(crate) autopilot: Arc<autopilot::Autopilot>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tls: Option<Arc<Tls>>,
@@ -47,6 +48,8 @@ impl Checks {
             problems: vec![format!("node {node} failed to check itself: {error}")],
             ..Findings::default()
         });
+        findings.problems.extend(self.autopilot.lost_majority());
+        findings.warnings = self.autopilot.warnings();
         // A cache makes room when a push needs it.
         if repair.is_ok_and(|repair| repair.health == BlobHealth::Full)
             && self

@@ -124,12 +124,24 @@ pub(crate) fn check_files(config: &Config) -> Result<(), StartupError> {
     let file = secret_file(config, &config.raw.node.data_dir);
     if has_own_authority(config) {
         LiveCredentials::new(own_certificates(config)?)?;
+    } else if let Some(token) = pending_token(config)? {
+        trust::Invitation::read(&token).map_err(|error| StartupError::Join(error.to_string()))?;
     } else if !cluster.secret_file.as_os_str().is_empty() || file.exists() {
         ClusterSecret::load(&file)?;
     } else if !cluster.join_token_file.as_os_str().is_empty() {
         read_token(&cluster.join_token_file, config.raw.node.id)?;
     }
     Ok(())
+}
+
+/// The token that `argosy join` left in place of the secret, because no member was running yet.
+pub(crate) fn pending_token(config: &Config) -> Result<Option<String>, TrustError> {
+    let cluster = &config.raw.cluster;
+    let text = cluster
+        .enroll
+        .then(|| JoinToken::load(&cluster.secret_file))
+        .transpose()?;
+    Ok(text.filter(|text| trust::Invitation::is_token(text)))
 }
 
 fn read_token(file: &Path, node: u64) -> Result<(String, JoinToken), StartupError> {
@@ -174,7 +186,7 @@ async fn join(file: &Path, node: u64, disk_id: &str) -> Result<ClusterSecret, St
             tokio::time::sleep(PAUSE).await;
         }
         for address in &token.addresses {
-            match redeem(&token, address, &request).await {
+            match redeem(&token.authority_pem, address, &request).await {
                 Ok(secret) => return ClusterSecret::parse(&secret).map_err(StartupError::Join),
                 Err(status) if may_pass(&status) => {
                     last = format!("{address}: {}", status.message());
@@ -197,21 +209,24 @@ async fn join(file: &Path, node: u64, disk_id: &str) -> Result<ClusterSecret, St
 }
 
 /// Nobody answered, or nobody knew enough.
-fn may_pass(status: &Status) -> bool {
+pub(crate) fn may_pass(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
     )
 }
 
-async fn redeem(
-    token: &JoinToken,
+pub(crate) async fn redeem(
+    authority_pem: &str,
     address: &str,
     request: &RedeemRequest,
 ) -> Result<String, Status> {
-    let unreachable =
-        |error: tonic::transport::Error| Status::unavailable(trust::no_connection(&error));
-    let endpoint = Dialer::joining(&token.authority_pem)
+    let unreachable = |error: tonic::transport::Error| {
+        let mut status = Status::unavailable(trust::no_connection(&error));
+        status.set_source(std::sync::Arc::new(error));
+        status
+    };
+    let endpoint = Dialer::joining(authority_pem)
         .endpoint(address, ANY_NODE)
         .map_err(unreachable)?;
     let channel = endpoint

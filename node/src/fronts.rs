@@ -46,6 +46,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
+    pub(crate) autopilot: &'a Arc<autopilot::Autopilot>,
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
 }
@@ -55,6 +56,7 @@ impl Parts<'_> {
         Checks {
             node: NodeId(self.config.raw.node.id),
             admin: self.security.admin.clone(),
+            autopilot: self.autopilot.clone(),
             access: self.security.access.clone(),
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
@@ -94,6 +96,7 @@ pub(crate) fn services(
         http_address: config.http_advertise.clone(),
         grpc_address: config.grpc_advertise.clone(),
         checks: parts.checks(),
+        shared_settings: crate::config::shared::encode(&config.raw),
         stop,
     };
     let admin = &parts.security.admin;
@@ -212,7 +215,7 @@ fn front_options(config: &Config) -> FrontOptions {
     }
 }
 
-fn serve_options(config: &Config) -> ServeOptions {
+pub(crate) fn serve_options(config: &Config) -> ServeOptions {
     let limits = &config.raw.limits;
     ServeOptions {
         connections_max: descriptors::connections_max(limits.connections_max, descriptors::limit()),

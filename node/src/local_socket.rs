@@ -52,10 +52,31 @@ impl LocalSocket {
 
     /// Answers one caller after the other until the node stops. An answer fits into the socket's buffer, so nobody is waited for.
     pub(crate) fn serve(self, raft: &Arc<RaftNode>, own: &LiveCredentials, work: &Shutdown) {
-        let (raft, own) = (raft.clone(), own.clone());
+        let (raft, address) = (raft.clone(), self.grpc_address.clone());
+        let endpoints = move || {
+            let status = raft.status();
+            let others = status
+                .members
+                .into_iter()
+                .filter(|member| member.node != status.node);
+            [address.clone()]
+                .into_iter()
+                .chain(others.map(|member| member.grpc_address))
+                .collect()
+        };
+        self.serve_with(endpoints, own.clone(), work);
+    }
+
+    /// [`LocalSocket::serve`] for a node without Raft.
+    pub(crate) fn serve_with(
+        self,
+        endpoints: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        own: LiveCredentials,
+        work: &Shutdown,
+    ) {
         let answering = async move {
             loop {
-                if let Err(error) = self.answer_next(&raft, &own).await {
+                if let Err(error) = self.answer_next(&endpoints, &own).await {
                     tracing::warn!(%error, "failed to serve a request on the local socket");
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -65,7 +86,11 @@ impl LocalSocket {
         drop(work.spawn("answer on the local socket", answering));
     }
 
-    async fn answer_next(&self, raft: &RaftNode, own: &LiveCredentials) -> io::Result<()> {
+    async fn answer_next(
+        &self,
+        endpoints: &impl Fn() -> Vec<String>,
+        own: &LiveCredentials,
+    ) -> io::Result<()> {
         let (mut caller, _) = self.listener.accept().await?;
         check_user(&caller)?;
         let own = own.get();
@@ -76,13 +101,8 @@ impl LocalSocket {
             // Nobody here signs for an operator's own authority, and the caller may read these files anyway.
             None => Credentials::clone(&own),
         };
-        let status = raft.status();
-        let others = status.members.into_iter();
-        let others = others.filter(|member| member.node != status.node);
-        let mut endpoints = vec![self.grpc_address.clone()];
-        endpoints.extend(others.map(|member| member.grpc_address));
         let access = LocalAccess {
-            endpoints,
+            endpoints: endpoints(),
             authorities_pem: given.authorities_pem,
             certificate_pem: given.certificate_pem,
             key_pem: given.key_pem,

@@ -5,27 +5,23 @@
 
 mod distribution_commands;
 mod recovery_commands;
+mod serve_command;
+mod setup_commands;
 
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use node::assemble::{Node, StartupError};
 use node::config::{self, ConfigError, Loaded};
 use node::fsck::FsckOptions;
-use node::{preflight, remedy};
-use tokio::signal::unix::{SignalKind, signal};
+use node::preflight;
 
 /// See decision 15.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// How long threads that wait for a disk may hold up the end of the process.
-const EXIT_TIME: Duration = Duration::from_secs(30);
 
 /// A replicated registry for container images and every other OCI artifact.
 #[derive(Debug, Parser)]
@@ -37,6 +33,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Setup(setup_commands::Command),
     /// Run a node. Without configuration, runs a single-node registry on port 5000.
     Serve(Settings),
     /// Validate or print the configuration.
@@ -201,8 +199,14 @@ impl Settings {
     }
 
     fn then(self, command: impl FnOnce(&Loaded) -> ExitCode) -> ExitCode {
-        self.load()
-            .map_or_else(|error| refuse(&error), |loaded| command(&loaded))
+        self.load().map_or_else(
+            |error| refuse(&error),
+            |mut loaded| {
+                // A command that needs an intact data directory reports the damage itself.
+                drop(node::enroll::identify(&mut loaded.config));
+                command(&loaded)
+            },
+        )
     }
 }
 
@@ -213,7 +217,13 @@ fn main() -> ExitCode {
         Err(error) => return refuse_arguments(&error),
     };
     match arguments.command {
-        Command::Serve(settings) => settings.then(serve),
+        Command::Setup(command) => runtime().map_or_else(
+            |code| code,
+            |runtime| runtime.block_on(setup_commands::run(command)),
+        ),
+        Command::Serve(settings) => settings
+            .load()
+            .map_or_else(|error| refuse(&error), serve_command::serve),
         Command::AcceptCopy(AcceptCopy { directory }) => accept_copy(&directory),
         Command::Recover(Recover { settings, without }) => settings
             .then(|loaded| complete(loaded, recovery_commands::recover(&loaded.config, without))),
@@ -368,120 +378,4 @@ fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
             eprintln!("argosy: failed to start the runtime: {error}");
             ExitCode::FAILURE
         })
-}
-
-fn serve(loaded: &Loaded) -> ExitCode {
-    if let Err(error) = node::telemetry::start(&loaded.config.raw.telemetry) {
-        return refuse(&error);
-    }
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let exporters = match node::otlp::Exporters::start(&loaded.config, runtime.handle()) {
-        Ok(exporters) => exporters,
-        Err(error) => return refuse(&error),
-    };
-    let code = match runtime.block_on(run(loaded)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!(error = %error, "failed to run the node");
-            eprintln!("argosy: {error}");
-            if error.is_about_data() {
-                let data = remedy::quoted(&loaded.config.raw.node.data_dir);
-                eprintln!(
-                    "argosy: run `argosy fsck --data {data}` to check for further damage; see deploy/docs/recovery.md, \
-                     Damaged files"
-                );
-                print_repair(&error, loaded);
-            }
-            ExitCode::FAILURE
-        }
-    };
-    exporters.stop();
-    // A thread that a disk holds for ever must not keep whoever watches the process from starting it again.
-    runtime.shutdown_timeout(EXIT_TIME);
-    code
-}
-
-/// The commands, as they are to be typed.
-fn print_repair(error: &StartupError, loaded: &Loaded) {
-    let command_line: Vec<String> = std::env::args().collect();
-    let commands = remedy::commands(error, &loaded.config, &command_line);
-    if !commands.is_empty() {
-        eprintln!("argosy: to repair it:");
-    }
-    for command in commands {
-        eprintln!("    {command}");
-    }
-}
-
-async fn run(loaded: &Loaded) -> Result<(), StartupError> {
-    for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
-    }
-    let mut terminate = signal(SignalKind::terminate()).map_err(StartupError::Signals)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(StartupError::Signals)?;
-    // A start may wait for other nodes. One that is cut off is finished by the next.
-    let started = tokio::select! {
-        started = Node::start(&loaded.config) => Some(started?),
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
-    };
-    let Some(node) = started else {
-        tracing::info!("stopped during startup");
-        return Ok(());
-    };
-    let ended = tokio::select! {
-        ended = node.run() => Some(ended),
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
-    };
-    match ended {
-        None => {
-            tracing::info!("stopping");
-            // A second signal means: now. What was acknowledged is durable at any moment.
-            tokio::select! {
-                () = node.stop() => {}
-                _ = terminate.recv() => tracing::warn!("forced shutdown"),
-                _ = interrupt.recv() => tracing::warn!("forced shutdown"),
-            }
-            Ok(())
-        }
-        Some(Ok(never)) => match never {},
-        Some(Err(error)) => Err(error),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn man_writes_one_page_per_command() {
-        let root = tempfile::tempdir().expect("temporary directory");
-        let dir = root.path().join("man1");
-        assert_eq!(man(Some(dir.as_path())), ExitCode::SUCCESS);
-        for page in ["argosy.1", "argosy-serve.1", "argosy-config-show.1"] {
-            assert!(dir.join(page).is_file(), "{page}");
-        }
-        let file = dir.join("argosy.1");
-        assert_eq!(man(Some(file.as_path())), ExitCode::FAILURE);
-    }
-
-    #[test]
-    fn fsck_takes_several_directories_in_either_way() {
-        for line in [
-            "argosy fsck --data a b --quick",
-            "argosy fsck --data a --data b --quick",
-        ] {
-            let arguments = Arguments::try_parse_from(line.split(' ')).expect(line);
-            let Command::Fsck(fsck) = arguments.command else {
-                panic!("{line}");
-            };
-            assert_eq!(fsck.directories, [PathBuf::from("a"), PathBuf::from("b")]);
-            assert!(fsck.quick);
-        }
-        assert!(Arguments::try_parse_from(["argosy", "fsck", "--data"]).is_err());
-    }
 }

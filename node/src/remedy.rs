@@ -142,6 +142,11 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     let damaged = PathBuf::from(format!("{}.damaged", data.display()));
     let aside = format!("mv {} {}", quoted(data), quoted(&damaged));
     let when = "when fsck finds it damaged";
+    if raw.cluster.enroll {
+        return vec![format!(
+            "{aside}    # {when}; started with an empty directory, the node rejoins by itself"
+        )];
+    }
     let others: Vec<&str> = members
         .iter()
         .filter(|member| member.id != raw.node.id)

@@ -101,6 +101,7 @@ impl TryFrom<RawConfig> for Config {
         Ok(Config {
             tls: super::tls::check(&raw, &http_advertise)?,
             access: super::auth::check(&raw)?,
+            seeds: super::enroll::check(&raw)?,
             trusted_proxies: trusted_proxies(&raw.http.trusted_proxies)?,
             raw,
             gc,

@@ -112,6 +112,13 @@ pub fn load_with_distribution(
     if !raw.node.pod_name.is_empty() && sources.contains_key("node.id") {
         return super::check::invalid("node", "pod_name", "cannot be set together with node.id");
     }
+    if raw.cluster.enroll && raw.cluster.members.is_empty() && sources.contains_key("node.id") {
+        return super::check::invalid(
+            "node",
+            "id",
+            "is assigned by the cluster while cluster.enroll is true",
+        );
+    }
     Ok(Loaded {
         config: Config::try_from(raw)?,
         sources,

@@ -8,6 +8,7 @@ mod bucket;
 mod check;
 mod distribution;
 mod edge;
+mod enroll;
 mod gc;
 mod heal;
 mod limits;
@@ -17,6 +18,7 @@ mod mirror;
 mod notifications;
 pub(crate) mod policy;
 mod sections;
+pub(crate) mod shared;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ pub use self::tls::{AcmeChallenge, AcmeSection, TlsSection};
 pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
 pub use check::ConfigError;
 pub use edge::EdgeSection;
+pub use enroll::KubernetesSection;
 pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
@@ -73,6 +76,8 @@ pub struct Config {
     pub http_advertise: String,
     /// Address other nodes are told for gRPC.
     pub grpc_advertise: String,
+    /// gRPC addresses of the other nodes in `cluster.members`.
+    pub seeds: Vec<String>,
 }
 
 impl Config {

@@ -38,6 +38,8 @@ pub struct RawConfig {
     pub grpc: GrpcSection,
     /// Who belongs to the cluster when it starts for the first time.
     pub cluster: ClusterSection,
+    /// The StatefulSet that runs this node.
+    pub kubernetes: super::enroll::KubernetesSection,
     /// Consensus.
     pub raft: RaftSection,
     /// Disk.
@@ -215,12 +217,19 @@ pub struct ClusterSection {
     pub join_token_file: PathBuf,
     /// With an external CA: a file from `clusterctl certs new` that encrypts stored secrets, the same on every node.
     pub encryption_key_file: PathBuf,
+    /// With an empty data directory, get a node ID from the cluster and join it.
+    #[serde(deserialize_with = "values::flag")]
+    pub enroll: bool,
+    /// Where an enrolling node keeps its peers' addresses, outside the data directory.
+    pub peers_file: PathBuf,
 }
 
 impl ClusterSection {
     /// Whether the node starts no cluster by itself.
     pub fn waits_to_be_added(&self) -> bool {
-        self.wait_for_init || !self.join_token_file.as_os_str().is_empty()
+        self.wait_for_init
+            || !self.join_token_file.as_os_str().is_empty()
+            || (self.enroll && self.members.is_empty())
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) const PASSED_ON: &str = "argosy-passed-on";
 
 /// The admin service of this node.
 pub struct AdminFront {
-    parts: AdminParts,
+    pub(super) parts: AdminParts,
 }
 
 impl AdminFront {
@@ -321,7 +321,7 @@ impl AdminFront {
                 .map_err(|error| status::of_membership(&error))?,
             error => return Err(status::of_membership(&error)),
         };
-        let client = AdminClient::new(leader_channel_to(raft, &self.parts.dialer, leader).await?);
+        let client = AdminClient::new(member_channel(raft, &self.parts.dialer, leader).await?);
         let mut request = Request::new(wanted);
         // The leader, who has as long, says what is missing.
         mark_passed_on(&mut request, time + PASSING_TIME);
@@ -366,25 +366,24 @@ fn removed(given_up: &[GivenUp], voters: Vec<u64>) -> wire::RemoveMemberReply {
 pub(super) async fn leader_channel(raft: &RaftNode, dialer: &Dialer) -> Result<Channel, Status> {
     let leader = raft.status().leader;
     let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
-    leader_channel_to(raft, dialer, leader).await
+    member_channel(raft, dialer, leader).await
 }
 
-async fn leader_channel_to(
+pub(crate) async fn member_channel(
     raft: &RaftNode,
     dialer: &Dialer,
-    leader: NodeId,
+    node: NodeId,
 ) -> Result<Channel, Status> {
     let members = raft.status().members;
-    let address = members.into_iter().find(|member| member.node == leader);
-    let address = address.ok_or_else(|| Status::unavailable("the leader's address is unknown"))?;
+    let address = members.into_iter().find(|member| member.node == node);
+    let address = address
+        .ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
     let unreachable = |error: tonic::transport::Error| {
         let reason = trust::no_connection(&error);
-        Status::unavailable(format!(
-            "the leader, node {leader}, is unreachable: {reason}"
-        ))
+        Status::unavailable(format!("node {node} is unreachable: {reason}"))
     };
     dialer
-        .endpoint(&address.grpc_address, Bearer::Node(leader.0).name())
+        .endpoint(&address.grpc_address, Bearer::Node(node.0).name())
         .map_err(unreachable)?
         .connect_timeout(PASSING_TIME)
         .http2_keep_alive_interval(ALIVE_INTERVAL)

@@ -1,5 +1,7 @@
 //! How a new node gets the secret of the cluster: the only call that is answered without a certificate.
 
+mod invitations;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,17 +54,13 @@ impl Tokens {
     ) -> Result<String, Status> {
         let credentials = self.credentials.get();
         secret_of(&credentials)?;
-        if valid > VALID_MAX {
-            let reason = "join token lifetime must be at most 30 days";
-            return Err(Status::invalid_argument(reason));
-        }
+        let valid_ms = lifetime_ms(valid)?;
         let now_ms = self.check_is_new(node)?;
         let members = self.raft.status().members.into_iter();
         let mut addresses: Vec<String> = members.map(|member| member.grpc_address).collect();
         // The one that surely runs is asked first.
         addresses.retain(|address| address != own_address);
         addresses.insert(0, own_address.to_owned());
-        let valid_ms = u64::try_from(valid.as_millis()).unwrap_or(u64::MAX);
         let until = (node.0, now_ms.saturating_add(valid_ms));
         JoinToken::issue(&credentials, until, addresses)
             .map_err(|error| Status::internal(error.to_string()))
@@ -113,6 +111,14 @@ fn secret_of(credentials: &Credentials) -> Result<&ClusterSecret, Status> {
     }
 }
 
+fn lifetime_ms(valid: Duration) -> Result<u64, Status> {
+    if valid > VALID_MAX {
+        let reason = "join token lifetime must be at most 30 days";
+        return Err(Status::invalid_argument(reason));
+    }
+    Ok(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX))
+}
+
 fn refused(rejection: &Rejection) -> Status {
     status::of_rejection(rejection, rejection.to_string())
 }
@@ -133,6 +139,12 @@ impl Join for Tokens {
         let caller = request.remote_addr();
         let address = caller.map_or_else(|| "unknown".into(), |caller| caller.ip().to_string());
         let wire::RedeemRequest { token, disk_id } = request.into_inner();
+        if trust::Invitation::is_token(&token) {
+            self.accept(&token, secret, address).await?;
+            return Ok(Response::new(wire::RedeemReply {
+                secret: secret.to_text(),
+            }));
+        }
         let token = JoinToken::verify(&token, secret)
             .map_err(|error| Status::permission_denied(error.to_string()))?;
         if !is_disk_id(&disk_id) {

@@ -4,10 +4,12 @@
 mod access;
 mod admin;
 mod audit;
+mod autopilot;
 mod backup;
 mod bucket;
 mod check;
 mod content;
+mod enrollment;
 mod events;
 mod explain;
 mod follow;
@@ -17,6 +19,7 @@ mod guard;
 pub(crate) mod heal;
 mod health;
 mod join;
+pub(crate) mod lobby;
 mod mirror;
 mod nodes;
 mod overview;
@@ -41,6 +44,7 @@ use tonic::transport::server::TcpIncoming;
 use trust::{Dialer, LiveCredentials};
 
 pub use self::admin::AdminFront;
+pub(crate) use self::admin::member_channel;
 pub(crate) use self::mirror::MirrorPeers;
 pub use backup::BackupFront;
 pub use gc::GcFront;
@@ -108,6 +112,8 @@ pub struct AdminParts {
     pub grpc_address: String,
     /// For its readiness and its findings.
     pub(crate) checks: crate::checks::Checks,
+    /// What join tokens pass on.
+    pub(crate) shared_settings: String,
     /// Ends long reads when the node stops.
     pub stop: CancellationToken,
 }
@@ -137,6 +143,8 @@ pub fn serve(
     let router = Routes::new(consensus::service(services.raft.clone()))
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(bucket)
+        .add_service(autopilot::service(services.admin.parts.clone()))
+        .add_service(enrollment::service(services.admin.parts.clone()))
         .add_service(access::service(administration.clone(), services.raft))
         .add_service(health::service(services.cluster))
         .add_service(audit::service(administration.clone()))

@@ -1,6 +1,7 @@
 //! THE mapping from what administration can end with to gRPC.
 
 use admin::AdminError;
+use autopilot::AutopilotError;
 use consensus::{MembershipError, RestoreError};
 use metadata::log::LogError;
 use metadata::response::Rejection;
@@ -29,6 +30,18 @@ pub(super) fn of_admin(error: AdminError) -> Status {
         AdminError::Conflict => Status::aborted(message),
         AdminError::Unavailable(_) => Status::unavailable(message),
         AdminError::Internal(_) => Status::internal(message),
+    }
+}
+
+pub(super) fn of_autopilot(error: AutopilotError) -> Status {
+    let message = error.to_string();
+    match error {
+        AutopilotError::Membership(error) => of_membership(&error),
+        AutopilotError::Log(error) => of_log(&error, message),
+        AutopilotError::View(error) => of_view(&error),
+        AutopilotError::Invalid(_) => Status::invalid_argument(message),
+        AutopilotError::Refused(_) => Status::failed_precondition(message),
+        AutopilotError::Unavailable(_) => Status::unavailable(message),
     }
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
         if let Some(findings) = &status.findings {
             problems.extend_from_slice(&findings.problems);
             jobs.extend_from_slice(&findings.jobs);
+            warnings.extend_from_slice(&findings.warnings);
         } else if status.damaged_blobs > 0 {
             problems.push(format!(
                 "node {} has damaged blobs; see `clusterctl repair status`",

@@ -1,0 +1,227 @@
+//! Finds the node ID of a node with `cluster.enroll`: in its data directory, or else by asking its peers.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::routing::get;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http::StatusCode;
+use metadata::ids::NodeId;
+use proto::admin::AssignIdRequest;
+use proto::join::RedeemRequest;
+use runtime::Shutdown;
+use storage::error::StorageError;
+use storage::layout::assigned;
+use tokio::sync::watch;
+use trust::{Bearer, ClusterSecret, Credentials, Invitation, LiveCredentials};
+
+use crate::assemble::{StartupError, listen};
+use crate::config::Config;
+use crate::grpc::lobby;
+use crate::local_socket::LocalSocket;
+use crate::{credentials, fronts, seeds};
+
+const RETRY: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// In the certificate of a node that has no ID yet.
+const NO_ID: u64 = u64::MAX - 1;
+
+/// Takes the node ID from the data directory. False if that is empty, and the node has to enroll first.
+pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
+    let raw = &mut config.raw;
+    if !raw.cluster.enroll {
+        return Ok(true);
+    }
+    let Some((node, has_joined)) = assigned::owner(&raw.node.data_dir)? else {
+        return Ok(false);
+    };
+    raw.node.id = node.0;
+    let is_founding = !has_joined && assigned::is_founder(&raw.node.data_dir);
+    raw.cluster.wait_for_init |= !is_founding;
+    if !has_joined && !is_founding {
+        // It would wait for a majority of the listed IDs, which may all have been replaced.
+        raw.cluster.members.clear();
+    }
+    Ok(true)
+}
+
+/// [`identify`], after enrolling if necessary. That waits for a cluster with a quorum, however long it takes.
+pub async fn run(config: &mut Config) -> Result<(), StartupError> {
+    let root = config.raw.node.data_dir.clone();
+    if config.raw.cluster.enroll {
+        assigned::finish_discarding(&root)?;
+    }
+    if identify(config)? {
+        return Ok(());
+    }
+    assigned::require_empty(&root)?;
+    let work = Shutdown::new();
+    let probes = Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .fallback(async || {
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node waits to join its cluster; see its log\n",
+            )
+        });
+    let listener = listen("http.listen", &config.raw.http.listen).await?;
+    drop(work.spawn(
+        "serve probes",
+        crate::http::serve(
+            listener,
+            probes,
+            fronts::serve_options(config),
+            work.token(),
+        ),
+    ));
+    let reason = watch::Sender::new("starting".to_owned());
+    let secret = await_secret(config, &reason).await?;
+    let own = LiveCredentials::new(Credentials::issue(&secret, Bearer::Node(NO_ID))?)?;
+    let listener = listen("grpc.listen", &config.raw.grpc.listen).await?;
+    let server = work.spawn(
+        "serve the lobby",
+        lobby::serve(listener, own.clone(), reason.subscribe(), work.token()),
+    );
+    let (endpoints, current) = watch::channel(vec![config.grpc_advertise.clone()]);
+    if let Some(socket) = LocalSocket::open(config)? {
+        socket.serve_with(move || current.borrow().clone(), own, &work);
+    }
+    let (node, is_founder) = loop {
+        match ask(config, &secret, &endpoints).await {
+            Ok(outcome) => break outcome,
+            Err(why) => wait(&reason, why).await,
+        }
+    };
+    assigned::create(&root, node, is_founder)?;
+    tracing::info!(node_id = node.0, is_founder, "got a node ID");
+    if work.close_and_wait(CLOSE_TIMEOUT).await.is_err() {
+        server.abort();
+        drop(server.await);
+    }
+    Ok(identify(config).map(drop)?)
+}
+
+async fn wait(reason: &watch::Sender<String>, why: String) {
+    if reason.send_replace(why.clone()) != why {
+        tracing::warn!(
+            reason = why,
+            "the data directory is empty; waiting to join the cluster"
+        );
+    }
+    tokio::time::sleep(RETRY).await;
+}
+
+async fn await_secret(
+    config: &Config,
+    reason: &watch::Sender<String>,
+) -> Result<ClusterSecret, StartupError> {
+    let path = &config.raw.cluster.secret_file;
+    while let Some(token) = credentials::pending_token(config)? {
+        match redeem(&token).await {
+            Ok(secret) => Invitation::redeemed(path, &secret)?,
+            Err(RedeemError::Unreachable(why)) => wait(reason, why).await,
+            Err(RedeemError::Refused(why)) => {
+                return Err(StartupError::Join(format!(
+                    "{why}; write a new token from `clusterctl member token` to {}",
+                    path.display()
+                )));
+            }
+        }
+    }
+    Ok(ClusterSecret::load(path)?)
+}
+
+pub(crate) enum RedeemError {
+    Unreachable(String),
+    Refused(String),
+}
+
+/// Exchanges a token for the cluster secret.
+pub(crate) async fn redeem(token: &str) -> Result<ClusterSecret, RedeemError> {
+    let (invitation, authority) =
+        Invitation::read(token).map_err(|error| RedeemError::Refused(error.to_string()))?;
+    let (request, mut failures) = (
+        RedeemRequest {
+            token: token.to_owned(),
+            ..RedeemRequest::default()
+        },
+        Vec::new(),
+    );
+    let mut strangers = 0;
+    for address in &invitation.addresses {
+        match credentials::redeem(&authority, address, &request).await {
+            Ok(secret) => return ClusterSecret::parse(&secret).map_err(RedeemError::Refused),
+            Err(status) if credentials::may_pass(&status) => {
+                strangers += usize::from(trust::refused_certificate(&status).is_some());
+                failures.push(format!("{address}: {}", status.message()));
+            }
+            Err(status) => return Err(RedeemError::Refused(status.message().to_owned())),
+        }
+    }
+    if strangers == failures.len() {
+        return Err(RedeemError::Refused(trust::TokenError::Foreign.to_string()));
+    } else if runtime::Clock::system().unix_ms() >= invitation.expires_unix_ms {
+        return Err(RedeemError::Refused(
+            "the join token has expired".to_owned(),
+        ));
+    }
+    Err(RedeemError::Unreachable(failures.join("; ")))
+}
+
+/// The node ID and whether this node bootstraps a new cluster, or the reason to wait. Only a listed member bootstraps, and
+/// only if every peer is empty too.
+async fn ask(
+    config: &Config,
+    secret: &ClusterSecret,
+    endpoints: &watch::Sender<Vec<String>>,
+) -> Result<(NodeId, bool), String> {
+    let preferred = (!config.raw.cluster.members.is_empty()).then_some(config.raw.node.id);
+    let call = async |address: String| {
+        let request = AssignIdRequest {
+            grpc_address: config.grpc_advertise.clone(),
+            preferred,
+        };
+        let reply = async {
+            Ok::<_, String>(
+                seeds::connect(&address, secret)
+                    .await?
+                    .assign_id(request)
+                    .await,
+            )
+        };
+        (reply.await, address)
+    };
+    let mut replies = FuturesUnordered::from_iter(seeds::read(config)?.into_iter().map(call));
+    let (mut failures, mut members) = (Vec::new(), Vec::new());
+    while let Some((reply, address)) = replies.next().await {
+        match reply.map(|reply| reply.map(|reply| reply.into_inner().node_id)) {
+            Ok(Ok(Some(node))) => return Ok((NodeId(node), false)),
+            Ok(Ok(None)) => {}
+            Ok(Err(status)) => {
+                let is_old = status.code() == tonic::Code::Unimplemented;
+                failures.push(format!(
+                    "{address}: {}",
+                    if is_old {
+                        "too old to assign node IDs"
+                    } else {
+                        status.message()
+                    }
+                ));
+                members.push(address);
+            }
+            Err(why) => failures.push(format!("{address}: {why}")),
+        }
+    }
+    // `clusterctl` on this machine learns more from a member.
+    members.push(config.grpc_advertise.clone());
+    endpoints.send_replace(members);
+    failures.sort();
+    if !failures.is_empty() {
+        return Err(failures.join("; "));
+    }
+    let lost = "no known peer has the cluster's data; mount the old disk, or restore a backup (deploy/docs/autopilot.md)";
+    preferred
+        .map(|node| (NodeId(node), true))
+        .ok_or_else(|| lost.to_owned())
+}

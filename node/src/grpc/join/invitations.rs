@@ -1,0 +1,87 @@
+//! Tokens for any number of nodes. Nothing is stored for them, so only a secret rotation revokes one.
+
+use std::time::{Duration, Instant};
+
+use metadata::command::{Command, RecordEvent};
+use metadata::feature_level::GUARDS_LEVEL;
+use metadata::log::{self, LogError, MetadataLog as _};
+use metadata::query;
+use metadata::response::Rejection;
+use runtime::Clock;
+use tonic::Status;
+use trust::{ClusterSecret, Invitation};
+
+use super::{ANSWER_TIME, Tokens, lifetime_ms, refused, secret_of, status};
+
+/// Keeps the token short enough to paste.
+const ADDRESSES_MAX: usize = 3;
+
+fn failed(error: LogError) -> Status {
+    status::of_log(&error, error.to_string())
+}
+
+impl Tokens {
+    async fn log_time_ms(&self) -> Result<u64, Status> {
+        self.raft
+            .barrier(Instant::now() + ANSWER_TIME)
+            .await
+            .map_err(failed)?;
+        Ok(log::read(&*self.raft, query::time)
+            .map_err(|error| status::of_view(&error))?
+            .0
+            .0)
+    }
+
+    pub(crate) async fn invite(&self, valid: Duration, settings: String) -> Result<String, Status> {
+        let (valid_ms, now_ms) = (lifetime_ms(valid)?, self.log_time_ms().await?);
+        self.raft
+            .require_level(GUARDS_LEVEL, Instant::now() + ANSWER_TIME)
+            .await
+            .map_err(failed)?;
+        let mut members = self.raft.status().members;
+        members.sort_by_key(|member| (member.node != self.raft.node_id(), !member.is_voter));
+        let invitation = Invitation {
+            expires_at_ms: now_ms + valid_ms,
+            expires_unix_ms: Clock::system().unix_ms() + valid_ms,
+            addresses: members
+                .into_iter()
+                .take(ADDRESSES_MAX)
+                .map(|member| member.grpc_address)
+                .collect(),
+            settings,
+        };
+        invitation
+            .sign(secret_of(&self.credentials.get())?)
+            .map_err(|error| status::of_trust(&error))
+    }
+
+    /// The secret is handed out only after the audit log has the caller's address.
+    pub(super) async fn accept(
+        &self,
+        token: &str,
+        secret: &ClusterSecret,
+        address: String,
+    ) -> Result<(), Status> {
+        let invitation = Invitation::verify(token, secret)
+            .map_err(|error| Status::permission_denied(error.to_string()))?;
+        if Clock::system().unix_ms() >= invitation.expires_unix_ms
+            || self.log_time_ms().await? >= invitation.expires_at_ms
+        {
+            return Err(refused(&Rejection::TokenExpired));
+        }
+        let event = RecordEvent {
+            action: "node.join".to_owned(),
+            target: address,
+            detail: String::new(),
+        };
+        self.raft
+            .propose(
+                Command::RecordEvent(event),
+                "",
+                Instant::now() + ANSWER_TIME,
+            )
+            .await
+            .map(drop)
+            .map_err(failed)
+    }
+}

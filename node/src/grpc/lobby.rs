@@ -1,0 +1,75 @@
+//! What a node serves while it has no node ID: that it is empty, and why it waits.
+
+use axum::body::Body;
+use proto::admin as wire;
+use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::service::{InterceptorLayer, Routes};
+use tonic::transport::Server;
+use tonic::{Request, Response, Status};
+use trust::LiveCredentials;
+
+use super::access::Reply;
+use super::greeting::greeted;
+
+#[derive(Clone)]
+struct Lobby(watch::Receiver<String>);
+
+impl Lobby {
+    fn waiting(&self) -> Status {
+        Status::unavailable(format!(
+            "this node is empty and waits to join: {}",
+            *self.0.borrow()
+        ))
+    }
+}
+
+pub(crate) async fn serve(
+    listener: TcpListener,
+    credentials: LiveCredentials,
+    reason: watch::Receiver<String>,
+    stop: CancellationToken,
+) {
+    let lobby = Lobby(reason);
+    let router = Routes::new(EnrollmentServer::new(lobby.clone())).into_axum_router();
+    let router = router.fallback(move || std::future::ready(lobby.waiting().into_http::<Body>()));
+    let authenticate = |request: Request<()>| match request.peer_certs() {
+        Some(_) => Ok(request),
+        None => Err(Status::unavailable(
+            "this node has not joined the cluster yet",
+        )),
+    };
+    let server = Server::builder()
+        .layer(InterceptorLayer::new(authenticate))
+        .add_routes(router.into());
+    if let Err(error) = server
+        .serve_with_incoming_shutdown(
+            greeted(listener.into(), credentials),
+            stop.cancelled_owned(),
+        )
+        .await
+    {
+        tracing::warn!(%error, "failed to serve gRPC while enrolling");
+    }
+}
+
+#[tonic::async_trait]
+impl Enrollment for Lobby {
+    async fn assign_id(&self, _: Request<wire::AssignIdRequest>) -> Reply<wire::AssignIdReply> {
+        Ok(Response::new(wire::AssignIdReply { node_id: None }))
+    }
+
+    async fn invite(&self, _: Request<wire::InviteRequest>) -> Reply<wire::InviteReply> {
+        Err(self.waiting())
+    }
+
+    async fn admit(&self, _: Request<wire::AdmitRequest>) -> Reply<wire::AdmitReply> {
+        Err(self.waiting())
+    }
+
+    async fn authority(&self, _: Request<wire::AuthorityRequest>) -> Reply<wire::AuthorityReply> {
+        Err(self.waiting())
+    }
+}

@@ -1,0 +1,229 @@
+//! A running node's part in autopilot: it asks to be admitted, records its peers, and hands over before a scale-down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::{Autopilot, AutopilotError, Platform};
+use consensus::{Member, RaftNode};
+use metadata::ids::NodeId;
+use metadata::log::{self, MetadataLog as _};
+use metadata::query;
+use proto::admin::heal_client::HealClient;
+use proto::admin::{AdmitRequest, RebalanceRequest};
+use runtime::{Job, Shutdown};
+use storage::error::StorageError;
+use storage::layout::assigned;
+use tokio_util::sync::CancellationToken;
+use trust::{Dialer, LiveCredentials};
+
+use crate::config::Config;
+use crate::kubernetes::StatefulSet;
+use crate::{grpc, seeds};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(4);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// For the first look at the replicas, on which a scale-down depends.
+const SCALE_ATTEMPTS: usize = 3;
+
+#[derive(Clone)]
+pub(crate) struct Membership {
+    pub(crate) autopilot: Arc<Autopilot>,
+    config: Arc<Config>,
+    raft: Arc<RaftNode>,
+    credentials: LiveCredentials,
+    stateful_set: Option<Arc<StatefulSet>>,
+    retired: CancellationToken,
+}
+
+impl Membership {
+    pub(crate) fn start(
+        config: &Config,
+        raft: &Arc<RaftNode>,
+        credentials: &LiveCredentials,
+        work: &Shutdown,
+    ) -> Membership {
+        let membership = Membership {
+            autopilot: Autopilot::new(raft.clone(), work.clone()),
+            config: Arc::new(config.clone()),
+            raft: raft.clone(),
+            credentials: credentials.clone(),
+            stateful_set: StatefulSet::of(config).map(Arc::new),
+            retired: CancellationToken::new(),
+        };
+        membership.autopilot.start(Arc::new(membership.clone()));
+        if config.raw.cluster.enroll {
+            let mut job = Job::new(work, "enrollment", "stay enrolled", INTERVAL)
+                .retrying(INTERVAL, RETRY_MAX)
+                .delayed();
+            let (membership, mut recorded) = (membership.clone(), Vec::new());
+            let is_founder = assigned::is_founder(&config.raw.node.data_dir);
+            work.background("stay enrolled", async move {
+                loop {
+                    job.run(Box::pin(
+                        membership.stay_enrolled(is_founder, &mut recorded),
+                    ))
+                    .await;
+                }
+            });
+        }
+        membership
+    }
+
+    /// Completes when this node may start over, after marking its data directory for that.
+    pub(crate) async fn retired(&self) -> Result<(), StorageError> {
+        self.retired.cancelled().await;
+        assigned::mark_discarded(&self.config.raw.node.data_dir)
+    }
+
+    async fn stay_enrolled(
+        &self,
+        is_founder: bool,
+        recorded: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let mut members = self.raft.status().members;
+        let is_member = members
+            .iter()
+            .any(|member| member.node == self.raft.node_id());
+        members.retain(|member| member.node != self.raft.node_id());
+        members.sort_by_key(|member| !member.is_voter);
+        let peers = Vec::from_iter(members.into_iter().map(|member| member.grpc_address));
+        if self.raft.is_removed() || !self.raft.has_quorum() {
+            // A member asks only to learn of its removal, and a lost quorum is reported elsewhere.
+            let must_succeed = self.raft.is_removed() || !(is_member || is_founder);
+            return self
+                .ask_for_admission(peers)
+                .await
+                .or_else(|why| if must_succeed { Err(why) } else { Ok(()) });
+        }
+        if is_founder && self.raft.is_leader() {
+            self.autopilot
+                .enable_by_default()
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        let path = &self.config.raw.cluster.peers_file;
+        if is_member && !path.as_os_str().is_empty() && peers != *recorded {
+            tokio::task::block_in_place(|| seeds::write(path, &peers))
+                .map_err(|error| format!("{}: {error}", path.display()))?;
+            *recorded = peers;
+        }
+        Ok(())
+    }
+
+    async fn ask_for_admission(&self, peers: Vec<String>) -> Result<(), String> {
+        let secret = self
+            .credentials
+            .get()
+            .secret
+            .clone()
+            .ok_or("this node has no cluster secret")?;
+        let cluster = log::read(&*self.raft, query::cluster).map_err(|error| error.to_string())?;
+        let request = AdmitRequest {
+            node_id: self.raft.node_id().0,
+            grpc_address: self.config.grpc_advertise.clone(),
+            cluster_id: cluster
+                .map(|cluster| cluster.cluster_id)
+                .unwrap_or_default(),
+        };
+        let (mut addresses, mut failures) = (seeds::read(&self.config)?, Vec::new());
+        addresses.extend(peers);
+        for address in addresses {
+            match async {
+                Ok::<_, String>(
+                    seeds::connect(&address, &secret)
+                        .await?
+                        .admit(request.clone())
+                        .await,
+                )
+            }
+            .await
+            {
+                Ok(Ok(reply)) => {
+                    if reply.get_ref().start_over {
+                        self.retired.cancel();
+                    }
+                    return Ok(());
+                }
+                Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
+                    return Err(status.message().to_owned());
+                }
+                Ok(Err(status)) => failures.push(format!("{address}: {}", status.message())),
+                Err(why) => failures.push(format!("{address}: {why}")),
+            }
+        }
+        Err(format!("no peer admits this node: {}", failures.join("; ")))
+    }
+
+    /// Kubernetes stops all surplus pods at once, which may be a majority. So each keeps voting and serving its peers until
+    /// the leader has moved its vote and its blobs.
+    pub(crate) async fn leave_if_scaled_away(&self) {
+        let Some(set) = &self.stateful_set else {
+            return;
+        };
+        let mut is_leaving = false;
+        for attempt in 1.. {
+            match set.replicas().await {
+                Ok(replicas) if !set.is_surplus(&self.config.grpc_advertise, replicas) => return,
+                Ok(_) if !is_leaving => {
+                    tracing::info!("this pod was scaled away; handing over its vote and its blobs");
+                    is_leaving = true;
+                }
+                Err(error) if error.is_final() || (!is_leaving && attempt >= SCALE_ATTEMPTS) => {
+                    return tracing::warn!(%error, "failed to check for a scale-down");
+                }
+                Ok(_) | Err(_) => {}
+            }
+            if self.has_handed_over() {
+                return;
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn has_handed_over(&self) -> bool {
+        let node = self.raft.node_id();
+        let is_drained = log::read(&*self.raft, |view| {
+            Ok(
+                query::node(view, node)?.is_none_or(|own| own.state.is_draining)
+                    && query::needed_copies_on(view, node)?.blobs == 0,
+            )
+        });
+        self.raft.is_removed() || (!self.raft.is_voter(node) && matches!(is_drained, Ok(true)))
+    }
+}
+
+#[async_trait::async_trait]
+impl Platform for Membership {
+    async fn leaving(&self, members: &[Member]) -> autopilot::Result<Vec<NodeId>> {
+        let Some(set) = &self.stateful_set else {
+            return Ok(Vec::new());
+        };
+        let replicas = set
+            .replicas()
+            .await
+            .map_err(|error| AutopilotError::Unavailable(error.to_string()))?;
+        Ok(members
+            .iter()
+            .filter(|member| set.is_surplus(&member.grpc_address, replicas))
+            .map(|member| member.node)
+            .collect())
+    }
+
+    async fn rebalance(&self, node: NodeId) -> autopilot::Result<()> {
+        let failed =
+            |status: tonic::Status| AutopilotError::Unavailable(status.message().to_owned());
+        let channel = grpc::member_channel(&self.raft, &Dialer::live(&self.credentials), node)
+            .await
+            .map_err(failed)?;
+        let mut request = tonic::Request::new(RebalanceRequest {
+            running: Some(true),
+        });
+        request.set_timeout(CALL_TIMEOUT);
+        HealClient::new(channel)
+            .rebalance(request)
+            .await
+            .map(drop)
+            .map_err(failed)
+    }
+}

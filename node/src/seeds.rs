@@ -1,0 +1,102 @@
+//! The peers that a node asks to let it in: those in `cluster.members` and in `cluster.peers_file`.
+
+use std::collections::BTreeSet;
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use proto::admin::enrollment_client::EnrollmentClient;
+use tonic::transport::Channel;
+use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
+
+use crate::config::Config;
+
+const FILE_MAX_BYTES: u64 = 64 << 10;
+const PEERS_MAX: usize = 32;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
+    let (path, mut bytes) = (&config.raw.cluster.peers_file, Vec::new());
+    match File::open(path).and_then(|file| file.take(FILE_MAX_BYTES).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format!("{}: {error}", path.display()))
+        }
+        _ => Ok(parse(&bytes)
+            .into_iter()
+            .chain(config.seeds.clone())
+            .filter(|address| *address != config.grpc_advertise)
+            .collect()),
+    }
+}
+
+fn parse(bytes: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(bytes);
+    let lines = text
+        .split(['\r', '\n'])
+        .filter_map(|line| line.split('#').next());
+    let words = lines.flat_map(|line| line.split(|c: char| !c.is_ascii_graphic() || c == ','));
+    words
+        .filter(|word| !word.is_empty())
+        .take(PEERS_MAX)
+        .map(str::to_owned)
+        .collect()
+}
+
+pub(crate) fn text(addresses: &[String]) -> String {
+    format!(
+        "# Members to ask after a loss of the data directory. The node rewrites this file.\n{}\n",
+        addresses.join("\n")
+    )
+}
+
+/// In place, because the service may not write the directory.
+pub(crate) fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
+    let (mut file, text) = (
+        OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)?,
+        text(addresses),
+    );
+    file.write_all(text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
+}
+
+/// As an operator: peers refuse the certificate of a removed node.
+pub(crate) async fn connect(
+    address: &str,
+    secret: &ClusterSecret,
+) -> Result<EnrollmentClient<Channel>, String> {
+    let credentials =
+        Credentials::issue(secret, Bearer::Operator).map_err(|error| error.to_string())?;
+    let failed = |error: tonic::transport::Error| trust::no_connection(&error);
+    let endpoint = Dialer::new(&credentials)
+        .endpoint(address, ANY_NODE)
+        .map_err(failed)?;
+    Ok(EnrollmentClient::new(
+        endpoint
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(CALL_TIMEOUT)
+            .connect()
+            .await
+            .map_err(failed)?,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_file_is_read_however_it_was_saved(addresses in prop::collection::vec("[a-z0-9.]{1,9}:[0-9]{1,4}", 0..9), end in " ?(# note)?(\r\n|\n|\r)", mark in "\u{feff}?") {
+            prop_assert_eq!(parse((mark + &text(&addresses).replace('\n', &end)).as_bytes()), addresses);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! `argosy serve`: enrolls the node if necessary, and runs it until a signal or a failure.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use node::assemble::{Node, StartupError};
+use node::config::{Config, Loaded};
+use node::remedy;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::{refuse, runtime};
+
+/// How long threads that wait for a disk may hold up the end of the process.
+const EXIT_TIME: Duration = Duration::from_secs(30);
+
+/// SIGTERM and SIGINT.
+struct Signals(Signal, Signal);
+
+impl Signals {
+    /// `None` if a signal comes first.
+    async fn interrupt<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            done = work => Some(done),
+            _ = self.0.recv() => None,
+            _ = self.1.recv() => None,
+        }
+    }
+}
+
+pub(crate) fn serve(
+    Loaded {
+        mut config,
+        warnings,
+        ..
+    }: Loaded,
+) -> ExitCode {
+    if let Err(error) = node::telemetry::start(&config.raw.telemetry) {
+        return refuse(&error);
+    }
+    warnings
+        .iter()
+        .for_each(|warning| tracing::warn!("{warning}"));
+    let runtime = match runtime() {
+        Ok(runtime) => runtime,
+        Err(code) => return code,
+    };
+    let signals = match runtime.block_on(enroll(&mut config)) {
+        Ok(Some(signals)) => signals,
+        Ok(None) => return ExitCode::SUCCESS,
+        Err(error) => return fail(&error, &config),
+    };
+    // They label everything with the node ID.
+    let exporters = match node::otlp::Exporters::start(&config, runtime.handle()) {
+        Ok(exporters) => exporters,
+        Err(error) => return refuse(&error),
+    };
+    let code = match runtime.block_on(run(&config, signals)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(StartupError::Retired) => start_over(),
+        Err(error) => fail(&error, &config),
+    };
+    exporters.stop();
+    // A thread that a disk holds for ever must not keep whoever watches the process from starting it again.
+    runtime.shutdown_timeout(EXIT_TIME);
+    code
+}
+
+fn start_over() -> ExitCode {
+    tracing::warn!(
+        "autopilot removed this node while it was away; discarding its data to rejoin as a new node"
+    );
+    let mut words = std::env::args_os();
+    let error = Command::new(words.next().unwrap_or_default())
+        .args(words)
+        .exec();
+    tracing::error!(%error, "failed to restart");
+    ExitCode::FAILURE
+}
+
+fn fail(error: &StartupError, config: &Config) -> ExitCode {
+    tracing::error!(error = %error, "failed to run the node");
+    eprintln!("argosy: {error}");
+    if error.is_about_data() {
+        let data = remedy::quoted(&config.raw.node.data_dir);
+        eprintln!(
+            "argosy: run `argosy fsck --data {data}` to check for further damage; see deploy/docs/recovery.md, Damaged files"
+        );
+        let commands = remedy::commands(error, config, &Vec::from_iter(std::env::args()));
+        if !commands.is_empty() {
+            eprintln!("argosy: to repair it:\n    {}", commands.join("\n    "));
+        }
+    }
+    ExitCode::FAILURE
+}
+
+async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
+    let listen = |kind| signal(kind).map_err(StartupError::Signals);
+    let mut signals = Signals(
+        listen(SignalKind::terminate())?,
+        listen(SignalKind::interrupt())?,
+    );
+    if signals
+        .interrupt(Box::pin(node::enroll::run(config)))
+        .await
+        .transpose()?
+        .is_none()
+    {
+        return Ok(None);
+    }
+    node::kubernetes::find_zone(config).await;
+    Ok(Some(signals))
+}
+
+async fn run(config: &Config, mut signals: Signals) -> Result<(), StartupError> {
+    // A start may wait for other nodes. One that is cut off is finished by the next.
+    let Some(node) = signals
+        .interrupt(Box::pin(Node::start(config)))
+        .await
+        .transpose()?
+    else {
+        tracing::info!("stopped during startup");
+        return Ok(());
+    };
+    signals.interrupt(Box::pin(node.run())).await.transpose()?;
+    tracing::info!("stopping");
+    // A second signal means: now. What was acknowledged is durable at any moment.
+    if signals.interrupt(Box::pin(node.stop())).await.is_none() {
+        tracing::warn!("forced shutdown");
+    }
+    Ok(())
+}

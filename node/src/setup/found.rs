@@ -1,0 +1,94 @@
+//! Writes the first entries of a new cluster's log, so that it is secured before it first listens.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use admin::Principal;
+use autopilot::Autopilot;
+use consensus::{Formation, RaftNode};
+use metadata::log::MetadataLog as _;
+use metadata::profile::FEATURE_LEVEL;
+use runtime::Shutdown;
+use trust::{Dialer, LiveCredentials};
+
+use super::{SetupError, failed};
+use crate::config::{Config, shared};
+use crate::grpc::Tokens;
+use crate::security::Security;
+use crate::{assemble, credentials};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Returns a join token, and the certificate of the cluster's CA if it needs one.
+pub(super) async fn cluster(
+    config: &Config,
+    password: String,
+) -> Result<(String, Option<String>), SetupError> {
+    let stores = assemble::open_stores(config)?;
+    let credentials = credentials::of(config, &stores.directory.disk_id()).await?;
+    let mut options =
+        assemble::raft_options(config, &stores.directory, &Dialer::live(&credentials));
+    options.formation = Formation::Static;
+    let raft = RaftNode::open(options, stores.log.clone(), stores.state.clone())
+        .await
+        .map_err(failed)?;
+    let work = Shutdown::new();
+    let outcome = secure(config, &raft, &credentials, &work, password).await;
+    work.close_and_wait(TIMEOUT).await.map_err(failed)?;
+    raft.shutdown(Instant::now() + TIMEOUT)
+        .await
+        .map_err(failed)?;
+    outcome
+}
+
+async fn secure(
+    config: &Config,
+    raft: &Arc<RaftNode>,
+    credentials: &LiveCredentials,
+    work: &Shutdown,
+    password: String,
+) -> Result<(String, Option<String>), SetupError> {
+    raft.join().await.map_err(failed)?;
+    raft.require_level(FEATURE_LEVEL, Instant::now() + TIMEOUT)
+        .await
+        .map_err(failed)?;
+    // An ACME order has to wait until a port is open.
+    let Security { admin, access, .. } = Security::start(
+        &Config {
+            tls: None,
+            ..config.clone()
+        },
+        raft,
+        credentials,
+        work,
+    )?;
+    let operator = &Principal::Operator;
+    admin
+        .add_user(operator, "admin", password)
+        .await
+        .map_err(failed)?;
+    admin
+        .add_grants(operator, "user:admin", "admin", &["*".to_owned()])
+        .await
+        .map_err(failed)?;
+    admin.enable_auth(operator).await.map_err(failed)?;
+    Autopilot::new(raft.clone(), work.clone())
+        .enable_by_default()
+        .await
+        .map_err(failed)?;
+    let authority = if config.raw.tls.hosts.is_empty() {
+        None
+    } else {
+        Some(
+            tls::Authority(access.vault().clone())
+                .create(operator.name())
+                .await
+                .map_err(failed)?,
+        )
+    };
+    let token = Tokens::new(raft.clone(), credentials.clone())
+        .invite(TOKEN_LIFETIME, shared::encode(&config.raw))
+        .await;
+    Ok((token.map_err(|status| failed(status.message()))?, authority))
+}

@@ -1,0 +1,152 @@
+//! `argosy init` and `argosy join`: they prepare a machine, so that starting the service is all that is left.
+
+mod found;
+mod machine;
+
+use std::path::PathBuf;
+
+use rand::distr::{Alphanumeric, SampleString as _};
+use toml::Table;
+use trust::{ClusterSecret, Invitation, TokenError, TrustError};
+
+use self::machine::Installation;
+pub use self::machine::{Machine, SERVICE_CONFIG};
+use crate::assemble::StartupError;
+use crate::config::shared::{self, set};
+use crate::config::{Config, ConfigError};
+use crate::enroll::{self, RedeemError};
+
+/// Why a machine was not prepared. Nothing is left behind then.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    /// A flag has to be added or changed.
+    #[error("{0}")]
+    Usage(String),
+    /// The flags make an invalid configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The token cannot be read.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// It would be overwritten.
+    #[error("{} already exists; to start over, stop the node and remove its files first", .0.display())]
+    Exists(PathBuf),
+    /// The node would not start.
+    #[error(transparent)]
+    Startup(#[from] StartupError),
+    /// A file cannot be written.
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Storage(#[from] storage::error::StorageError),
+    /// Any other step.
+    #[error("{0}")]
+    Failed(String),
+}
+
+fn failed(error: impl ToString) -> SetupError {
+    SetupError::Failed(error.to_string())
+}
+
+/// The flags of `argosy init` that `join` does not have.
+#[derive(Debug, clap::Args)]
+pub struct Identity {
+    /// The DNS name or IP address under which clients reach the registry. Repeat it for several.
+    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME")]
+    pub host: Vec<String>,
+    /// Order the certificate by ACME, with this contact. This accepts the CA's terms of service.
+    #[arg(long, value_name = "EMAIL", conflicts_with = "tls_cert")]
+    acme: Option<String>,
+    /// The directory of another ACME CA than Let's Encrypt.
+    #[arg(long, value_name = "URL", requires = "acme")]
+    acme_directory: Option<String>,
+}
+
+/// A new cluster of one node.
+pub struct Founded {
+    /// As written.
+    pub config: Config,
+    /// Of the user `admin`.
+    pub password: String,
+    /// For `argosy join`.
+    pub token: String,
+    /// The certificate that clients have to trust, if the cluster is its own CA.
+    pub ca_file: Option<PathBuf>,
+}
+
+/// A node that joins when it starts.
+pub struct Joining {
+    /// As written.
+    pub config: Config,
+    /// Why no member has accepted the token yet.
+    pub unconfirmed: Option<String>,
+    /// Sections of the inviting node's configuration that the token does not carry.
+    pub other_sections: String,
+}
+
+/// About 140 bits.
+pub fn random_password() -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), 24)
+}
+
+/// Creates a cluster with TLS, an administrator and autopilot, without opening a port.
+pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, SetupError> {
+    let mut settings = Table::new();
+    set(&mut settings, "registry", "read_level", "available");
+    if let Some(email) = &identity.acme {
+        set(&mut settings, "acme", "domains", identity.host.clone());
+        set(&mut settings, "acme", "email", &**email);
+        set(&mut settings, "acme", "accept_terms", true);
+        identity
+            .acme_directory
+            .iter()
+            .for_each(|url| set(&mut settings, "acme", "directory_url", &**url));
+        set(&mut settings, "http", "listen", "0.0.0.0:443");
+    } else {
+        set(&mut settings, "tls", "hosts", identity.host.clone());
+    }
+    let mut installation = Installation::plan(machine, settings, &[])?;
+    installation.begin(&ClusterSecret::generate().to_text(), &[])?;
+    let password = random_password();
+    let (token, authority) =
+        Box::pin(found::cluster(&installation.config, password.clone())).await?;
+    let ca_file = authority
+        .map(|pem| installation.write_authority(&pem))
+        .transpose()?;
+    Ok(Founded {
+        config: installation.finish()?,
+        password,
+        token,
+        ca_file,
+    })
+}
+
+/// While no member is reachable, the token takes the place of the secret, and the node redeems it when it starts.
+pub async fn join(machine: &Machine, token: &str, is_edge: bool) -> Result<Joining, SetupError> {
+    if trust::JoinToken::read(token).is_ok() {
+        return Err(SetupError::Usage("this token is for cluster.join_token_file; run `clusterctl member token` without a node ID".to_owned()));
+    }
+    let (invitation, _) = Invitation::read(token)?;
+    let (mut settings, other_sections) =
+        shared::decode(&invitation.settings).ok_or(TokenError::Malformed)?;
+    if is_edge {
+        set(&mut settings, "node", "blobs", "cache");
+    }
+    let mut installation = Installation::plan(machine, settings, &invitation.addresses)?;
+    let (secret, unconfirmed) = match enroll::redeem(token).await {
+        Ok(secret) => (secret.to_text(), None),
+        Err(RedeemError::Unreachable(why)) => (format!("{}\n", token.trim()), Some(why)),
+        Err(RedeemError::Refused(why)) => {
+            return Err(failed(format!(
+                "{why}; get a new one with `clusterctl member token`"
+            )));
+        }
+    };
+    installation.begin(&secret, &invitation.addresses)?;
+    Ok(Joining {
+        config: installation.finish()?,
+        unconfirmed,
+        other_sections,
+    })
+}

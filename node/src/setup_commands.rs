@@ -1,0 +1,179 @@
+//! The commands of `argosy` that prepare a new node: `init`, `join` and `kubernetes-secrets`.
+
+use std::io::{self, Read as _};
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use node::config::Config;
+use node::kubernetes::{ApiError, ensure_secret};
+use node::remedy::quoted;
+use node::setup::{self, Founded, Identity, Joining, Machine, SetupError};
+
+const TOKEN_MAX_BYTES: u64 = 32 << 10;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create a cluster on this machine, with TLS, an administrator and autopilot. Overwrites nothing.
+    Init {
+        #[command(flatten)]
+        identity: Identity,
+        #[command(flatten)]
+        machine: Machine,
+    },
+    /// Configure this machine to join a cluster when its node starts. Overwrites nothing.
+    Join {
+        /// From `argosy init` or `clusterctl member token`; `-` reads it from standard input.
+        token: String,
+        /// Join as an edge, which caches blobs and never votes.
+        #[arg(long)]
+        edge: bool,
+        #[command(flatten)]
+        machine: Machine,
+    },
+    /// Create the Helm chart's Secrets unless they exist. Runs in a pod.
+    #[command(hide = true)]
+    KubernetesSecrets {
+        stateful_set: String,
+        #[arg(long)]
+        cluster: Option<String>,
+        #[arg(long)]
+        admin: Option<String>,
+    },
+}
+
+pub(crate) async fn run(command: Command) -> ExitCode {
+    let outcome = match command {
+        Command::Init { identity, machine } => setup::init(&machine, &identity)
+            .await
+            .map(|founded| report_init(&machine, &identity, &founded)),
+        Command::Join {
+            token,
+            edge,
+            machine,
+        } => join(&machine, token, edge).await,
+        Command::KubernetesSecrets {
+            stateful_set,
+            cluster,
+            admin,
+        } => secrets(&stateful_set, cluster, admin)
+            .await
+            .map_err(|error| SetupError::Failed(error.to_string())),
+    };
+    match outcome {
+        Ok(report) => crate::report_write(
+            "the report",
+            io::Write::write_all(
+                &mut io::stdout(),
+                input::printable_lines(&report).as_bytes(),
+            ),
+        ),
+        Err(error) => {
+            eprintln!("argosy: {}", input::printable_lines(&error.to_string()));
+            ExitCode::from(
+                if matches!(
+                    error,
+                    SetupError::Usage(_) | SetupError::Config(_) | SetupError::Token(_)
+                ) {
+                    2
+                } else {
+                    1
+                },
+            )
+        }
+    }
+}
+
+fn next_steps(machine: &Machine, config: &Config) -> String {
+    let (file, address) = (quoted(&machine.config), &config.grpc_advertise);
+    let (start, access) = if machine.is_service() {
+        ("systemctl enable --now argosy".to_owned(), String::new())
+    } else {
+        (
+            format!("argosy serve --config {file}"),
+            format!(
+                " --secret-file {} --endpoints {address}",
+                quoted(&config.raw.cluster.secret_file)
+            ),
+        )
+    };
+    format!(
+        "Wrote {file}. Peers reach this node at {address}. Start it, and watch the cluster form:\n\n    {start}\n    clusterctl{access} autopilot status\n"
+    )
+}
+
+fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> String {
+    let Founded {
+        config,
+        password,
+        token,
+        ca_file,
+    } = founded;
+    let host = String::from_iter(identity.host.first().map(|host| host.trim().to_lowercase()));
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host
+    };
+    let registry = match config.raw.http.listen.rsplit(':').next() {
+        Some(port) if port != "443" => format!("{host}:{port}"),
+        _ => host,
+    };
+    let mut report = next_steps(machine, config);
+    report += &format!(
+        "\nOn each other machine, within an hour (the token grants full access):\n\n    argosy join {token}\n"
+    );
+    if let Some(file) = ca_file {
+        report += &format!(
+            "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n",
+            quoted(file)
+        );
+    }
+    report
+        + &format!(
+            "\nLog in there, or at https://{registry}/ui/. The password is not shown again.\n\n    docker login -u admin {registry}\n    Password: {password}\n"
+        )
+}
+
+async fn join(machine: &Machine, mut token: String, is_edge: bool) -> Result<String, SetupError> {
+    if token == "-" {
+        token = io::read_to_string(io::stdin().take(TOKEN_MAX_BYTES))
+            .map_err(|error| SetupError::Usage(format!("standard input: {error}")))?;
+    }
+    let Joining {
+        config,
+        unconfirmed,
+        other_sections,
+    } = setup::join(machine, token.trim_start_matches('\u{feff}'), is_edge).await?;
+    let mut report = unconfirmed.map_or_else(
+        || "The cluster accepted the token.\n".to_owned(),
+        |why| format!("No member has accepted the token yet ({why}).\nThis node keeps trying once it runs, until the token expires.\n"),
+    );
+    if config.tls.is_none() {
+        report += "Warning: like the node that issued the token, this one serves plain HTTP.\n";
+    }
+    if !other_sections.is_empty() {
+        report += &format!(
+            "Before the start, copy these sections from the other nodes' configuration: {other_sections}.\n"
+        );
+    }
+    Ok(report + &next_steps(machine, &config))
+}
+
+async fn secrets(
+    stateful_set: &str,
+    cluster: Option<String>,
+    admin: Option<String>,
+) -> Result<String, ApiError> {
+    if let Some(name) = cluster {
+        ensure_secret(
+            &name,
+            ("secret", trust::ClusterSecret::generate().to_text()),
+            Some(stateful_set),
+        )
+        .await?;
+    }
+    if let Some(name) = admin {
+        ensure_secret(&name, ("password", setup::random_password()), None).await?;
+    }
+    Ok("the Secrets exist\n".to_owned())
+}
