@@ -108,6 +108,9 @@ impl From<tonic::Status> for CommandError {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
                 CommandError::Unavailable(message)
             }
+            Code::Unimplemented if message.is_empty() => {
+                CommandError::Refused("this node is too old for this command".to_owned())
+            }
             Code::Aborted => CommandError::Busy(message),
             Code::Unauthenticated | Code::PermissionDenied => CommandError::Denied(message),
             _ => CommandError::Refused(message),

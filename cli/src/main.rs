@@ -33,9 +33,9 @@ use access::Access;
 use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
-    audit, backup, bucket, certs, check, events, gc, health, help, init, leader, manifest, member,
-    placement, policy, rebalance, recover, repair, repo, scrub, skipped, snapshot, status, sync,
-    tag, upstream, webhook,
+    audit, autopilot, backup, bucket, certs, check, events, gc, health, help, init, leader,
+    manifest, member, placement, policy, rebalance, recover, repair, repo, scrub, skipped,
+    snapshot, status, sync, tag, upstream, webhook,
 };
 use output::Format;
 
@@ -73,6 +73,9 @@ enum Command {
     /// List, add, replace and remove cluster members.
     #[command(subcommand)]
     Member(member::Command),
+    /// Let the cluster choose its voters and replace dead nodes.
+    #[command(subcommand)]
+    Autopilot(autopilot::Command),
     /// Transfer leadership.
     #[command(subcommand)]
     Leader(leader::Command),
@@ -194,6 +197,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Check => check::run(&nodes()?, output).await,
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,
+        Command::Autopilot(command) => autopilot::run(&nodes()?, output, command).await,
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,
         Command::User(command) => user::run(&nodes()?, output, command).await,

@@ -4,14 +4,16 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Subcommand;
+use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{
-    AddMemberReply, AddMemberRequest, ChangeVoteRequest, IssueJoinTokenRequest, Member, StatusReply,
+    AddMemberReply, AddMemberRequest, ChangeVoteRequest, InviteRequest, IssueJoinTokenRequest,
+    Member, StatusReply,
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{self, CommandError, Endpoints};
-use crate::commands::{removal, status};
+use crate::commands::{autopilot, removal, status};
 use crate::output::{self, Format};
 use crate::voters;
 
@@ -23,11 +25,11 @@ const VOTE_TIME: Duration = Duration::from_secs(75);
 /// What to do with members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Issue a join token, which a new node exchanges for the cluster secret (`cluster.join_token_file`).
+    /// Issue a token for `argosy join`, which any number of new nodes exchange for the cluster secret.
     Token {
-        /// ID of the new node.
+        /// Issue a single-use token for this node ID instead (`cluster.join_token_file`).
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
-        node: u64,
+        node: Option<u64>,
         /// Token lifetime.
         #[arg(long, value_name = "SECONDS", default_value_t = 3_600, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
         valid: u64,
@@ -148,10 +150,20 @@ fn shall_vote(members: &[Member], old: u64, new: u64) -> Result<bool, CommandErr
 async fn token(
     endpoints: &Endpoints,
     format: Format,
-    node: u64,
+    node: Option<u64>,
     valid: u64,
 ) -> Result<(), CommandError> {
     let attempt = async || {
+        let Some(node) = node else {
+            let request = client::request(InviteRequest {
+                valid_ms: valid * 1_000,
+            });
+            return Ok(EnrollmentClient::new(endpoints.channel().await?)
+                .invite(request)
+                .await?
+                .into_inner()
+                .token);
+        };
         let request = client::request(IssueJoinTokenRequest {
             node_id: node,
             valid_ms: valid * 1_000,
@@ -191,6 +203,7 @@ async fn change_vote(
         (Format::Table, false) => println!("node {node} is a learner"),
     }
     voters::advise(endpoints, &reply.voters);
+    autopilot::warn_if_enabled(endpoints).await;
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bucket;
 pub(crate) mod certs;

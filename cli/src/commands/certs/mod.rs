@@ -5,6 +5,8 @@ mod rotate;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use proto::admin::AuthorityRequest;
+use proto::admin::enrollment_client::EnrollmentClient;
 use serde_json::{Value, json};
 use trust::{Bearer, ClusterSecret, Credentials, TrustError};
 
@@ -35,6 +37,12 @@ pub(crate) enum Command {
     /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
     /// interrupted.
     Rotate,
+    /// Print the CA certificate that clients must trust, if the cluster is its own CA (`tls.hosts`).
+    Ca {
+        /// Replace the CA first. Clients fail until they trust the new one.
+        #[arg(long)]
+        rotate: bool,
+    },
     /// Show each node's signing CA, other trusted CAs and certificate expiry.
     Status,
 }
@@ -68,6 +76,19 @@ pub(crate) async fn run(
                 CommandError::Usage("no secret to rotate; pass it with --secret-file".into())
             })?;
             rotate::run(&endpoints()?, file, format).await
+        }
+        Command::Ca { rotate } => {
+            let mut client = EnrollmentClient::new(endpoints()?.channel().await?);
+            let pem = client
+                .authority(client::request(AuthorityRequest { rotate }))
+                .await?
+                .into_inner()
+                .certificate_pem;
+            match format {
+                Format::Json => println!("{:#}", json!({ "certificate": pem })),
+                Format::Table => print!("{pem}"),
+            }
+            Ok(())
         }
         Command::Status => status(&endpoints()?, format).await,
     }

@@ -1,0 +1,142 @@
+//! `clusterctl autopilot`.
+
+use clap::Subcommand;
+use proto::admin::autopilot_client::AutopilotClient;
+use proto::admin::{
+    AutopilotNode, AutopilotStatus, AutopilotStatusRequest, ConfigureAutopilotRequest,
+};
+use proto::resource::AutopilotSettings;
+use serde_json::json;
+
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format, printable};
+use crate::values;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Turn autopilot on, or change its settings. Omitted settings keep their values.
+    Enable {
+        /// Replace a node that has been unreachable for this long; initially 10m.
+        #[arg(long, value_name = "DURATION", value_parser = values::period_ms)]
+        replace_after: Option<u64>,
+        /// An odd number; further nodes are spares. Initially 5.
+        #[arg(long, value_name = "N")]
+        max_voters: Option<u32>,
+        /// Keep the leader in this region; '' for any.
+        #[arg(long, value_name = "REGION")]
+        leader_region: Option<String>,
+    },
+    /// Turn autopilot off. A change in progress completes.
+    Disable,
+    /// Show the settings, the nodes as the leader sees them, and what autopilot waits for.
+    Status,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let change = match command {
+        Command::Status => {
+            print_status(
+                format,
+                &client::insist_through_election(endpoints, async || status(endpoints).await)
+                    .await?,
+            );
+            return Ok(());
+        }
+        Command::Enable {
+            replace_after,
+            max_voters,
+            leader_region,
+        } => ConfigureAutopilotRequest {
+            enabled: true,
+            replace_after_ms: replace_after,
+            max_voters,
+            leader_region,
+        },
+        Command::Disable => ConfigureAutopilotRequest::default(),
+    };
+    let attempt = async || {
+        Ok(AutopilotClient::new(endpoints.channel().await?)
+            .configure(request(change.clone()))
+            .await?
+            .into_inner())
+    };
+    let settings = client::insist_through_election(endpoints, attempt).await?;
+    match format {
+        Format::Json => println!("{:#}", json!(settings)),
+        Format::Table => print_settings(&settings),
+    }
+    Ok(())
+}
+
+async fn status(endpoints: &Endpoints) -> Result<AutopilotStatus, CommandError> {
+    Ok(AutopilotClient::new(endpoints.channel().await?)
+        .status(request(AutopilotStatusRequest {}))
+        .await?
+        .into_inner())
+}
+
+/// After a manual change of the voters.
+pub(crate) async fn warn_if_enabled(endpoints: &Endpoints) {
+    if status(endpoints)
+        .await
+        .is_ok_and(|status| status.settings.is_some_and(|settings| settings.enabled))
+    {
+        eprintln!(
+            "clusterctl: autopilot is on and may undo this; see `{}`",
+            endpoints.command("autopilot status")
+        );
+    }
+}
+
+fn print_settings(settings: &AutopilotSettings) {
+    if !settings.enabled {
+        return println!("autopilot is off");
+    }
+    let region = Some(&*settings.leader_region)
+        .filter(|region| !region.is_empty())
+        .unwrap_or("any region");
+    println!(
+        "autopilot is on: up to {} voters, leader in {region}, replace after {}",
+        settings.max_voters,
+        output::duration(settings.replace_after_ms)
+    );
+}
+
+fn print_status(format: Format, status: &AutopilotStatus) {
+    if format == Format::Json {
+        return println!("{:#}", json!(status));
+    }
+    status.settings.iter().for_each(print_settings);
+    if let Some(tolerance) = status.failure_tolerance {
+        println!("failure tolerance: {tolerance}\n");
+        let row = |node: &AutopilotNode| {
+            [
+                &node.id.to_string(),
+                &node.grpc_address,
+                &node.role,
+                &node.health,
+                &node.region,
+                &node.zone,
+            ]
+            .map(String::clone)
+        };
+        output::list(
+            format,
+            &status.nodes,
+            ["NODE", "GRPC", "ROLE", "HEALTH", "REGION", "ZONE"],
+            row,
+            |node| json!(node),
+        );
+    }
+    if !status.action.is_empty() {
+        println!("now: {}", status.action);
+    }
+    status
+        .waiting
+        .iter()
+        .for_each(|reason| println!("waiting: {}", printable(reason)));
+}
