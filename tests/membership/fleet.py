@@ -1,0 +1,115 @@
+"""Nodes on loopback that `argosy init` and `argosy join` have set up."""
+
+import json
+import re
+import shutil
+import time
+from pathlib import Path
+from typing import Any
+
+from harness.cluster import Node, binary, wait_for
+from harness.images import layout_digest, tar_of, write_layout
+from harness.ports import free_ports
+from harness.shell import run
+
+
+class Member(Node):
+    @property
+    def config(self) -> Path:
+        return Path(self.directory) / "config.toml"
+
+    def set_up(self, *words: object, **options: Any) -> Any:
+        places = ["--config", self.config, "--data", self.directory / "data", "--http", self.host, "--grpc", self.grpc]
+        return run(binary(), *words, *places, **options)
+
+    def attempt(self, *words: object) -> Any:
+        access = ["--secret-file", self.config.with_suffix(".secret"), "--endpoints", self.grpc]
+        return run(binary("clusterctl"), *access, *words, check=False)
+
+    def admin(self, *words: object) -> Any:
+        done = self.attempt("--output=json", *words)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return json.loads(done.stdout)
+
+    def wipe(self) -> None:
+        self.kill()
+        shutil.rmtree(self.directory / "data")
+
+    def says(self, text: str, *words: str) -> None:
+        def has_text() -> bool:
+            done = self.attempt(*words)
+            assert text in done.stdout + done.stderr, done.stdout + done.stderr
+            return True
+
+        wait_for(has_text, f"{words} says {text!r}", 20)
+
+    def wait_members(self, voters: set[int], learners: tuple[int, ...] = ()) -> None:
+        def is_settled() -> bool:
+            time.sleep(0.2)
+            status = self.admin("autopilot", "status")
+            found = {node["id"]: node["role"] in ("leader", "voter") for node in status["nodes"]}
+            assert found == dict.fromkeys(voters, True) | dict.fromkeys(learners, False), status
+            return True
+
+        wait_for(is_settled, f"the voters are {voters}", 30)
+
+
+class Fleet:
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.token, self.password = directory, "", ""
+        self.nodes: list[Member] = []
+        self.digests: list[str] = []
+        self.ca = directory / "trust/ca.crt"
+        self.ca.parent.mkdir()
+
+    def machine(self) -> Member:
+        number = len(self.nodes) + 1
+        self.nodes.append(Member(number, self.directory / f"machine {number}", *free_ports(2)))
+        return self.nodes[-1]
+
+    def init(self, *flags: object) -> Member:
+        node = self.machine()
+        report = node.set_up("init", "--host", "Registry.Test", *flags)
+        self.token, self.password = re.findall(r"(?:argosy join|Password:) (\S+)", report)
+        if node.config.with_suffix(".ca.crt").exists():
+            shutil.copy(node.config.with_suffix(".ca.crt"), self.ca)
+        return node
+
+    def join(self, *flags: str) -> Member:
+        node = self.machine()
+        node.set_up("join", self.token, *flags)
+        node.start()
+        node.wait_ready()
+        return node
+
+    def three(self) -> list[Member]:
+        first = self.init()
+        first.start()
+        first.wait_ready()
+        first.admin("autopilot", "enable", "--replace-after=2s")
+        nodes = [first, self.join(), self.join()]
+        first.wait_members({1, 2, 3})
+        return nodes
+
+    def copy(self, side: str, source: str, target: str) -> None:
+        login = [f"--{side}-creds=admin:{self.password}", f"--{side}-cert-dir={self.ca.parent}"]
+        run("skopeo", "--insecure-policy", "copy", *login, source, target)
+
+    def push(self, node: Member) -> bool:
+        tag, layout = len(self.digests), self.directory / "pushed"
+        shutil.rmtree(layout, ignore_errors=True)
+        digest = write_layout(layout, [tar_of({"number": str(tag).encode()})])
+        self.copy("dest", f"oci:{layout}:v1", f"docker://{node.host}/app:{tag}")
+        self.digests.append(digest)
+        return True
+
+    def pull_all(self, node: Member) -> bool:
+        for tag, digest in enumerate(self.digests):
+            shutil.rmtree(self.directory / "pulled", ignore_errors=True)
+            self.copy("src", f"docker://{node.host}/app:{tag}", f"oci:{self.directory}/pulled:v1")
+            assert layout_digest(self.directory / "pulled") == digest
+        return bool(self.digests)
+
+    def anonymous(self, node: Member, path: str = "/v2/") -> int:
+        curl = ["curl", "-sS", "-o", "/dev/null", "-w", "%{http_code}", "--cacert", self.ca]
+        return int(run(*curl, "--connect-to", f"::{node.host}", f"https://registry.test{path}"))

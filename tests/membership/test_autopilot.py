@@ -1,0 +1,97 @@
+"""Autopilot on real nodes. The planner's choices are tested beside it."""
+
+import re
+
+import pytest
+
+from harness.cluster import Cluster, binary, wait_for
+from harness.probes import admin, attempt, readyz
+from harness.shell import run
+
+
+def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
+    first, second, third = fleet.three()
+    fleet.push(first)
+    first.wipe()
+    first.start()
+    second.wait_members({2, 3, 4})
+
+    third.kill()
+    second.says("no stable spare", "health")
+    spare = fleet.join()
+    second.wait_members({2, 4, 5})
+    third.start()
+    second.wait_members({2, 4, 5}, (6,))
+    wait_for(lambda: spare.admin("health"), "the cluster is healthy", 20)
+    assert fleet.pull_all(third)
+    for text in ("node 1 is", "remove node 3; node 3 is dead", "rebalance blobs onto node 6"):
+        spare.says(text, "audit", "list", "--principal=autopilot")
+
+
+@pytest.mark.full
+def test_an_empty_majority_waits_for_a_recovery(fleet):
+    *lost, survivor = fleet.three()
+    fleet.push(survivor)
+    wait_for(lambda: not survivor.admin("health")["warnings"], "every node has the blobs", 20)
+    for node in lost:
+        node.wipe()
+    for node in lost:
+        node.start()
+    for node in fleet.nodes:
+        node.says("voters 1, 2 came back with empty disks", "health")
+    assert [readyz(node) for node in fleet.nodes] == [503] * 3
+    survivor.says("--without 1,2", "recover")
+    survivor.stop()
+    run(binary(), "recover", "--config", survivor.config, "--without=1,2")
+    survivor.start()
+    survivor.wait_members({3, 4, 5})
+    assert fleet.pull_all(lost[0])
+
+
+@pytest.mark.full
+def test_the_leader_moves_to_its_region_and_an_operators_removal_is_final(fleet):
+    first, second, _ = fleet.three()
+    fleet.join("--region=eu")
+    first.admin("member", "drain", "2")
+    first.wait_members({1, 3, 4}, (2,))
+    first.admin("autopilot", "enable", "--leader-region=eu")
+    first.says("leader node 4", "status")
+    first.admin("member", "remove", "2")
+    wait_for(lambda: "an operator removed node 2" in second.log.read_text(), "it stays out", 20)
+    assert "node 2\n" in (second.directory / "data/raft/IDENTITY").read_text()
+
+
+@pytest.mark.full
+def test_a_backup_is_restored_after_every_disk_was_lost(fleet, tmp_path):
+    first, *others = fleet.three()
+    fleet.push(first)
+    first.admin("backup", "create", "--to", tmp_path / "store")
+    (backup,) = re.findall(r"\d{8}T\d{6}Z-\w+", first.attempt("backup", "list", "--from", tmp_path / "store").stdout)
+    for step in ("wipe", "start"):
+        for node in fleet.nodes:
+            getattr(node, step)()
+    first.says("no known peer has the cluster's data", "health")
+    for node in others:
+        node.stop()
+    enrolling = first.config.read_text()
+    first.config.write_text(enrolling.replace("enroll = true", "wait_for_init = true"))
+    first.restart()
+    first.wait_answers()
+    first.admin("backup", "restore", backup, "--from", tmp_path / "store")
+    first.config.write_text(enrolling)
+    for node in fleet.nodes:
+        node.restart()
+    first.wait_members({1, 2, 3})
+    assert fleet.pull_all(others[0])
+
+
+def test_it_is_off_in_a_configured_cluster_whose_drained_nodes_fail_the_pull_probe(stable_leader):
+    with Cluster(3) as cluster:
+        node = cluster.nodes[2]
+        assert not admin(node, "autopilot", "status")["settings"]["enabled"]
+        for flag in ("--max-voters=4", "--replace-after=6M", "--replace-after=1ms", "--leader-region=nowhere"):
+            assert attempt(node, "autopilot", "enable", flag).returncode != 0
+        admin(node, "member", "drain", "3")
+        wait_for(lambda: (readyz(node), readyz(node, "?for=pull")) == (200, 503), "it leaves the Service", 10)
+        admin(node, "member", "drain", "3", "--undo")
+        wait_for(lambda: readyz(node, "?for=pull") == 200, "it is back", 10)

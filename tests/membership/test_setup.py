@@ -1,0 +1,94 @@
+"""`argosy init`, `argosy join` and the cluster's CA."""
+
+import shutil
+import time
+
+import pytest
+
+from harness import pki
+from harness.cluster import binary, wait_for
+from harness.probes import readyz
+from harness.shell import run
+
+
+def files(node):
+    return {path: path.read_bytes() for path in node.directory.rglob("*") if path.is_file()}
+
+
+def test_a_node_joins_before_the_first_has_started(fleet):
+    first, second = fleet.init(), fleet.machine()
+    assert "keeps trying" in second.set_up("join", "-", "--zone=b", stdin=f"\ufeff{fleet.token}\r\n")
+    run(binary(), "config", "check", "--config", second.config)
+    second.start()
+    second.wait_answers()
+    assert (readyz(second), second.stop()) == (503, 0)
+    second.start()
+    first.start()
+    second.wait_ready()
+    assert [fleet.anonymous(node) for node in (first, second)] == [401, 401]
+    assert fleet.push(first)
+    assert fleet.pull_all(second)
+    second.says("join a third", "health")
+    assert [node["zone"] for node in second.admin("autopilot", "status")["nodes"]] == ["", "b"]
+
+
+def test_nothing_is_overwritten(fleet):
+    first = fleet.init()
+    for _ in ("with its configuration", "with only its data"):
+        before = files(first)
+        for words in (["init", "--host=a.test"], ["join", fleet.token]):
+            assert "already exists" in first.set_up(*words, check=False).stderr
+        assert files(first) == before
+        for path in first.directory.glob("config.*"):
+            path.unlink()
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("init --host https://a.test", "without a scheme or port"),
+        ("init --host a.test --zone Upper", "lower-case"),
+        ("init --host a.test --tls-cert missing --tls-key missing", "No such file"),
+        ("join argosy-join-v2-AAAA", "truncated"),
+    ],
+)
+def test_bad_flags_leave_nothing(fleet, words, message):
+    node = fleet.machine()
+    done = node.set_up(*words.split(), check=False)
+    assert done.returncode != 0
+    assert message in done.stderr
+    assert not files(node)
+
+
+def test_tokens_end_and_the_ca_outlasts_the_secret(fleet):
+    first, late = fleet.init(), fleet.machine()
+    first.start()
+    first.wait_ready()
+    short = first.admin("member", "token", "--valid=1")["token"]
+    time.sleep(1)
+    assert "expired" in late.set_up("join", short, check=False).stderr
+    first.admin("certs", "rotate")
+    assert late.set_up("join", fleet.token, check=False).returncode == 1
+    assert not files(late)
+
+    fleet.token = first.admin("member", "token")["token"]
+    edge = fleet.join("--edge")
+    assert fleet.anonymous(edge) == 401
+    assert edge.admin("certs", "ca")["certificate"] == fleet.ca.read_text()
+    renewed = edge.admin("certs", "ca", "--rotate")["certificate"]
+    assert renewed != fleet.ca.read_text()
+    fleet.ca.write_text(renewed)
+    wait_for(lambda: fleet.anonymous(first) == fleet.anonymous(edge) == 401, "both serve the new CA", 10)
+
+
+def test_given_files_and_a_node_that_the_leader_cannot_reach(fleet, tmp_path):
+    ca = pki.issue(tmp_path, "ca")
+    server = pki.issue(tmp_path, "server", ca, ("registry.test",))
+    shutil.copy(ca.file, fleet.ca)
+    first, hidden = fleet.init("--tls-cert", server.file, "--tls-key", server.key_file), fleet.machine()
+    first.start()
+    assert fleet.anonymous(fleet.join()) == 401
+    hidden.set_up("join", fleet.token, "--advertise", fleet.machine().grpc)
+    hidden.start()
+    hidden.says("check grpc.advertise", "health")
+    assert fleet.anonymous(hidden, "/v2/_catalog") == 503
