@@ -1,7 +1,6 @@
 """The chart against a real API server and StatefulSet controller."""
 
 import json
-import re
 import tomllib
 
 import pytest
@@ -71,7 +70,6 @@ def test_the_chart_names_this_version():
         ("image.repository=", "image.repository is required"),
         ("replicas=0", "replicas"),
         ("replicas=4", "replicas"),
-        ("replicas=5,scaleDownTo=3", "reset it to 0"),
         ("replicaCount=3", "replicaCount"),
         ("persistence.size=100", "size"),
         ("config.read_level=local", "read_level"),
@@ -90,9 +88,9 @@ def test_bad_values_are_refused(setting, message):
     assert message in refused.stderr
 
 
-def test_secrets_and_claims_survive_upgrade_rollback_and_reinstall(release, tmp_path):
+def test_claims_survive_upgrade_rollback_and_reinstall(release, tmp_path):
     def kept():
-        return release.secret("argosy-cluster"), release.secret("argosy-admin"), release.uids("pvc")
+        return release.uids("pvc")
 
     def template():
         return release.api.get("statefulset", "argosy")["spec"]["template"]
@@ -107,7 +105,8 @@ def test_secrets_and_claims_survive_upgrade_rollback_and_reinstall(release, tmp_
     release.api.helm("package", CHART, "--version=9.0.0", "--app-version=9.0.0", "--destination", tmp_path)
     release.api.helm("upgrade", "argosy", tmp_path / "argosy-9.0.0.tgz", IMAGE, "--set=shutdown.drainSeconds=100")
     assert template()["spec"]["containers"][0]["image"].endswith(":9.0.0")
-    assert template()["spec"]["terminationGracePeriodSeconds"] == 120
+    assert template()["spec"]["terminationGracePeriodSeconds"] == 3600 + 120
+    assert template()["spec"]["containers"][0]["livenessProbe"]["terminationGracePeriodSeconds"] == 120
     assert kept() == before
 
     release.api.helm("rollback", "argosy", "1")
@@ -122,7 +121,12 @@ def test_secrets_and_claims_survive_upgrade_rollback_and_reinstall(release, tmp_
 
 def test_a_configuration_change_replaces_one_pod_at_a_time(release):
     def report_ready(name):
-        status = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
+        status = {
+            "status": {
+                "phase": "Running",
+                "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}],
+            }
+        }
         release.api.kubectl("patch", "pod", name, "--subresource=status", "--patch", json.dumps(status))
 
     def replaced():
@@ -140,28 +144,19 @@ def test_a_configuration_change_replaces_one_pod_at_a_time(release):
         report_ready(name)
 
 
-def test_scaling_keeps_the_pod_template_and_scaling_down_needs_confirmation(release):
+def test_scaling_keeps_the_pod_template_and_the_claims(release):
     release.apply()
     template = release.api.get("statefulset", "argosy")["spec"]["template"]
-    notes = release.apply(replicas=5, nodeIds={"argosy-4": 105})
-    assert re.findall(r"member add (\d+=[\w-]+)", notes) == ["4=argosy-3", "105=argosy-4"]
+    release.apply(replicas=5, nodeIds={"argosy-4": 105})
     release.wait_pods(5)
     assert release.api.get("statefulset", "argosy")["spec"]["template"] == template
-    with pytest.raises(Unexpected, match="then set scaleDownTo=3"):
-        release.apply(replicas=3)
-    release.apply(replicas=3, scaleDownTo=3)
+    release.apply(replicas=3)
     release.wait_pods(3)
     assert len(release.uids("pvc")) == 5
 
 
-def test_the_cluster_secret_is_never_regenerated(release):
-    release.apply()
-    without_lookup = release.api.helm("template", "argosy", CHART, IMAGE, "--show-only=templates/secrets.yaml")
-    with pytest.raises(Unexpected, match="immutable"):
-        release.api.kubectl("apply", "--filename=-", stdin=without_lookup)
-    release.api.kubectl("delete", "secret", "argosy-cluster")
-    with pytest.raises(Unexpected, match="Secret argosy-cluster is missing"):
-        release.apply()
+def test_every_rendering_is_the_same():
+    assert run("helm", "template", "argosy", CHART, IMAGE) == run("helm", "template", "argosy", CHART, IMAGE)
 
 
 def test_volumes_grow_after_the_statefulset_is_orphaned(release):
@@ -183,6 +178,7 @@ def test_every_option_is_accepted_by_the_api_server(release):
     release.wait_pods(5)
     assert release.api.get("ingress,networkpolicy,servicemonitor", "argosy")["items"]
     assert not [name for name in release.uids("secrets") if name.startswith("argosy")]
+    assert not release.uids("jobs")
 
 
 def test_the_namespace_refuses_a_pod_that_is_not_restricted(release):

@@ -16,11 +16,13 @@ clusterDomain: cluster.local
 # "[::]" in an IPv6 cluster.
 listenAddress: 0.0.0.0
 
-# 1, 3, 5, 7 or 9. Changing it later also takes `clusterctl member add` or `remove`.
+# 1, 3, 5, 7 or 9. New pods join by themselves, and surplus ones hand over before they stop.
 replicas: 3
-# Set this to the lower value of `replicas` to confirm that the surplus members have been removed.
+# Take node.zone from the machine's topology.kubernetes.io/zone label. This creates a ClusterRole.
+zoneFromNode: true
+# Only for pods of chart 0.2.0: the lower value of `replicas`, to confirm that the surplus members have been removed.
 scaleDownTo: 0
-# Node IDs by pod name, such as {argosy-1: 102}, for pods with a replaced volume. Default: the ordinal plus one.
+# Node IDs that empty pods ask for, by pod name. Default: the ordinal plus one. Autopilot needs none.
 nodeIds: {}
 
 cluster:
@@ -85,12 +87,14 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
-# The termination grace period is the sum of both plus 15 seconds.
+# The termination grace period is the sum of these plus 15 seconds.
 shutdown:
   # A stopping pod accepts requests for this long, while Services stop routing to it.
   noticeSeconds: 5
   # It then waits this long for transfers in flight.
   drainSeconds: 20
+  # A pod that was scaled away then has this long to hand over its vote and its blobs.
+  handoverSeconds: 3600
 
 startupProbe:
   httpGet: {path: /healthz, port: registry}
@@ -104,9 +108,6 @@ livenessProbe:
   failureThreshold: 6
 readinessProbe:
   httpGet: {path: "/readyz?for=pull", port: registry}
-  # A restarted node passes this probe until the leader finds it, and DNS caches keep its old address for up to 30
-  # seconds. With a shorter delay, a rollout or a drain could stop the next pod before this one has caught up.
-  initialDelaySeconds: 35
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 3

@@ -29,6 +29,43 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ .Values.auth.existingSecret | default (printf "%s-admin" (include "argosy.name" .)) }}
 {{- end }}
 
+{{- define "argosy.image" -}}
+{{- $image := .Values.image -}}
+{{ required "image.repository is required" $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end }}
+{{- end }}
+
+{{/* The fields that all pods share, as YAML. */}}
+{{- define "argosy.pod" -}}
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+{{- if $value }}
+{{ dict $key $value | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A ServiceAccount with a Role. Takes the root context, a name and rules. */}}
+{{- define "argosy.account" -}}
+{{- $root := index . 0 }}
+{{- $metadata := dict "name" (index . 1) "namespace" $root.Release.Namespace }}
+{{- $labelled := merge (dict "labels" (include "argosy.labels" $root | fromYaml)) $metadata | toJson -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{ $labelled }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{ $labelled }}
+rules: {{ slice . 2 | toJson }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{ $labelled }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $metadata.name }}}
+subjects: [{{ merge (dict "kind" "ServiceAccount") $metadata | toJson }}]
+{{- end }}
+
 {{- define "argosy.scheme" -}}
 {{ if or .Values.tls.existingSecret (dig "acme" "domains" "" .Values.config) }}https{{ else }}http{{ end }}
 {{- end }}
@@ -41,6 +78,11 @@ grpc.listen: "{{ .Values.listenAddress }}:5100"
 grpc.socket_file: /run/argosy/admin.sock
 telemetry.metrics_listen: "{{ .Values.listenAddress }}:9090"
 cluster.secret_file: /etc/argosy/cluster/secret
+cluster.enroll: "true"
+kubernetes.stateful_set: {{ include "argosy.name" . }}
+{{- if .Values.zoneFromNode }}
+kubernetes.node_name: $(NODE_NAME)
+{{- end }}
 limits.stop_notice_ms: "{{ mul .Values.shutdown.noticeSeconds 1000 }}"
 limits.drain_ms: "{{ mul .Values.shutdown.drainSeconds 1000 }}"
 {{- if .Values.auth.enabled }}

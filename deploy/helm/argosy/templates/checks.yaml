@@ -19,16 +19,13 @@
   {{- fail "nodeIds gives two pods the same ID" }}
 {{- end }}
 
-{{- if not (has (int .Values.scaleDownTo) (list 0 $replicas)) }}
-  {{- fail "scaleDownTo differs from replicas; reset it to 0" }}
-{{- end }}
-
-{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-  {{- if and (lt $replicas (len .data)) (ne $replicas (int $.Values.scaleDownTo)) }}
-    {{- fail (printf "lowering replicas from %d to %d can lose the quorum; run `clusterctl member drain` and `member remove` for the surplus nodes, then set scaleDownTo=%d" (len .data) $replicas $replicas) }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- $handsOver := hasKey .spec.template.spec "serviceAccountName" }}
+  {{- if and (lt $replicas (int .spec.replicas)) (not $handsOver) (ne $replicas (int $.Values.scaleDownTo)) }}
+    {{- fail "the pods of chart 0.2.0 cannot hand over; upgrade first, and lower replicas after the rollout" }}
   {{- end }}
   {{- $secret := include "argosy.clusterSecret" $ }}
-  {{- if not (or $.Values.cluster.existingSecret (lookup "v1" "Secret" $.Release.Namespace $secret)) }}
+  {{- if and .status.readyReplicas (not $.Values.cluster.existingSecret) (not (lookup "v1" "Secret" $.Release.Namespace $secret)) }}
     {{- fail (printf "Secret %s is missing, and a new cluster secret would split the cluster; restore it or set cluster.existingSecret" $secret) }}
   {{- end }}
 {{- end }}

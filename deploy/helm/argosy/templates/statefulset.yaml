@@ -1,5 +1,5 @@
 {{- $name := include "argosy.name" . }}
-{{- $image := .Values.image }}
+{{- $stopSeconds := add .Values.shutdown.noticeSeconds .Values.shutdown.drainSeconds 15 }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,6 +11,8 @@ spec:
   serviceName: {{ $name }}-peers
   # No pod is ready before all have started. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  # DNS caches keep a restarted pod's old address for this long.
+  minReadySeconds: 30
   selector:
     matchLabels: {{- include "argosy.selector" . | nindent 6 }}
   template:
@@ -23,15 +25,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add .Values.shutdown.noticeSeconds .Values.shutdown.drainSeconds 15 }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
-      {{- if $value }}
-      {{- dict $key $value | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
+      serviceAccountName: {{ $name }}
+      terminationGracePeriodSeconds: {{ add $stopSeconds (.Values.shutdown.handoverSeconds | default 3600) }}
+      {{- include "argosy.pod" . | nindent 6 }}
       affinity:
         {{- with .Values.nodeAffinity }}
         nodeAffinity: {{- toYaml . | nindent 10 }}
@@ -58,13 +54,16 @@ spec:
             matchLabels: {{- include "argosy.selector" . | nindent 14 }}
       containers:
         - name: argosy
-          image: "{{ required "image.repository is required" $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end }}"
-          imagePullPolicy: {{ $image.pullPolicy }}
+          image: {{ include "argosy.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [serve]
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
             - name: ARGOSY_CONFIG
               value: /etc/argosy/config/$(POD_NAME).toml
             {{- range $key, $value := include "argosy.settings" . | fromYaml }}
@@ -78,7 +77,12 @@ spec:
             - {name: registry, containerPort: 5000}
             - {name: peer, containerPort: 5100}
             - {name: metrics, containerPort: 9090}
-          {{- pick .Values "startupProbe" "livenessProbe" "readinessProbe" "resources" "securityContext" | toYaml | nindent 10 }}
+          {{- range $key, $probe := pick .Values "startupProbe" "livenessProbe" }}
+          {{- if $probe }}
+          {{ $key }}: {{- merge (deepCopy $probe) (dict "terminationGracePeriodSeconds" $stopSeconds) | toYaml | nindent 12 }}
+          {{- end }}
+          {{- end }}
+          {{- pick .Values "readinessProbe" "resources" "securityContext" | toYaml | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /data}
