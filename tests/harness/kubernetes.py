@@ -44,14 +44,12 @@ class Kubernetes:
         return replace(self, namespace=name)
 
 
-@contextlib.contextmanager
-def api_server(directory: Path) -> Iterator[Kubernetes]:
-    """Runs etcd and kube-apiserver."""
-    etcd, peer, port = free_ports(3)
+def credentials(directory: Path, address: str) -> Kubernetes:
+    """Writes the files `key`, `tokens` and `kubeconfig` for an API server at this address."""
     kubernetes, key = Kubernetes(directory), directory / "key"
     run("openssl", "genrsa", "-out", key)
     (directory / "tokens").write_text("secret,admin,1,system:masters\n")
-    server = {"server": f"https://127.0.0.1:{port}", "certificate-authority": str(directory / "apiserver.crt")}
+    server = {"server": f"https://{address}", "certificate-authority": str(directory / "apiserver.crt")}
     kubeconfig = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -62,6 +60,14 @@ def api_server(directory: Path) -> Iterator[Kubernetes]:
     }
     kubernetes.kubeconfig.touch(0o600)
     kubernetes.kubeconfig.write_text(json.dumps(kubeconfig))
+    return kubernetes
+
+
+@contextlib.contextmanager
+def api_server(directory: Path) -> Iterator[Kubernetes]:
+    """Runs etcd and kube-apiserver."""
+    etcd, peer, port = free_ports(3)
+    kubernetes, key = credentials(directory, f"127.0.0.1:{port}"), directory / "key"
     store = ["etcd", f"--data-dir={directory}/etcd", f"--listen-peer-urls=http://127.0.0.1:{peer}"]
     store += [f"--{name}-client-urls=http://127.0.0.1:{etcd}" for name in ("listen", "advertise")]
     api = ["kube-apiserver", f"--etcd-servers=http://127.0.0.1:{etcd}", f"--secure-port={port}"]
