@@ -7,6 +7,7 @@ COPY --chown=65532:65532 data /data
 COPY --chown=65532:65532 data /cluster
 USER 65532:65532
 ENV ARGOSY_IN_CONTAINER=1 \
+    PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/ \
     ARGOSY__NODE__DATA_DIR=/data \
     ARGOSY__HTTP__LISTEN=0.0.0.0:5000 \
     ARGOSY__GRPC__LISTEN=0.0.0.0:5100

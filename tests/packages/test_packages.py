@@ -1,5 +1,6 @@
 """The packages as shipped, installed on a machine that has a real systemd and no checkout."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -48,7 +49,7 @@ def machine(dist, tmp_path):
 
 
 def assert_serves(machine, prefix):
-    for name in ("argosy", "clusterctl"):
+    for name in ("argosy", "clusterctl", "argosyctl"):
         assert machine.type(f"command -v {name}") == f"{prefix}/bin/{name}"
         assert ".SH SYNOPSIS" in machine.type(f"zcat {prefix}/share/man/man1/{name}.1.gz")
         assert name in machine.type(f"source {prefix}/share/bash-completion/completions/{name}; complete -p {name}")
@@ -73,6 +74,18 @@ def test_deb_installs_upgrades_and_purges(machine):
 
     machine.type("dpkg --purge argosy")
     machine.type(f"test ! -e /proc/{before} && test ! -e /usr/bin/argosy && test -s /var/lib/argosy/format")
+
+
+def test_a_node_joins_inside_the_units_sandbox(machine):
+    machine.type("dpkg --install /mnt/*.deb")
+    first = "--config /mnt/first.toml"
+    report = machine.type(f"argosy init {first} --data /mnt/first --host a.test --http :5001 --grpc 127.0.0.1:5101")
+    (join,) = (line for line in report.splitlines() if "argosy join" in line)
+    machine.type(f"{join} --http :443; systemctl enable --now argosy; systemd-run argosy serve {first}")
+    probe = "curl -fs --cacert /mnt/first.ca.crt https://127.0.0.1/readyz"
+    wait_for(lambda: machine.answers(probe, "ready"), "the node is ready", 30)
+    wait_for(lambda: re.search(r"enrollment +2 +ok", machine.type("argosyctl job list")), "it records its peers", 30)
+    machine.type("grep -q ^argosy-secret- /etc/argosy.secret")
 
 
 def test_tarball_installs(machine):
