@@ -63,6 +63,9 @@ pub(crate) struct Arguments {
     /// Add a bucket with its faults, an upstream, sync rules, imports, retention and releases.
     #[arg(long)]
     wide: bool,
+    /// Turn autopilot on, and let it replace the nodes that `members` wipes or kills. Needs --nodes 4.
+    #[arg(long)]
+    autopilot: bool,
 }
 
 /// Ways to prove that the checks see something.
@@ -122,8 +125,9 @@ impl Arguments {
         });
         let secure = if self.secure { " --secure" } else { "" };
         let wide = if self.wide { " --wide" } else { "" };
+        let autopilot = if self.autopilot { " --autopilot" } else { "" };
         format!(
-            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}{secure}{wide}",
+            "./tests/chaos --minutes {} --seed {seed} --nodes {} --nemesis {}{sabotage}{secure}{wide}{autopilot}",
             self.minutes,
             self.nodes,
             run::names(&self.kinds())
@@ -172,7 +176,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     let reproduce = arguments.reproduce(seed);
     println!("seed {seed}; {reproduce}");
     let workspace = Workspace::create(arguments.dir.as_deref())?;
-    let mut settings = arguments.settings();
+    // It continues the section [cluster].
+    let mut settings = format!("enroll = {}\n{}", arguments.autopilot, arguments.settings());
     if arguments.secure {
         settings += &secure::prepare(&workspace.path)?;
     }
@@ -211,6 +216,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     }
     let mut stage = Stage::new(&cluster, &world, report.clone(), &kinds);
     stage.outside = outside.as_ref();
+    if arguments.autopilot {
+        stage.enable_autopilot()?;
+    }
     let owed = work(&stage)?;
     settle(&stage, owed.as_ref(), arguments.sabotage)?;
     judge(&stage, disk_bytes.is_some(), arguments.sabotage)?;

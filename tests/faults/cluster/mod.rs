@@ -255,17 +255,26 @@ impl Cluster {
         node.take_away();
         fs::remove_dir_all(&node.data)?;
         fs::create_dir_all(&node.data)?;
+        let highest = self
+            .numbers()
+            .iter()
+            .map(|number| number.now)
+            .max()
+            .unwrap_or(0);
+        self.renumber(id, highest + 1)?;
+        node.give_back()
+    }
+
+    /// Puts a node's new ID into every configuration.
+    pub(crate) fn renumber(&self, id: u64, now: u64) -> Result<()> {
         let mut numbers = self.numbers();
-        let highest = numbers.iter().map(|number| number.now).max().unwrap_or(0);
         numbers[place(id)] = Number {
-            now: highest + 1,
+            now,
             is_later: true,
         };
-        for node in &self.nodes {
-            node.configure(&self.plan.configuration(node.id, &node.data, &numbers))?;
-        }
-        drop(numbers);
-        node.give_back()
+        self.nodes.iter().try_for_each(|node| {
+            node.configure(&self.plan.configuration(node.id, &node.data, &numbers))
+        })
     }
 
     /// Waits until every node answers that it is ready. A node that ended by itself is an error at once.

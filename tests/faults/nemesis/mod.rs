@@ -1,5 +1,6 @@
 //! The one who breaks things: a seeded schedule of faults, each begun, held and healed.
 
+mod autopilot;
 mod bucket;
 mod clock;
 mod collection;
@@ -105,6 +106,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) report: Arc<Report>,
     pub(crate) outside: Option<&'a Outside>,
     turns: Turns,
+    has_autopilot: bool,
     /// Whether the fault of the moment has no second one beside it.
     is_alone: AtomicBool,
 }
@@ -123,6 +125,7 @@ impl<'a> Stage<'a> {
             report,
             turns: Turns::new(kinds),
             outside: None,
+            has_autopilot: false,
             is_alone: AtomicBool::new(true),
         }
     }
@@ -187,6 +190,7 @@ impl<'a> Stage<'a> {
             Kind::Disk => disk::fill(self, rng),
             Kind::Power => power::cut(self, rng),
             Kind::Crash => power::crash_image(self, rng),
+            Kind::Members if self.has_autopilot => autopilot::lose_node(self, rng),
             Kind::Members => members::replace(self, rng),
             Kind::BucketDown => bucket::fail(self, rng),
             Kind::BucketSlow => bucket::slow(self, rng),
