@@ -19,7 +19,7 @@ from scenarios import scenario
 
 LOCAL = Path(__file__).resolve().parents[2] / "deploy/local"
 # Where each build is.
-PROGRAMS = {"release": "static/bin", "debug": "debug"}
+PROGRAMS = {"release": "static/bin", "debug": "local"}
 
 
 def built_at():
@@ -120,7 +120,7 @@ def local():
     with Local(3) as one:
         said = one.up()
         one.check_said(said)
-        one.check_program("release")
+        one.check_program("debug")
         image = one.registry.image("team/app", "v1")
         one.do_as_said(said, image)
         pids = one.pids()
