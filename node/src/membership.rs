@@ -1,7 +1,7 @@
 //! A running node's part in autopilot: it asks to be admitted, records its peers, and hands over before a scale-down.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use autopilot::{Autopilot, AutopilotError, Platform};
 use consensus::{Member, RaftNode};
@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the first look at the replicas, on which a scale-down depends.
-const SCALE_ATTEMPTS: usize = 3;
+const SCALE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(crate) struct Membership {
@@ -161,15 +161,17 @@ impl Membership {
         let Some(set) = &self.stateful_set else {
             return;
         };
-        let mut is_leaving = false;
-        for attempt in 1.. {
+        let (mut is_leaving, started) = (false, Instant::now());
+        loop {
             match set.replicas().await {
                 Ok(replicas) if !set.is_surplus(&self.config.grpc_advertise, replicas) => return,
                 Ok(_) if !is_leaving => {
                     tracing::info!("this pod was scaled away; handing over its vote and its blobs");
                     is_leaving = true;
                 }
-                Err(error) if error.is_final() || (!is_leaving && attempt >= SCALE_ATTEMPTS) => {
+                Err(error)
+                    if error.is_final() || (!is_leaving && started.elapsed() > SCALE_TIMEOUT) =>
+                {
                     return tracing::warn!(%error, "failed to check for a scale-down");
                 }
                 Ok(_) | Err(_) => {}

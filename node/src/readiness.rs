@@ -22,9 +22,26 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
 pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
     if is_drained(raft) {
         return Some("this node is drained".to_owned());
+    } else if awaits_vote(raft) {
+        return Some("the former node at this address still has its vote".to_owned());
     }
     // A rollout must not take a restarted node for ready, and stop the next one, before the leader has found it.
     of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
+}
+
+/// A disruption budget would otherwise count it as a voter.
+fn awaits_vote(raft: &RaftNode) -> bool {
+    let status = raft.status();
+    let own = status
+        .members
+        .iter()
+        .find(|own| own.node == status.node && !own.is_voter && status.has_quorum);
+    own.is_some_and(|own| {
+        status
+            .members
+            .iter()
+            .any(|other| other.is_voter && other.grpc_address == own.grpc_address)
+    })
 }
 
 /// It could be removed at any moment. An edge or a witness that once held copies stays marked as draining.

@@ -70,6 +70,7 @@ def test_the_chart_names_this_version():
         ("image.repository=", "image.repository is required"),
         ("replicas=0", "replicas"),
         ("replicas=4", "replicas"),
+        ("replicas=5,scaleDownTo=3", "reset it to 0"),
         ("replicaCount=3", "replicaCount"),
         ("persistence.size=100", "size"),
         ("config.read_level=local", "read_level"),
@@ -150,13 +151,22 @@ def test_scaling_keeps_the_pod_template_and_the_claims(release):
     release.apply(replicas=5, nodeIds={"argosy-4": 105})
     release.wait_pods(5)
     assert release.api.get("statefulset", "argosy")["spec"]["template"] == template
-    release.apply(replicas=3)
+    with pytest.raises(Unexpected, match="argosy-0 would remain, but is not ready"):
+        release.apply(replicas=3)
+    release.apply(replicas=3, scaleDownTo=3)
     release.wait_pods(3)
     assert len(release.uids("pvc")) == 5
 
 
 def test_every_rendering_is_the_same():
     assert run("helm", "template", "argosy", CHART, IMAGE) == run("helm", "template", "argosy", CHART, IMAGE)
+
+
+def test_the_cluster_secret_is_never_regenerated(release):
+    release.apply()
+    release.api.kubectl("delete", "jobs", "--all")
+    with pytest.raises(Unexpected, match="Secret argosy-cluster is missing"):
+        release.apply()
 
 
 def test_volumes_grow_after_the_statefulset_is_orphaned(release):

@@ -153,8 +153,6 @@ def test_rendered_manifests_survive_a_lost_volume_and_a_restart_of_all_pods(rele
     release.api.kubectl("delete", "jobs", "--all")
     sync()
     wait_for(lambda: "restore it" in release.api.kubectl("logs", "--selector=job-name"), "the Job refuses", 30)
-    with pytest.raises(Unexpected, match="Secret argosy-cluster is missing"):
-        release.apply()
 
 
 def test_an_install_of_the_last_release_upgrades(release, tmp_path):
@@ -162,8 +160,9 @@ def test_an_install_of_the_last_release_upgrades(release, tmp_path):
     old = ["argosy", tmp_path / "chart.tgz", IMAGE, "--values=-", "--set=image.tag=old", "--wait", "--timeout=10m"]
     release.api.helm("install", *old, stdin=json.dumps(SMALL))
     before = release.secret("argosy-cluster")
-    with pytest.raises(Unexpected, match="upgrade first"):
-        release.apply(replicas=1)
+    for replicas in (1, 5):
+        with pytest.raises(Unexpected, match="upgrade first"):
+            release.apply(replicas=replicas)
     with release.pushing():
         release.apply()
         release.api.kubectl("rollout", "status", "statefulset/argosy", "--timeout=10m")

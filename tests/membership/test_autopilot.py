@@ -12,8 +12,13 @@ from harness.shell import run
 def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
     first, second, third = fleet.three()
     fleet.push(first)
+    first.admin("autopilot", "disable")
     first.wipe()
     first.start()
+    first.wait_ready()
+    second.wait_members({1, 2, 3}, (4,))
+    assert readyz(first, "?for=pull") == 503
+    second.admin("autopilot", "enable")
     second.wait_members({2, 3, 4})
 
     third.kill()

@@ -20,7 +20,7 @@ listenAddress: 0.0.0.0
 replicas: 3
 # Take node.zone from the machine's topology.kubernetes.io/zone label. This creates a ClusterRole.
 zoneFromNode: true
-# Only for pods of chart 0.2.0: the lower value of `replicas`, to confirm that the surplus members have been removed.
+# Set this to the lower value of `replicas` to scale down although a remaining pod is not ready.
 scaleDownTo: 0
 # Node IDs that empty pods ask for, by pod name. Default: the ordinal plus one. Autopilot needs none.
 nodeIds: {}

@@ -21,6 +21,8 @@ struct Pilot {
     autopilot: Arc<Autopilot>,
     platform: Arc<dyn Platform>,
     history: History,
+    /// As last known, with the term.
+    leaving: (u64, Vec<NodeId>),
     /// Its retries are not audited again.
     failed: Option<Action>,
 }
@@ -37,6 +39,7 @@ impl Autopilot {
             platform,
             history: History::default(),
             failed: None,
+            leaving: (0, Vec::new()),
         };
         self.work.background("autopilot", async move {
             loop {
@@ -105,19 +108,24 @@ impl Pilot {
         }));
         // An outage of the orchestrator fails the job, but must not keep a dead voter in place.
         let scaled = self.platform.leaving(&members).await;
-        let leaving = scaled.as_deref().unwrap_or_default();
-        if self.plan(leaving)?.is_some() {
+        let term = self.autopilot.raft.status().term;
+        if scaled.is_ok() || self.leaving.0 != term {
+            self.leaving = (term, scaled.as_deref().unwrap_or_default().to_vec());
+        }
+        if self.plan()?.is_some() {
             // A new leader may not have applied `autopilot disable` yet.
             self.autopilot.raft.barrier(deadline()).await?;
-            if let Some((cluster, action)) = self.plan(leaving)? {
+            if let Some((cluster, action)) = self.plan()?
+                && (scaled.is_ok() || !matches!(action, Action::Reinstate(_)))
+            {
                 self.act(&cluster, action).await?;
             }
         }
         scaled.map(drop)
     }
 
-    fn plan(&mut self, leaving: &[NodeId]) -> Result<Option<(Cluster, Action)>> {
-        let cluster = self.autopilot.observe(&mut self.history, leaving)?;
+    fn plan(&mut self) -> Result<Option<(Cluster, Action)>> {
+        let cluster = self.autopilot.observe(&mut self.history, &self.leaving.1)?;
         let plan = cluster.plan();
         *lock(&self.autopilot.latest) = (
             self.autopilot.raft.status().term,

@@ -19,13 +19,34 @@
   {{- fail "nodeIds gives two pods the same ID" }}
 {{- end }}
 
+{{- if not (has (int .Values.scaleDownTo) (list 0 $replicas)) }}
+  {{- fail "scaleDownTo differs from replicas; reset it to 0" }}
+{{- end }}
+
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-  {{- $handsOver := hasKey .spec.template.spec "serviceAccountName" }}
-  {{- if and (lt $replicas (int .spec.replicas)) (not $handsOver) (ne $replicas (int $.Values.scaleDownTo)) }}
-    {{- fail "the pods of chart 0.2.0 cannot hand over; upgrade first, and lower replicas after the rollout" }}
+  {{- $before := int .spec.replicas }}
+  {{- if not (has $replicas (list $before (int $.Values.scaleDownTo))) }}
+    {{- range $ordinal := until $before }}
+      {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) }}
+      {{- if ne (dig "spec" "serviceAccountName" $name $pod) $name }}
+        {{- fail "pods of chart 0.2.0 are running; upgrade first, and change replicas after the rollout" }}
+      {{- end }}
+      {{- $isReady := false }}
+      {{- range dig "status" "conditions" (list) $pod }}
+        {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+      {{- end }}
+      {{- if and (lt $ordinal $replicas) (lt $replicas $before) (not $isReady) }}
+        {{- fail (printf "%s-%d would remain, but is not ready; to scale down anyway, set scaleDownTo=%d" $name $ordinal $replicas) }}
+      {{- end }}
+    {{- end }}
   {{- end }}
   {{- $secret := include "argosy.clusterSecret" $ }}
-  {{- if and .status.readyReplicas (not $.Values.cluster.existingSecret) (not (lookup "v1" "Secret" $.Release.Namespace $secret)) }}
+  {{- $jobs := lookup "batch/v1" "Job" $.Release.Namespace "" }}
+  {{- $isInstalling := false }}
+  {{- range $jobs.items }}
+    {{- $isInstalling = or $isInstalling (and (hasPrefix (printf "%s-secrets-" $name) .metadata.name) (not .status.succeeded)) }}
+  {{- end }}
+  {{- if not (or $isInstalling $.Values.cluster.existingSecret (lookup "v1" "Secret" $.Release.Namespace $secret)) }}
     {{- fail (printf "Secret %s is missing, and a new cluster secret would split the cluster; restore it or set cluster.existingSecret" $secret) }}
   {{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- /*
-One file per pod. Only pod 0 may bootstrap, and only when all other pods report empty volumes, so no change of
-`replicas` can form a second cluster. Later, an empty pod asks the others for a node ID.
+One file per pod. Only pod 0 may bootstrap, and only when all other pods report empty volumes, so no
+scale-up can form a second cluster. Later, an empty pod asks the others for a node ID.
 */ -}}
 {{- $name := include "argosy.name" . }}
 {{- $members := list }}

@@ -108,6 +108,10 @@ fn clusters_settle_as_the_manual_says() {
         ("V V V! sD", "1, 2, 4", 1, 3),
         ("V V V! sd", "1, 2, 3", 1, 4),
         ("V- V V-?", "2", 2, 2),
+        ("V V V? V- V-", "1, 2, 3", 1, 5),
+        ("V- V- V- s", "4", 4, 4),
+        ("V- V- V= s", "4", 4, 3),
+        ("V V V- V- V- s~", "1, 2, 3, 4, 5", 1, 6),
     ] {
         let mut cluster = cluster(words);
         settle(&mut cluster);
@@ -132,10 +136,11 @@ proptest! {
             prop_assert!(tolerance(&before.voters()).is_some());
             match &action {
                 Action::SetVoters { from, to } => {
-                    let after = tolerance(&Vec::from_iter(to.iter().map(node)));
+                    let is_scaling_down = from.iter().any(|id| node(id).is_leaving);
+let after = tolerance(&Vec::from_iter(to.iter().map(node)));
                     prop_assert!(after.is_some() && to.contains(&before.leader));
-                    prop_assert!(to.len() < from.len() || after >= tolerance(&before.voters()));
-                    prop_assert!(to.len() % 2 == 1 || (to.len() == 2 && from.len() >= 2));
+                    prop_assert!(is_scaling_down || to.len() < from.len() || after >= tolerance(&before.voters()));
+                    prop_assert!(to.len() % 2 == 1 || (to.len() == 2 && from.len() >= 2) || (is_scaling_down && from.len() == 1));
                     prop_assert!(to.len() >= from.len().min(3) || words.contains('-'));
                     prop_assert!(to.difference(from).map(node).all(|new| new.health == Health::Stable && new.profile.blobs != BlobDuty::Cache));
                 }

@@ -8,10 +8,23 @@ use super::{Action, Cluster, Health, Node, tolerance};
 
 pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Action> {
     let current = cluster.voters();
-    if !cluster.settings.enabled && !current.iter().any(|node| node.is_leaving) {
+    let is_scaling_down = current.iter().any(|node| node.is_leaving);
+    if !cluster.settings.enabled && !is_scaling_down {
         return None;
     }
-    let wanted = choose(cluster);
+    let mut wanted = choose(cluster, is_scaling_down);
+    let shrinks_early = wanted.len() < current.len()
+        && cluster
+            .nodes
+            .iter()
+            .any(|node| is_eligible(node) && !node.is_voter && node.health == Health::Stabilizing);
+    let can_lead = |node: &&Node| node.is_voter && node.health.is_healthy();
+    if is_scaling_down && tolerance(&wanted).is_some() && !wanted.iter().any(can_lead) {
+        // Only a voter can take over, so the leader stays for one more step, with another voter for an odd number.
+        let mut interim = Vec::from_iter(current.iter().copied().filter(can_lead));
+        interim.sort_by_key(|node| node.id != cluster.leader);
+        wanted.extend(interim.into_iter().take(1 + wanted.len() % 2));
+    }
     for node in wanted.iter().filter(|node| node.health.is_gone()) {
         waiting.push(format!(
             "voter {} is gone, and there is no stable spare to replace it",
@@ -36,14 +49,19 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
     let is_urgent = current
         .iter()
         .any(|node| node.is_leaving || node.health.is_gone());
-    let is_safe = tolerance(&wanted) >= tolerance(&current)
+    // Voters that are scaled away stop in any case.
+    let is_safe = tolerance(&wanted)
+        >= if is_scaling_down {
+            Some(0)
+        } else {
+            tolerance(&current)
+        }
         || wanted.iter().all(|node| node.health.is_healthy());
     let (leader_stays, change) = (to.contains(&cluster.leader), Action::SetVoters { from, to });
-    let successors = wanted
-        .iter()
-        .filter(|node| node.is_voter && node.health.is_healthy());
+    let successors = wanted.iter().copied().filter(can_lead);
     let obstacle = match successors.min_by_key(|node| cluster.leader_rank(node)) {
         None => "no healthy voter would remain",
+        Some(_) if shrinks_early => "a spare is about to be stable",
         Some(_) if !is_safe => "some of them are not healthy",
         Some(_) if cluster.is_changing && !is_urgent => {
             "the voters or the leader changed a moment ago"
@@ -81,15 +99,19 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
-fn choose(cluster: &Cluster) -> Vec<&Node> {
-    let is_spare = |node: &Node| {
-        node.health == Health::Stable && node.profile.blobs != BlobDuty::Cache && !node.is_draining
-    };
+fn is_eligible(node: &Node) -> bool {
+    node.profile.blobs != BlobDuty::Cache && !node.is_draining && !node.is_leaving
+}
+
+fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
+    let is_spare = |node: &Node| node.health == Health::Stable && is_eligible(node);
+    let goes =
+        |node: &Node| node.is_leaving || (is_scaling_down && node.health == Health::Replaced);
     let mut candidates = Vec::from_iter(
         cluster
             .nodes
             .iter()
-            .filter(|node| !node.is_leaving && (node.is_voter || is_spare(node))),
+            .filter(|node| (node.is_voter && !goes(node)) || is_spare(node)),
     );
     let mut chosen: Vec<&Node> = Vec::new();
     for _ in 0..count(cluster, &candidates) {
