@@ -132,6 +132,8 @@ pub(crate) struct Endpoints {
     first: Arc<AtomicUsize>,
     credentials: Credentials,
     dialer: Dialer,
+    /// The name that their certificates must have.
+    name: String,
     invocation: Invocation,
 }
 
@@ -146,6 +148,7 @@ impl Endpoints {
             addresses,
             first: Arc::default(),
             dialer: Dialer::new(&credentials),
+            name: ANY_NODE.to_owned(),
             credentials,
             invocation,
         }
@@ -168,6 +171,14 @@ impl Endpoints {
         one.first = Arc::default();
         one.invocation.has_default_endpoints = false;
         one
+    }
+
+    /// That member only, not a successor at its address.
+    pub(crate) fn of(&self, member: &proto::admin::Member) -> Endpoints {
+        Endpoints {
+            name: trust::Bearer::Node(member.id).name(),
+            ..self.at(&member.grpc_address)
+        }
     }
 
     /// These nodes, and after them the other members.
@@ -220,7 +231,7 @@ impl Endpoints {
     async fn channel_to(&self, address: &str) -> Result<Channel, CommandError> {
         let endpoint = self
             .dialer
-            .endpoint(address, ANY_NODE)
+            .endpoint(address, &self.name)
             .map_err(|error| {
                 CommandError::Usage(format!("{address:?} is not host:port ({error})"))
             })?
@@ -324,7 +335,7 @@ pub(crate) async fn heal_of_all(
     members.sort_by_key(|member| member.id);
     let mut clients = Vec::new();
     for member in members {
-        match endpoints.channel_to(&member.grpc_address).await {
+        match endpoints.of(&member).channel().await {
             Ok(channel) => clients.push((member.id, HealClient::new(channel))),
             Err(error) => eprintln!("clusterctl: node {}: {error}", member.id),
         }

@@ -32,7 +32,7 @@ async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row
     let reply = if member.id == first.node_id {
         Some(first.clone())
     } else {
-        let asked = client::status(&endpoints.at(&member.grpc_address)).await;
+        let asked = client::status(&endpoints.of(member)).await;
         asked.ok()
     };
     Row {

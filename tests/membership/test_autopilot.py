@@ -90,6 +90,30 @@ def test_a_backup_is_restored_after_every_disk_was_lost(fleet, tmp_path):
     assert fleet.pull_all(others[0])
 
 
+@pytest.mark.full
+def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
+    first, *_ = fleet.three()
+    holder = fleet.join("--region=eu")
+    (tmp_path / "rules.toml").write_text(RULES)
+    first.admin("placement", "set", tmp_path / "rules.toml")
+    fleet.push(holder)
+    first.admin("backup", "create", "--to", tmp_path / "store")
+    first.admin("autopilot", "disable")
+    holder.wipe()
+    holder.start()
+    holder.wait_ready()
+    fill = ["backup", "fill", "--from", tmp_path / "store"]
+    assert "only on unreachable nodes" in holder.attempt(*fill).stderr
+    assert first.attempt("check").returncode == 1
+    first.admin("autopilot", "enable")
+    first.says("have no reachable copy", "autopilot", "status")
+    holder.says("image app:0 needs unavailable blobs", "health")
+    assert holder.admin(*fill)["restored_blobs"] == 2
+    first.wait_members({1, 2, 3}, (5,))
+    assert fleet.pull_all(holder)
+    assert first.attempt("audit", "list").stdout.count("mark node 4 down") == 1
+
+
 def test_it_is_off_in_a_configured_cluster_whose_drained_nodes_fail_the_pull_probe(stable_leader):
     with Cluster(3) as cluster:
         node = cluster.nodes[2]

@@ -190,7 +190,7 @@ async fn verify(
     let (mut verdicts, has_anchor) = (Vec::new(), anchor.anchor_sequence > 0);
     for member in members {
         let asked = async {
-            let mut audit = client::audit(&endpoints.at(&member.grpc_address)).await?;
+            let mut audit = client::audit(&endpoints.of(&member)).await?;
             Ok::<_, CommandError>(audit.verify(anchor.clone()).await?.into_inner())
         };
         let reply = asked.await.unwrap_or_else(|error| VerifyEventsReply {

@@ -27,7 +27,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         replies.clear();
         let asked: Vec<_> = members
             .iter()
-            .map(|member| tokio::spawn(ask(endpoints.at(&member.grpc_address))))
+            .map(|member| tokio::spawn(ask(endpoints.of(member))))
             .collect();
         for answer in asked {
             let answer = answer

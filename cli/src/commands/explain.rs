@@ -19,7 +19,7 @@ pub(crate) async fn run(
     let status = client::status(endpoints).await?;
     let mut copies: Vec<(u64, Option<LocalCopy>)> = Vec::new();
     for member in status.members {
-        let copy = match client::gc(&endpoints.at(&member.grpc_address)).await {
+        let copy = match client::gc(&endpoints.of(&member)).await {
             Ok(mut node) => match node.explain(client::request(request.clone())).await {
                 Ok(reply) => reply.into_inner().local,
                 Err(_) => None,

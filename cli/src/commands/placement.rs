@@ -138,7 +138,7 @@ async fn nodes_behind(endpoints: &Endpoints, revision: u64) -> Result<Vec<u64>, 
     loop {
         let (mut behind, mut silent) = (Vec::new(), Vec::new());
         for member in &members {
-            match client::status(&endpoints.at(&member.grpc_address)).await {
+            match client::status(&endpoints.of(member)).await {
                 Ok(reply) if reply.applied_index >= revision => {}
                 Ok(_) => behind.push(member.id),
                 Err(_) => silent.push(member.id),

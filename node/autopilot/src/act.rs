@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consensus::{Member, MembershipError, RemoveOptions};
+use metadata::command::{Command, SetNodeState};
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog};
 use runtime::Job;
@@ -56,6 +57,13 @@ impl Autopilot {
                 .transfer_leadership(Some(node), deadline())
                 .await
                 .map(drop)?,
+            Action::MarkDown(node) => {
+                self.propose(
+                    Command::SetNodeState(SetNodeState::down(node, true)),
+                    crate::PRINCIPAL,
+                )
+                .await?
+            }
             Action::Drain(node) => {
                 self.update(node, |managed| managed.is_retired = true)
                     .await?;
@@ -141,6 +149,7 @@ impl Pilot {
                 ("voters", Vec::from_iter(from.symmetric_difference(to)))
             }
             Action::Transfer(node) => ("transfer", vec![node]),
+            Action::MarkDown(node) => ("down", vec![node]),
             Action::Drain(node) => ("drain", vec![node]),
             Action::Reinstate(node) => ("reinstate", vec![node]),
             Action::Remove(node) => ("remove", vec![node]),

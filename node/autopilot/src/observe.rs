@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use consensus::Status;
+use consensus::{MemberStatus, Status};
 use metadata::ids::NodeId;
 use metadata::log;
 use metadata::placement::Topology;
@@ -86,6 +86,14 @@ impl History {
 }
 
 impl Autopilot {
+    fn contact(&self, node: NodeId, registered: Option<&MemberStatus>) -> Contact {
+        match registered.and_then(|member| member.lag_entries) {
+            _ if !self.raft.is_reachable(node) => Contact::None,
+            Some(..=LAG_MAX_ENTRIES) => Contact::Current,
+            _ => Contact::Behind,
+        }
+    }
+
     pub(crate) fn observe(&self, history: &mut History, leaving: &[NodeId]) -> Result<Cluster> {
         let (status, (settings, _)) = (self.raft.status(), self.settings()?);
         let replace_after = Duration::from_millis(settings.replace_after_ms);
@@ -111,11 +119,7 @@ impl Autopilot {
         for id in ids {
             let member = status.members.iter().find(|member| member.node == id);
             let record = records.iter().find(|record| record.node == id);
-            let contact = match member.and_then(|member| member.lag_entries) {
-                _ if !self.raft.is_reachable(id) => Contact::None,
-                Some(..=LAG_MAX_ENTRIES) if record.is_some() => Contact::Current,
-                _ => Contact::Behind,
-            };
+            let contact = self.contact(id, member.filter(|_| record.is_some()));
             let down = record.filter(|record| record.state.is_down);
             let down_for = Duration::from_millis(
                 down.map_or(0, |record| now.0.saturating_sub(record.state_since.0)),
@@ -134,6 +138,7 @@ impl Autopilot {
                 health: history.health(id, contact, down_for, replace_after),
                 is_voter: member.is_some_and(|member| member.is_voter),
                 is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),
+                is_down: record.is_none() || down.is_some(),
                 can_drain: down.is_some() || self.raft.check_room_without(id).is_ok(),
                 is_leaving: leaving.contains(&id),
                 is_retired: managed.is_retired,

@@ -60,6 +60,8 @@ pub(crate) struct Node {
     pub(crate) health: Health,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,
+    /// Its copies no longer count.
+    pub(crate) is_down: bool,
     /// Pushes would find enough nodes without it.
     pub(crate) can_drain: bool,
     /// The platform has scaled it away.
@@ -90,6 +92,8 @@ pub(crate) enum Action {
         to: BTreeSet<NodeId>,
     },
     Transfer(NodeId),
+    /// Ahead of `repair.down_after_ms`, so that lost blobs are reported and can be supplied.
+    MarkDown(NodeId),
     Drain(NodeId),
     /// Takes a drain back.
     Reinstate(NodeId),
@@ -108,6 +112,7 @@ impl fmt::Display for Action {
                 write!(f, "change the voters from {} to {}", list(from), list(to))
             }
             Action::Transfer(node) => write!(f, "transfer leadership to node {node}"),
+            Action::MarkDown(node) => write!(f, "mark node {node} down"),
             Action::Drain(node) => write!(f, "drain node {node}"),
             Action::Reinstate(node) => write!(f, "stop draining node {node}"),
             Action::Remove(node) => write!(f, "remove node {node}"),
@@ -167,6 +172,8 @@ impl Cluster {
         {
             return (node.is_retired && node.health == Health::Stable)
                 .then_some(Action::Reinstate(id));
+        } else if node.health.is_gone() && !node.is_down {
+            return Some(Action::MarkDown(id));
         } else if node.is_voter {
             return None;
         }
@@ -176,7 +183,7 @@ impl Cluster {
             }
             format!("node {id} cannot be drained: pushes would find too few nodes")
         } else if node.last_copies > 0 && node.health.is_gone() {
-            format!("{} blobs of node {id} have no reachable copy; start their holders, use `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
+            format!("{} blobs of node {id} have no reachable copy; start their holders, use `argosy salvage` or `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
         } else if node.needed_blobs > 0 {
             format!("node {id} is removed once {} of its blobs have enough copies on other nodes", node.needed_blobs)
         } else if node.health.is_reachable() {

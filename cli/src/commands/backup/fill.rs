@@ -3,7 +3,7 @@
 use futures::{StreamExt as _, TryStreamExt as _};
 use oci::Digest;
 use proto::admin::bucket_client::BucketClient;
-use proto::admin::{ListLostRequest, LostBlob, ObjectCursor};
+use proto::admin::{CountOutsideRequest, ListLostRequest, LostBlob, ObjectCursor};
 use serde::Serialize;
 
 use super::FillArguments;
@@ -56,9 +56,35 @@ pub(super) async fn run(
             }
         }
         if page.next.is_empty() {
-            return report(format, &filled);
+            report(format, &filled)?;
+            return require_reachable_copies(endpoints).await;
         }
         request.after.clone_from(&page.next);
+    }
+}
+
+/// A blob is listed as lost only once its holders are marked down.
+async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let (_, rows) = crate::overview::look(endpoints).await?;
+    let nodes = Vec::from_iter(
+        rows.iter()
+            .filter(|row| row.reply.is_some())
+            .map(|row| row.member.id),
+    );
+    if nodes.len() == rows.len() {
+        return Ok(());
+    }
+    match client::heal(endpoints)
+        .await?
+        .count_outside(client::request(CountOutsideRequest { nodes }))
+        .await?
+        .into_inner()
+        .blobs
+    {
+        0 => Ok(()),
+        blobs => Err(CommandError::Refused(format!(
+            "{blobs} blobs are only on unreachable nodes; repeat this once those are marked down"
+        ))),
     }
 }
 

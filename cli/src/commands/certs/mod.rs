@@ -117,7 +117,7 @@ async fn status(endpoints: &Endpoints, format: Format) -> Result<(), CommandErro
     let first = client::status(endpoints).await?;
     let mut nodes: Vec<(u64, Result<Shown, String>)> = Vec::new();
     for member in first.members {
-        let shown = ask(&endpoints.at(&member.grpc_address)).await;
+        let shown = ask(&endpoints.of(&member)).await;
         nodes.push((member.id, shown.map_err(|error| error.to_string())));
     }
     nodes.sort_by_key(|(id, _)| *id);

@@ -33,6 +33,7 @@ pub(crate) fn cluster(words: &str) -> Cluster {
             is_draining: has('d') || has('D'),
             is_retired: has('D'),
             can_drain: true,
+            is_down: false,
             is_leaving: has('-'),
             is_rebalanced: !has('+'),
             needed_blobs: u64::from(has('b')),
@@ -61,6 +62,7 @@ fn apply(cluster: &mut Cluster, action: &Action) {
         match action {
             Action::SetVoters { to, .. } => node.is_voter = to.contains(&node.id),
             Action::Transfer(id) => cluster.leader = *id,
+            Action::MarkDown(id) if *id == node.id => node.is_down = true,
             Action::Drain(id) if *id == node.id => {
                 (node.is_draining, node.is_retired) = (true, true)
             }
@@ -145,6 +147,7 @@ let after = tolerance(&Vec::from_iter(to.iter().map(node)));
                     prop_assert!(to.difference(from).map(node).all(|new| new.health == Health::Stable && new.profile.blobs != BlobDuty::Cache));
                 }
                 Action::Transfer(id) => prop_assert!(node(id).is_voter && node(id).health.is_healthy()),
+                Action::MarkDown(id) => prop_assert!(node(id).health.is_gone()),
                 Action::Drain(id) => prop_assert!(node(id).is_leaving || node(id).health.is_gone()),
                 Action::Remove(id) => prop_assert!(!node(id).is_voter && !node(id).health.is_reachable() && node(id).needed_blobs == 0),
                 Action::Reinstate(id) | Action::Rebalance(id) => prop_assert_eq!(node(id).health, Health::Stable),

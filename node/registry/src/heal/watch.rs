@@ -12,10 +12,14 @@ use metadata::query;
 use crate::Registry;
 use crate::failpoints::hit;
 
+const JUST_NOW: Duration = Duration::from_secs(2);
+
 /// When each node was last seen answering, in log time. Lives as long as this node leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watch {
     answered_at: BTreeMap<NodeId, u64>,
+    /// At the last look.
+    silences: BTreeMap<NodeId, Duration>,
 }
 
 /// What the leader knows of a node at one look.
@@ -48,11 +52,23 @@ impl Watch {
                 *answered_at = now_ms.saturating_sub(silence.as_secs() * 1_000);
             }
             let is_late = now_ms.saturating_sub(*answered_at) >= down_after_ms;
-            let is_down = short_silence.is_none() && (seen.is_down || is_late);
+            // Autopilot may mark a node down before it is even suspect.
+            let before = self.silences.get(&seen.node).copied();
+            let has_answered =
+                short_silence.is_some_and(|silence| silence < JUST_NOW || Some(silence) <= before);
+            let is_down = if seen.is_down {
+                !has_answered
+            } else {
+                short_silence.is_none() && is_late
+            };
             if is_down != seen.is_down {
                 changes.push((seen.node, is_down));
             }
         }
+        self.silences = nodes
+            .iter()
+            .filter_map(|seen| Some((seen.node, seen.silence?)))
+            .collect();
         changes
     }
 }
