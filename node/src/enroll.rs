@@ -220,8 +220,17 @@ async fn ask(
     if !failures.is_empty() {
         return Err(failures.join("; "));
     }
-    let lost = "no known peer has the cluster's data; mount the old disk, or restore a backup (deploy/docs/autopilot.md)";
+    let lost = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/autopilot.md)";
+    // The file proves that there was a cluster, whose successor would be empty and perhaps open.
     preferred
+        .filter(|_| {
+            !config
+                .raw
+                .cluster
+                .peers_file
+                .metadata()
+                .is_ok_and(|file| file.len() > 0)
+        })
         .map(|node| (NodeId(node), true))
         .ok_or_else(|| lost.to_owned())
 }

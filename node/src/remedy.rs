@@ -142,7 +142,7 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     let damaged = PathBuf::from(format!("{}.damaged", data.display()));
     let aside = format!("mv {} {}", quoted(data), quoted(&damaged));
     let when = "when fsck finds it damaged";
-    if raw.cluster.enroll {
+    if raw.cluster.enroll && crate::seeds::read(config).is_ok_and(|peers| !peers.is_empty()) {
         return vec![format!(
             "{aside}    # {when}; started with an empty directory, the node rejoins by itself"
         )];

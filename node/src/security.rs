@@ -67,7 +67,11 @@ impl Security {
             Ok::<_, StartupError>(tls)
         });
         let peers = Arc::new(GrpcPeers::new(raft.clone(), Dialer::live(credentials)));
-        if access.mode().is_ok_and(|mode| mode == Mode::Open) {
+        // A node that is about to enroll cannot know yet.
+        let is_enrolling = config.raw.cluster.enroll
+            && config.raw.cluster.waits_to_be_added()
+            && raft.status().members.is_empty();
+        if !is_enrolling && access.mode().is_ok_and(|mode| mode == Mode::Open) {
             http::warn_about_open_access(&config.raw.http.listen);
         }
         if config

@@ -41,7 +41,24 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) async fn run(command: Command) -> ExitCode {
+pub(crate) async fn run(mut command: Command) -> ExitCode {
+    if let Command::Join { token, .. } = &mut command
+        && token == "-"
+    {
+        match io::read_to_string(io::stdin().take(TOKEN_MAX_BYTES)) {
+            Ok(text) => *token = text,
+            Err(error) => return crate::refuse(&error),
+        }
+    }
+    // Dropping the command removes what it has written.
+    tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => ExitCode::FAILURE,
+        code = Box::pin(complete(command)) => code,
+    }
+}
+
+async fn complete(command: Command) -> ExitCode {
     let outcome = match command {
         Command::Init { identity, machine } => setup::init(&machine, &identity)
             .await
@@ -134,11 +151,7 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
         )
 }
 
-async fn join(machine: &Machine, mut token: String, is_edge: bool) -> Result<String, SetupError> {
-    if token == "-" {
-        token = io::read_to_string(io::stdin().take(TOKEN_MAX_BYTES))
-            .map_err(|error| SetupError::Usage(format!("standard input: {error}")))?;
-    }
+async fn join(machine: &Machine, token: String, is_edge: bool) -> Result<String, SetupError> {
     let Joining {
         config,
         unconfirmed,

@@ -1,6 +1,7 @@
 """Autopilot on real nodes. The planner's choices are tested beside it."""
 
 import re
+import shutil
 
 import pytest
 
@@ -94,7 +95,7 @@ def test_a_backup_is_restored_after_every_disk_was_lost(fleet, tmp_path):
 def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
     first, *_ = fleet.three()
     holder = fleet.join("--region=eu")
-    (tmp_path / "rules.toml").write_text(RULES)
+    (tmp_path / "rules.toml").write_text('[[rule]]\nrepositories = "app"\nregions = ["eu"]\ncopies = 1\n')
     first.admin("placement", "set", tmp_path / "rules.toml")
     fleet.push(holder)
     first.admin("backup", "create", "--to", tmp_path / "store")
@@ -112,6 +113,21 @@ def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
     first.wait_members({1, 2, 3}, (5,))
     assert fleet.pull_all(holder)
     assert first.attempt("audit", "list").stdout.count("mark node 4 down") == 1
+
+
+def test_listed_members_bootstrap_only_once(monkeypatch):
+    monkeypatch.setenv("ARGOSY__CLUSTER__ENROLL", "true")
+    monkeypatch.setenv("ARGOSY__CLUSTER__PEERS_FILE", "peers")
+    with Cluster(3) as cluster:
+        first = cluster.nodes[0]
+        wait_for(lambda: admin(first, "autopilot", "status")["settings"]["enabled"], "autopilot is on", 10)
+        wait_for(lambda: all((node.directory / "peers").read_text() for node in cluster.nodes), "they know peers", 10)
+        for node in cluster.nodes:
+            node.kill()
+            shutil.rmtree(node.directory / "data")
+        for node in cluster.nodes:
+            node.start()
+        wait_for(lambda: "no known peer" in attempt(first, "health").stderr, "no second cluster forms", 10)
 
 
 def test_it_is_off_in_a_configured_cluster_whose_drained_nodes_fail_the_pull_probe(stable_leader):

@@ -29,6 +29,7 @@ def test_a_node_joins_before_the_first_has_started(fleet):
     assert fleet.push(first)
     assert fleet.pull_all(second)
     second.says("join a third", "health")
+    assert "anonymous access" not in second.log.read_text()
     assert [node["zone"] for node in second.admin("autopilot", "status")["nodes"]] == ["", "b"]
 
 
@@ -49,6 +50,8 @@ def test_nothing_is_overwritten(fleet):
         ("init --host https://a.test", "without a scheme or port"),
         ("init --host a.test --zone Upper", "lower-case"),
         ("init --host a.test --tls-cert missing --tls-key missing", "No such file"),
+        ("init --host 10.0.0.300", "no address"),
+        ("init --host a.test --acme nobody --acme-directory https://127.0.0.1:1", "email"),
         ("join argosy-join-v2-AAAA", "truncated"),
     ],
 )
@@ -85,6 +88,8 @@ def test_given_files_and_a_node_that_the_leader_cannot_reach(fleet, tmp_path):
     ca = pki.issue(tmp_path, "ca")
     server = pki.issue(tmp_path, "server", ca, ("registry.test",))
     shutil.copy(ca.file, fleet.ca)
+    other = ["init", "--host=other.test", "--tls-cert", server.file, "--tls-key", server.key_file]
+    assert "not valid for other.test" in fleet.machine().set_up(*other, check=False).stderr
     first, hidden = fleet.init("--tls-cert", server.file, "--tls-key", server.key_file), fleet.machine()
     first.start()
     assert fleet.anonymous(fleet.join()) == 401

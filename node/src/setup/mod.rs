@@ -63,6 +63,44 @@ pub struct Identity {
     acme_directory: Option<String>,
 }
 
+impl Identity {
+    fn check(&self, config: &Config) -> Result<(), SetupError> {
+        let file = &config.raw.tls.certificate_file;
+        let chain = if file.as_os_str().is_empty() {
+            Vec::new()
+        } else {
+            trust::pem::read_certificates(file)?
+        };
+        for host in &self.host {
+            let is_numeric = host.chars().all(|c| c.is_ascii_digit() || ".:".contains(c));
+            if host
+                .parse()
+                .map_or(is_numeric, |address: std::net::IpAddr| {
+                    address.is_unspecified()
+                })
+            {
+                return Err(SetupError::Usage(format!(
+                    "--host {host} is no address that clients can reach"
+                )));
+            } else if chain
+                .first()
+                .is_some_and(|leaf| !trust::x509::is_valid_for(leaf, host))
+            {
+                return Err(SetupError::Usage(format!(
+                    "{} is not valid for {host}",
+                    file.display()
+                )));
+            }
+        }
+        if self.acme.as_ref().is_some_and(|email| !email.contains('@')) {
+            return Err(SetupError::Usage(
+                "--acme needs an email address".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
 /// A new cluster of one node.
 pub struct Founded {
     /// As written.
@@ -107,6 +145,7 @@ pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, Set
         set(&mut settings, "tls", "hosts", identity.host.clone());
     }
     let mut installation = Installation::plan(machine, settings, &[])?;
+    identity.check(&installation.config)?;
     installation.begin(&ClusterSecret::generate().to_text(), &[])?;
     let password = random_password();
     let (token, authority) =

@@ -49,6 +49,14 @@ pub(crate) fn not_after_ms(der: &[u8]) -> Option<u64> {
     Certificate::parse(der).map(|certificate| certificate.not_after_ms)
 }
 
+/// Whether the certificate is for this DNS name or IP address.
+pub fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let both = EndEntityCert::try_from(certificate)
+        .ok()
+        .zip(host.try_into().ok());
+    both.is_some_and(|(leaf, name)| leaf.verify_is_valid_for_subject_name(&name).is_ok())
+}
+
 /// Whether `chain`, leaf first, is valid now and leads to one of `roots`, whatever its extended key usage.
 pub fn chains_to(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> bool {
     let anchors = roots.iter().flat_map(webpki::anchor_from_trusted_cert);
