@@ -17,7 +17,7 @@ def stable_leader(monkeypatch):
 
 
 def pytest_deselected(items):
-    if items:
+    if items and not hasattr(items[0].config, "workerinput"):
         reporter = items[0].config.pluginmanager.get_plugin("terminalreporter")
         reporter.write_line("left out: " + ", ".join(item.name for item in items))
 
