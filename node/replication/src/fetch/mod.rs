@@ -19,7 +19,6 @@ mod tests;
 mod transfer;
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -141,7 +140,11 @@ impl Fetches {
     fn forget_unread(&self, digest: &Digest, state: &Arc<watch::Sender<State>>) -> bool {
         self.with_running(|running| {
             let unread = state.receiver_count() == 0;
-            if unread {
+            if unread
+                && running
+                    .get(digest)
+                    .is_some_and(|current| Arc::ptr_eq(current, state))
+            {
                 running.remove(digest);
             }
             unread
@@ -233,11 +236,16 @@ impl Replication {
         let mut started = None;
         let state = self
             .fetches
-            .with_running(|running| match running.entry(digest) {
-                Entry::Occupied(entry) => entry.get().subscribe(),
-                Entry::Vacant(entry) => {
+            .with_running(|running| match running.get(&digest) {
+                // Bytes that only linger for readers will never become a copy.
+                Some(state)
+                    if purpose == Purpose::Read || state.borrow().is_kept != Some(false) =>
+                {
+                    state.subscribe()
+                }
+                _ => {
                     let (sender, receiver) = watch::channel(State::default());
-                    started = Some(entry.insert(Arc::new(sender)).clone());
+                    running.insert(digest, started.insert(Arc::new(sender)).clone());
                     receiver
                 }
             });

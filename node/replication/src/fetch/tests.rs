@@ -205,6 +205,21 @@ async fn a_reader_that_gets_no_turn_has_a_stream_of_its_own() {
     stop(cluster).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_blob_that_is_being_pulled_can_still_become_a_copy() {
+    let cluster = Cluster::new(3, 2, 2);
+    let digest = cluster.put(&noise(MIB, 10), &[TWO, THREE]).await;
+    let reader = open(&cluster, &digest, MIB).await.unwrap();
+    read_all(&reader).await.unwrap();
+    cluster
+        .replication
+        .move_here(&digest, MIB as u64, vec![TWO])
+        .await
+        .unwrap();
+    assert!(cluster.holders(&digest).contains(&ONE));
+    stop(cluster).await;
+}
+
 /// A holder that accepts and says nothing must not hold readers for ever.
 #[tokio::test(start_paused = true)]
 async fn a_silent_source_is_left_for_another() {
