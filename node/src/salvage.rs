@@ -6,22 +6,26 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use oci::Digest;
+use proto::admin::admin_client::AdminClient;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::heal_client::HealClient;
 use proto::admin::restore_blob_request::Part;
-use proto::admin::{BlobEntry, ListLostRequest, LostBlob, RestoreBlobRequest};
+use proto::admin::{
+    BlobEntry, CountOutsideRequest, ListLostRequest, LostBlob, RestoreBlobRequest, StatusRequest,
+};
 use storage::blob::CHUNK_BYTES;
 use storage::blob::salvage::{SalvageSource, Salvaged};
 use storage::error::BlobError;
 use tokio_util::io::ReaderStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use trust::{ANY_NODE, Dialer, link};
+use trust::{ANY_NODE, Bearer, Dialer, link};
 
 use crate::assemble::StartupError;
 use crate::config::Config;
 use crate::credentials;
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PARALLEL: usize = 8;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -92,7 +96,8 @@ pub async fn run(
         let cause = std::error::Error::source(&status).map(trust::no_connection);
         target(cause.unwrap_or_else(|| status.message().to_owned()))
     };
-    let endpoint = Dialer::new(&credentials::of_operator(config)?).endpoint(address, ANY_NODE);
+    let dialer = Dialer::new(&credentials::of_operator(config)?);
+    let endpoint = dialer.endpoint(address, ANY_NODE);
     let endpoint = endpoint
         .map_err(|error| target(format!("not host:port ({error})")))?
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -121,10 +126,49 @@ pub async fn run(
             }
         }
         if page.next.is_empty() {
-            return Ok(report);
+            return match unlisted(channel.clone(), &dialer).await.map_err(refused)? {
+                0 => Ok(report),
+                blobs => Err(target(format!(
+                    "{blobs} blobs are only on unreachable nodes; repeat this once those are marked down"
+                ))),
+            };
         }
         request.after.clone_from(&page.next);
     }
+}
+
+/// Counts the unreadable blobs that are not listed as lost, because their holders are not marked down yet.
+async fn unlisted(channel: Channel, dialer: &Dialer) -> Result<u64, Status> {
+    let status = AdminClient::new(channel.clone())
+        .status(StatusRequest {})
+        .await?
+        .into_inner();
+    let mut nodes = vec![status.node_id];
+    for member in status
+        .members
+        .iter()
+        .filter(|member| member.id != status.node_id)
+    {
+        if let Ok(endpoint) = dialer.endpoint(&member.grpc_address, Bearer::Node(member.id).name())
+            && endpoint
+                .connect_timeout(CONNECT_TIMEOUT)
+                .connect()
+                .await
+                .is_ok()
+        {
+            nodes.push(member.id);
+        }
+    }
+    if nodes.len() == status.members.len() {
+        return Ok(0);
+    }
+    let outside = HealClient::new(channel)
+        .count_outside(CountOutsideRequest { nodes })
+        .await?
+        .into_inner()
+        .blobs;
+    let totals = status.totals.unwrap_or_default();
+    Ok(outside.saturating_sub(totals.lost_blobs + totals.unavailable_blobs))
 }
 
 async fn send(

@@ -100,12 +100,15 @@ def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
     fleet.push(holder)
     first.admin("backup", "create", "--to", tmp_path / "store")
     first.admin("autopilot", "disable")
-    holder.wipe()
+    holder.kill()
+    old = (holder.directory / "data").rename(tmp_path / "old")
     holder.start()
     holder.wait_ready()
     fill = ["backup", "fill", "--from", tmp_path / "store"]
     assert "only on unreachable nodes" in holder.attempt(*fill).stderr
-    assert first.attempt("check").returncode == 1
+    salvage = run(binary(), "salvage", "--config", holder.config, "--data", old, "--to", holder.grpc, check=False)
+    assert (salvage.returncode, "only on unreachable nodes" in salvage.stderr) == (1, True)
+    assert "node ID mismatch" in first.attempt("check").stderr
     first.admin("autopilot", "enable")
     first.says("have no reachable copy", "autopilot", "status")
     holder.says("image app:0 needs unavailable blobs", "health")
