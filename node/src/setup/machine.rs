@@ -275,8 +275,9 @@ impl<'a> Installation<'a> {
                 .flat_map(tls::TlsOptions::files)
                 .chain([raw.node.data_dir.clone()])
             {
-                run(Command::new("/sbin/runuser")
-                    .args(["-u", SERVICE_USER, "--", "test", "-r"])
+                run(Command::new("setpriv")
+                    .args(["--reuid", SERVICE_USER, "--regid", SERVICE_USER])
+                    .args(["--init-groups", "test", "-r"])
                     .arg(&path))
                 .map_err(|_| {
                     failed(format!(
