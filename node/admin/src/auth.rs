@@ -149,10 +149,13 @@ impl Admin {
 
     /// Encrypts the stored secrets under all of this node's cluster secrets, before it drops one of them.
     pub async fn reseal_secrets(&self) -> Result<()> {
-        match self.access.vault().reseal().await {
-            // The leader does the same.
-            Err(VaultError::Conflict(_)) => Ok(self.access.vault().reseal().await?),
-            done => Ok(done?),
+        let until = deadline();
+        loop {
+            match self.access.vault().reseal().await {
+                // The leader does the same, and may be first for each secret.
+                Err(VaultError::Conflict(_)) if std::time::Instant::now() < until => {}
+                done => return Ok(done?),
+            }
         }
     }
 
