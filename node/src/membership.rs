@@ -56,7 +56,7 @@ impl Membership {
             let mut job = Job::new(work, "enrollment", "stay enrolled", INTERVAL)
                 .retrying(INTERVAL, RETRY_MAX)
                 .delayed();
-            let (membership, mut recorded) = (membership.clone(), Vec::new());
+            let (membership, mut recorded) = (membership.clone(), None);
             let is_founder = assigned::is_founder(&config.raw.node.data_dir);
             work.background("stay enrolled", async move {
                 loop {
@@ -79,7 +79,7 @@ impl Membership {
     async fn stay_enrolled(
         &self,
         is_founder: bool,
-        recorded: &mut Vec<String>,
+        recorded: &mut Option<Vec<String>>,
     ) -> Result<(), String> {
         let mut members = self.raft.status().members;
         let is_member = members
@@ -103,10 +103,10 @@ impl Membership {
                 .map_err(|error| error.to_string())?;
         }
         let path = &self.config.raw.cluster.peers_file;
-        if is_member && !path.as_os_str().is_empty() && peers != *recorded {
+        if is_member && !path.as_os_str().is_empty() && recorded.as_ref() != Some(&peers) {
             tokio::task::block_in_place(|| seeds::write(path, &peers))
                 .map_err(|error| format!("{}: {error}", path.display()))?;
-            *recorded = peers;
+            *recorded = Some(peers);
         }
         Ok(())
     }

@@ -118,10 +118,15 @@ def test_a_last_copy_on_a_wiped_disk_is_reported_and_filled(fleet, tmp_path):
     assert first.attempt("audit", "list").stdout.count("mark node 4 down") == 1
 
 
-def test_listed_members_bootstrap_only_once(monkeypatch):
+@pytest.mark.parametrize("size", [1, 3])
+def test_listed_members_bootstrap_only_once(monkeypatch, size):
     monkeypatch.setenv("ARGOSY__CLUSTER__ENROLL", "true")
     monkeypatch.setenv("ARGOSY__CLUSTER__PEERS_FILE", "peers")
-    with Cluster(3) as cluster:
+    cluster = Cluster(size)
+    cluster.members = True
+    for node in cluster.nodes:
+        (node.directory / "config.toml").write_text(cluster.configuration(node, ""))
+    with cluster:
         first = cluster.nodes[0]
         wait_for(lambda: admin(first, "autopilot", "status")["settings"]["enabled"], "autopilot is on", 10)
         wait_for(lambda: all((node.directory / "peers").read_text() for node in cluster.nodes), "they know peers", 10)
