@@ -49,7 +49,7 @@ class Booted:
 
     def __enter__(self):
         empty_machine(self.name)
-        run("docker", "create", "--name", f"{self.name}-programs", IMAGE)
+        run("docker", "create", "--pull=never", "--name", f"{self.name}-programs", IMAGE)
         (self.home / "bin").mkdir()
         for program in ("argosy", "clusterctl"):
             run("docker", "cp", f"{self.name}-programs:/{program}", self.home / "bin")
