@@ -54,6 +54,10 @@ schema! {
     blob, "argosy.blob.v1.rs"
 }
 schema! {
+    /// Further connections for one long transfer.
+    stripe, "argosy.stripe.v1.rs"
+}
+schema! {
     /// Cache misses that nodes forward to each other.
     mirror, "argosy.mirror.v1.rs"
 }

@@ -98,19 +98,27 @@ pub(crate) const ROOMS: &[Room] = &[
         ]),
         ..room("trust", &[])
     },
+    Room {
+        grpc: true,
+        ..room("striping", &["proto"])
+    },
     room("storage", &["oci", "metadata", "runtime"]),
     Room {
         grpc: true,
         ..room(
             "consensus",
-            &["oci", "metadata", "storage", "runtime", "trust", "proto"],
+            &[
+                "oci", "striping", "metadata", "storage", "runtime", "trust", "proto",
+            ],
         )
     },
     Room {
         grpc: true,
         ..room(
             "replication",
-            &["oci", "metadata", "storage", "runtime", "trust", "proto"],
+            &[
+                "oci", "striping", "metadata", "storage", "runtime", "trust", "proto",
+            ],
         )
     },
     room(
@@ -185,7 +193,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 19] = [
+const ALL_OF_THE_NODE: [&str; 20] = [
+    "striping",
     "autopilot",
     "input",
     "policy",
@@ -239,7 +248,15 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ("librocksdb-sys", &[]),
     (
         "tonic",
-        &["proto", "trust", "consensus", "replication", "node", "cli"],
+        &[
+            "proto",
+            "striping",
+            "trust",
+            "consensus",
+            "replication",
+            "node",
+            "cli",
+        ],
     ),
     ("rcgen", &["trust", "tls"]),
     ("rustls-webpki", &["trust"]),
@@ -252,7 +269,14 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ),
     (
         "http",
-        &["node", "consensus", "replication", "bucket", "cli"],
+        &[
+            "node",
+            "striping",
+            "consensus",
+            "replication",
+            "bucket",
+            "cli",
+        ],
     ),
     ("reqwest", &["mirror", "access", "trust", "webhook", "node"]),
     ("object_store", &["cli", "bucket", "mirror"]),

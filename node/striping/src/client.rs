@@ -1,0 +1,230 @@
+//! The calling side, which decides on stripes and opens them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use proto::stripe::stripes_client::StripesClient;
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+use tonic::body::Body;
+use tonic::transport::Channel;
+use tower::{BoxError, Service};
+
+use crate::link::{Link, stripes_wanted};
+use crate::merge::{Merger, merge};
+use crate::split::{Splitter, failing_with, split};
+use crate::{Direction, broken};
+
+/// A shorter body is over before a stripe is open.
+const LARGE_BYTES: u64 = 1 << 20;
+/// Below it, one window carries more than 1 Gbit/s.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
+/// Round trips without new stripes after the peer has refused one.
+const REFUSAL_PAUSE: u32 = 8;
+
+/// A channel whose calls use stripes where that helps.
+#[derive(Clone)]
+pub struct Striped {
+    channel: Channel,
+    link: Option<(Arc<Link>, Direction)>,
+}
+
+impl Striped {
+    /// `channel` and `link` lead to the same peer.
+    pub fn new(channel: Channel, link: Arc<Link>, direction: Direction) -> Striped {
+        Striped {
+            channel,
+            link: Some((link, direction)),
+        }
+    }
+
+    /// Never uses stripes.
+    pub fn never(channel: Channel) -> Striped {
+        Striped {
+            channel,
+            link: None,
+        }
+    }
+}
+
+impl Service<http::Request<Body>> for Striped {
+    type Response = http::Response<Body>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.channel.poll_ready(context).map_err(BoxError::from)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let Some((link, direction)) = self
+            .link
+            .clone()
+            .filter(|(link, _)| link.budget.stripes_per_link > 0)
+        else {
+            return self
+                .channel
+                .call(request)
+                .map(|response| Ok(response?))
+                .boxed();
+        };
+        let call = Call {
+            link,
+            direction,
+            id: rand::random(),
+        };
+        request
+            .headers_mut()
+            .insert(direction.header(), call.id.into());
+        if direction == Direction::Response {
+            let merged = |body| {
+                let (body, merger) = merge(body);
+                let (body, moved) = call.metered(body);
+                tokio::spawn(call.widen(End::Receiving(merger), moved));
+                body
+            };
+            return self
+                .channel
+                .call(request)
+                .map(|response| Ok(response?.map(merged)))
+                .boxed();
+        }
+        let (head, body) = request.into_parts();
+        let (body, moved) = call.metered(body);
+        let (body, splitter) = split(body);
+        let failed = splitter.failed.clone();
+        tokio::spawn(call.widen(End::Sending(splitter), moved));
+        let response = self.channel.call(http::Request::from_parts(head, body));
+        // A stripe can also break after the request has ended.
+        Box::pin(async move {
+            let response = failed
+                .run_until_cancelled(response)
+                .await
+                .ok_or_else(broken)??;
+            Ok(response.map(|body| failing_with(failed, body)))
+        })
+    }
+}
+
+#[derive(Clone)]
+enum End {
+    Sending(Arc<Splitter>),
+    Receiving(Merger),
+}
+
+#[derive(Clone)]
+struct Call {
+    link: Arc<Link>,
+    direction: Direction,
+    id: u64,
+}
+
+impl Call {
+    /// Also returns the bytes that have moved, in a channel that closes with the body.
+    fn metered(&self, body: Body) -> (Body, watch::Receiver<u64>) {
+        let ((count, moved), call) = (watch::channel(0), self.clone());
+        let body = body.map_frame(move |frame| {
+            let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
+            call.link
+                .traffic(call.direction)
+                .bytes
+                .fetch_add(bytes, Ordering::Relaxed);
+            count.send_modify(|moved| *moved += bytes);
+            frame
+        });
+        (Body::new(body), moved)
+    }
+
+    /// Adds stripes until the body is dropped.
+    async fn widen(self, end: End, mut moved: watch::Receiver<u64>) -> Option<()> {
+        moved.wait_for(|bytes| *bytes > LARGE_BYTES).await.ok()?;
+        let (traffic, most) = (
+            self.link.traffic(self.direction),
+            self.link.budget.stripes_per_link,
+        );
+        let mut mover = Some(traffic.movers.clone());
+        let ping = || {
+            self.link
+                .round_trip()
+                .map(|time| time.filter(|time| *time >= LONG_ROUND_TRIP))
+        };
+        let (mut earlier, first) = traffic.during(ping()).await;
+        let first = first?;
+        let (mut latest, second) = traffic.during(ping()).await;
+        let (round_trip, mut stripes, mut pause) =
+            (first.min(second?), stream::FuturesUnordered::new(), 0_u32);
+        loop {
+            if !moved.has_changed().ok()? {
+                mover = None;
+            }
+            moved.changed().await.ok()?;
+            let transfers =
+                Arc::strong_count(mover.get_or_insert_with(|| traffic.movers.clone())) - 1;
+            pause = pause.saturating_sub(1);
+            while let Some(Some(ended)) = stripes.next().now_or_never() {
+                if !matches!(ended, Ok(Some(()))) {
+                    pause = REFUSAL_PAUSE;
+                }
+            }
+            // Two samples, since the window of a slow link opens in bursts.
+            while pause == 0 && stripes.len() < stripes_wanted(earlier.min(latest), transfers, most)
+            {
+                stripes.push(tokio::spawn(self.clone().stripe(end.clone())));
+            }
+            (earlier, latest) = (latest, traffic.during(sleep(round_trip * 2)).await.0 / 2);
+        }
+    }
+
+    /// `None` if it was refused.
+    async fn stripe(self, end: End) -> Option<()> {
+        let _memory = match end {
+            End::Sending(_) => self.link.budget.for_sending()?,
+            End::Receiving(_) => self.link.budget.for_receiving()?,
+        };
+        let mut client = self.link.take();
+        let outcome = match end {
+            End::Sending(splitter) => self.send(&mut client, splitter).await,
+            End::Receiving(merger) => self.receive(&mut client, &merger).await,
+        };
+        self.link.put_back(client);
+        outcome
+    }
+
+    async fn send(
+        &self,
+        client: &mut StripesClient<Channel>,
+        splitter: Arc<Splitter>,
+    ) -> Option<()> {
+        let (accept, accepted) = oneshot::channel();
+        let pieces = stream::once(accepted)
+            .flat_map(stream::iter)
+            .flat_map(Splitter::add_stripe);
+        let mut replies = client.open(self.request(pieces)).await.ok()?.into_inner();
+        accept.send(splitter.clone()).ok()?;
+        if replies.message().await.is_err() {
+            splitter.failed.cancel();
+        }
+        Some(())
+    }
+
+    async fn receive(&self, client: &mut StripesClient<Channel>, merger: &Merger) -> Option<()> {
+        // First: the body's own end may overtake the response.
+        let inlet = merger.add_stripe()?;
+        let pieces = client.open(self.request(stream::empty())).await.ok()?;
+        inlet.feed(pieces.into_inner()).await;
+        Some(())
+    }
+
+    fn request<T>(&self, pieces: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(pieces);
+        request
+            .metadata_mut()
+            .insert(self.direction.header(), self.id.into());
+        request
+    }
+}

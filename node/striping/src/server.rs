@@ -1,0 +1,169 @@
+//! The called side, which attaches stripes to the bodies of other calls.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, future};
+use http::HeaderMap;
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use proto::stripe::stripes_server::{SERVICE_NAME, Stripes, StripesServer};
+use proto::stripe::{Empty, Piece};
+use tonic::body::Body;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::merge::{Merger, merge};
+use crate::split::{Splitter, split};
+use crate::{Budget, Direction};
+
+type Pieces = BoxStream<'static, Result<Piece, Status>>;
+
+/// Bodies by the ID that their caller gave them.
+#[derive(Clone)]
+struct Bodies<T>(Arc<Mutex<HashMap<u64, T>>>);
+
+struct Registration<T>(Bodies<T>, u64);
+
+impl<T> Drop for Registration<T> {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
+}
+
+impl<T> Bodies<T> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, T>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Clone + Send + 'static> Bodies<T> {
+    /// Until the body is dropped.
+    fn register(&self, id: u64, (body, end): (Body, T)) -> Body {
+        self.lock().insert(id, end);
+        let registration = Registration(self.clone(), id);
+        Body::new(body.map_frame(move |frame| {
+            let _held = &registration;
+            frame
+        }))
+    }
+
+    fn get(&self, id: u64) -> Result<T, Status> {
+        self.lock().get(&id).cloned().ok_or_else(ended)
+    }
+}
+
+/// One node's stripes. Mount its service, and pass all calls through [`StripeServer::wrap`].
+#[derive(Clone)]
+pub struct StripeServer {
+    budget: Budget,
+    requests: Bodies<Merger>,
+    responses: Bodies<Arc<Splitter>>,
+}
+
+fn named(headers: &HeaderMap) -> Option<(Direction, u64)> {
+    let id = |direction: Direction| {
+        Some((
+            direction,
+            headers
+                .get(direction.header())?
+                .to_str()
+                .ok()?
+                .parse()
+                .ok()?,
+        ))
+    };
+    id(Direction::Request).or_else(|| id(Direction::Response))
+}
+
+fn ended() -> Status {
+    Status::not_found("the transfer has ended")
+}
+
+fn exhausted() -> Status {
+    Status::resource_exhausted("no memory for another stripe")
+}
+
+/// Ends a response with `last`.
+fn finally(last: impl Future<Output = ()> + Send + 'static) -> Pieces {
+    stream::once(last)
+        .filter_map(|()| future::ready(None))
+        .boxed()
+}
+
+impl StripeServer {
+    /// Stripes are refused beyond `budget`.
+    pub fn new(budget: Budget) -> StripeServer {
+        StripeServer {
+            budget,
+            requests: Bodies(Arc::default()),
+            responses: Bodies(Arc::default()),
+        }
+    }
+
+    /// Only for callers that may make the striped calls.
+    pub fn service(&self) -> StripesServer<StripeServer> {
+        StripesServer::new(self.clone())
+    }
+
+    /// Whether [`StripeServer::wrap`] has anything to do.
+    pub fn concerns<B>(call: &http::Request<B>) -> bool {
+        named(call.headers()).is_some() && call.uri().path().split('/').nth(1) != Some(SERVICE_NAME)
+    }
+
+    /// Has `serve` respond to a call that this server is [concerned](StripeServer::concerns) with.
+    pub async fn wrap<F: Future<Output = http::Response<Body>>>(
+        &self,
+        call: http::Request<Body>,
+        serve: impl FnOnce(http::Request<Body>) -> F,
+    ) -> http::Response<Body> {
+        match named(call.headers()) {
+            Some((Direction::Request, id)) => {
+                serve(call.map(|body| self.requests.register(id, merge(body)))).await
+            }
+            Some((Direction::Response, id)) => serve(call).await.map(|body| {
+                if body.is_end_stream() {
+                    body
+                } else {
+                    self.responses.register(id, split(body))
+                }
+            }),
+            None => serve(call).await,
+        }
+    }
+
+    fn receive(&self, id: u64, pieces: Streaming<Piece>) -> Result<Pieces, Status> {
+        let memory = self.budget.for_receiving().ok_or_else(exhausted)?;
+        let inlet = self.requests.get(id)?.add_stripe().ok_or_else(ended)?;
+        Ok(finally(async move {
+            inlet.feed(pieces).await;
+            drop(memory);
+        }))
+    }
+
+    fn send(&self, id: u64) -> Result<Pieces, Status> {
+        let memory = self.budget.for_sending().ok_or_else(exhausted)?;
+        let splitter = self.responses.get(id)?;
+        let unfinished = splitter.failed.clone().drop_guard();
+        let end = finally(async move { drop((unfinished.disarm(), memory)) });
+        Ok(splitter.add_stripe().map(Ok).chain(end).boxed())
+    }
+}
+
+#[tonic::async_trait]
+impl Stripes for StripeServer {
+    type OpenStream = Pieces;
+
+    async fn ping(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn open(&self, request: Request<Streaming<Piece>>) -> Result<Response<Pieces>, Status> {
+        let pieces = match named(request.metadata().as_ref()) {
+            Some((Direction::Request, id)) => self.receive(id, request.into_inner()),
+            Some((Direction::Response, id)) => self.send(id),
+            None => Err(Status::invalid_argument("a stripe must name its call")),
+        };
+        pieces.map(Response::new)
+    }
+}
