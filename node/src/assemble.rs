@@ -212,6 +212,7 @@ pub(crate) fn raft_options(config: &Config, directory: &DataDir, dialer: &Dialer
     let snapshots = snapshot_directory(&raw.node.data_dir);
     let mut options = RaftOptions::new(NodeId(raw.node.id), directory.disk_id(), snapshots);
     options.dialer = dialer.clone();
+    options.stripes = striping::Budget::new(raw.replication.stripe_memory_bytes);
     options.http_address.clone_from(&config.http_advertise);
     options.grpc_address.clone_from(&config.grpc_advertise);
     options.profile = config.profile();

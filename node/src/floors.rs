@@ -51,12 +51,13 @@ pub(crate) fn start(
     let configured = configured.map(|member| (NodeId(member.id), member.grpc.clone()));
     let directory = Directory::of(log.clone()).with_configured(configured.collect());
     let options = replication_options(config);
-    let peers: Arc<dyn BlobPeers> = GrpcPeers::new(
+    let peers: Arc<dyn BlobPeers> = GrpcPeers::with_budget(
         node,
         dialer.clone(),
         directory.clone(),
         clients.clone(),
         options.copies_timeout,
+        raft.stripe_budget(),
         work,
     );
     let settings = config.raw.bucket.options()?;

@@ -100,7 +100,7 @@ impl RaftNode {
         let config = options.raft_config().validate();
         let config = config.map_err(|error| StartError::Options(error.to_string()))?;
         incoming::prepare_directory(&options.snapshot_directory)?;
-        let peers = Arc::new(Peers::new(options.dialer.clone(), &options.members));
+        let peers = Arc::new(Peers::of(&options));
         peers.set_found(options.node, &options.grpc_address);
         // Calls of Raft begin before this node has joined.
         peers.set_disks(&facts::nodes(&*state)?);

@@ -47,6 +47,8 @@ pub struct RaftOptions {
     pub profile: NodeProfile,
     /// How it reaches them.
     pub dialer: Dialer,
+    /// The node's memory for striped transfers, which snapshots share with blobs.
+    pub stripes: striping::Budget,
     /// All members, this node included; empty for a cluster of one.
     pub members: Vec<Member>,
     /// Who forms a new cluster.
@@ -96,6 +98,7 @@ impl RaftOptions {
                 ..NodeProfile::default()
             },
             dialer: Dialer::plain(),
+            stripes: striping::Budget::default(),
             members: Vec::new(),
             formation: Formation::Static,
             copies: 1,

@@ -5,8 +5,9 @@ use std::time::Duration;
 use metadata::ids::NodeId;
 use proto::blob::blob_service_client::BlobServiceClient;
 use runtime::RequestScope;
+use striping::Striped;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Server};
+use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Status};
 use trust::{Bearer, Dialer, link};
 
@@ -51,22 +52,12 @@ pub fn tune(server: Server) -> Server {
 type BeforeCall = fn(Request<()>) -> Result<Request<()>, Status>;
 
 /// Calls one peer, on behalf of the request that the caller belongs to.
-pub(crate) type Client = BlobServiceClient<InterceptedService<Channel, BeforeCall>>;
+pub(crate) type Client = BlobServiceClient<InterceptedService<Striped, BeforeCall>>;
 
-/// A client of `node` over a connection of its own, made on first use and again whenever it breaks.
-pub(crate) fn client(
-    dialer: &Dialer,
-    node: NodeId,
-    address: &str,
-    flow: Flow,
-) -> Result<Client, tonic::transport::Error> {
-    let channel = InterceptedService::new(
-        channel(dialer, node, address, flow)?,
-        name_request as BeforeCall,
-    );
-    Ok(Client::new(channel)
+pub(crate) fn client(channel: Striped) -> Client {
+    Client::new(InterceptedService::new(channel, name_request as BeforeCall))
         .max_decoding_message_size(MESSAGE_MAX_BYTES)
-        .max_encoding_message_size(MESSAGE_MAX_BYTES))
+        .max_encoding_message_size(MESSAGE_MAX_BYTES)
 }
 
 /// A lazy connection to a node, tuned for streams of bytes.
@@ -79,6 +70,15 @@ pub fn channel(
     address: &str,
     flow: Flow,
 ) -> Result<Channel, tonic::transport::Error> {
+    Ok(link::connect_lazy(&endpoint(dialer, node, address, flow)?))
+}
+
+pub(crate) fn endpoint(
+    dialer: &Dialer,
+    node: NodeId,
+    address: &str,
+    flow: Flow,
+) -> Result<Endpoint, tonic::transport::Error> {
     let endpoint = dialer
         .endpoint(address, Bearer::Node(node.0).name())?
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -90,7 +90,7 @@ pub fn channel(
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(link::BULK_PING_TIMEOUT)
         .keep_alive_while_idle(true);
-    Ok(link::connect_lazy(&endpoint))
+    Ok(endpoint)
 }
 
 /// The peer's log lines shall carry the same id.

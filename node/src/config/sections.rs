@@ -377,6 +377,9 @@ pub struct ReplicationSection {
     /// How long a push waits for W copies.
     #[serde(deserialize_with = "values::millis")]
     pub copies_timeout_ms: u64,
+    /// For further connections on long, fast links; 0: none.
+    #[serde(deserialize_with = "values::bytes")]
+    pub stripe_memory_bytes: u64,
 }
 
 impl Default for ReplicationSection {
@@ -386,6 +389,7 @@ impl Default for ReplicationSection {
             write_copies: 0,
             allow_weak_durability: false,
             copies_timeout_ms: 30_000,
+            stripe_memory_bytes: striping::Budget::DEFAULT_BYTES,
         }
     }
 }

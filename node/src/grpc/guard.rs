@@ -102,7 +102,12 @@ impl Guard {
             ("argosy.blob.v1.BlobService", "FetchBlob") => Allowed::Operators,
             // The token proves what a certificate would.
             ("argosy.join.v1.Join", _) => return Ok(()),
-            ("argosy.blob.v1.BlobService" | "argosy.mirror.v1.Mirror", _) => Allowed::Nodes,
+            (
+                "argosy.blob.v1.BlobService"
+                | "argosy.mirror.v1.Mirror"
+                | "argosy.stripe.v1.Stripes",
+                _,
+            ) => Allowed::Nodes,
             (name, _) if name.starts_with("argosy.admin.v1.") => Allowed::Operators,
             _ => return Err(Status::unimplemented("no such service")),
         };

@@ -29,6 +29,7 @@ mod policies;
 mod remotes;
 mod snapshot;
 mod status;
+mod stripes;
 
 use std::sync::Arc;
 
@@ -140,7 +141,9 @@ pub fn serve(
         administration.clone(),
         services.bucket,
     );
+    let stripes = striping::StripeServer::new(services.raft.stripe_budget());
     let router = Routes::new(consensus::service(services.raft.clone()))
+        .add_service(stripes.service())
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(bucket)
         .add_service(autopilot::service(services.admin.parts.clone()))
@@ -162,6 +165,10 @@ pub fn serve(
         .add_service(services.backup.into_service())
         .into_axum_router()
         .layer(axum::Extension(administration))
+        .layer(axum::middleware::from_fn_with_state(
+            stripes,
+            stripes::attach,
+        ))
         .layer(axum::middleware::from_fn(follow::follow))
         .layer(axum::middleware::from_fn_with_state(guard, guard::admit));
     tune(Server::builder())

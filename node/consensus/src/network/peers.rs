@@ -9,13 +9,14 @@ use metadata::ids::NodeId;
 use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
 use runtime::RequestScope;
+use striping::{Budget, Direction, Link, Striped};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Status};
 use trust::{Bearer, Dialer, link};
 
 use crate::network::reachability::Reachability;
-use crate::options::{MAX_MESSAGE_BYTES, Member};
+use crate::options::{MAX_MESSAGE_BYTES, Member, RaftOptions};
 
 /// Header with the node that is meant.
 pub(crate) const TARGET_HEADER: &str = "argosy-target";
@@ -55,6 +56,7 @@ pub(super) struct Route {
 
 /// The other nodes.
 pub(crate) struct Peers {
+    stripes: Budget,
     dialer: Dialer,
     /// Addresses that always hold: one node may reach another by a way of its own.
     configured: HashMap<u64, String>,
@@ -72,6 +74,13 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    pub(crate) fn of(options: &RaftOptions) -> Peers {
+        Peers {
+            stripes: options.stripes.clone(),
+            ..Peers::new(options.dialer.clone(), &options.members)
+        }
+    }
+
     pub(crate) fn new(dialer: Dialer, members: &[Member]) -> Peers {
         let configured = members
             .iter()
@@ -80,6 +89,7 @@ impl Peers {
         Peers {
             dialer,
             configured,
+            stripes: Budget::new(0),
             found: RwLock::default(),
             cluster: OnceLock::new(),
             disks: RwLock::default(),
@@ -181,6 +191,29 @@ impl Peers {
         if let Some((_, channel)) = channels.get(&key).filter(|(made, _)| *made == edition) {
             return Ok(channel.clone());
         }
+        let endpoint = self.endpoint(lane, node, address)?;
+        let channel = link::connect_lazy(&endpoint);
+        channels.insert(key, (edition, channel.clone()));
+        Ok(channel)
+    }
+
+    /// A client whose request may use several connections.
+    pub(super) fn snapshot_client(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> Result<RaftClient<Striped>, Status> {
+        let endpoint = self.endpoint(Lane::Snapshots, node, address)?;
+        let stripes = Link::new(self.stripes.clone(), move || link::connect_lazy(&endpoint));
+        let channel = self.channel(Lane::Snapshots, node, address)?;
+        Ok(RaftClient::new(Striped::new(
+            channel,
+            stripes,
+            Direction::Request,
+        )))
+    }
+
+    fn endpoint(&self, lane: Lane, node: NodeId, address: &str) -> Result<Endpoint, Status> {
         let endpoint = self
             .dialer
             .endpoint(address, Bearer::Node(node.0).name())
@@ -193,9 +226,7 @@ impl Peers {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
-        let channel = link::connect_lazy(&endpoint);
-        channels.insert(key, (edition, channel.clone()));
-        Ok(channel)
+        Ok(endpoint)
     }
 
     /// `message` for `target`, with the headers every call carries.

@@ -78,7 +78,13 @@ impl Connection {
         let exported = snapshot::export(lent.copy.clone(), skipped_bytes);
         let parts = parts(header, exported, self.outgoing.clone());
         let request = self.peers.request(self.target, parts);
-        let answer = self.client(self.lane)?.install_snapshot(request).await;
+        let sender = self
+            .peers
+            .snapshot_client(self.target, &self.route().address);
+        let answer = sender
+            .map_err(client::failed)?
+            .install_snapshot(request)
+            .await;
         let response = answer.map_err(client::failed)?.into_inner();
         // Removes files, and nobody waits for that.
         tokio::task::spawn_blocking(move || lent.finish());
@@ -173,6 +179,11 @@ fn failed(error: impl Display) -> Status {
 }
 
 impl RaftNode {
+    /// The node's memory for striped transfers.
+    pub fn stripe_budget(&self) -> striping::Budget {
+        self.options.stripes.clone()
+    }
+
     /// What a leader that wants to send the state should know.
     pub(super) fn snapshot_progress(&self) -> Result<wire::SnapshotProgressResponse, Status> {
         let incoming = self.receive_turn()?;

@@ -1,11 +1,13 @@
 //! One peer: its channels and its health.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
-use trust::Dialer;
+use striping::{Budget, Direction, Link, Striped};
+use tonic::transport::Channel;
+use trust::{Dialer, link};
 
 use crate::peers::Flow;
 use crate::transport::{self, Client};
@@ -21,9 +23,12 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Of the credentials that it connects with.
     pub(super) edition: u64,
-    eager: Client,
-    paced: Client,
-    control: Client,
+    eager: Channel,
+    paced: Channel,
+    /// For short fetches, which must neither wait behind long ones nor delay pings.
+    short: Channel,
+    control: Channel,
+    stripes: Arc<Link>,
     health: Mutex<Health>,
     /// As of its last ping.
     serves_clients: AtomicBool,
@@ -43,16 +48,20 @@ impl Connection {
         dialer: &Dialer,
         node: NodeId,
         address: String,
+        budget: Budget,
     ) -> Result<Connection, tonic::transport::Error> {
         // Read first: credentials that are replaced meanwhile make a new connection, not one that is kept for ever.
         let edition = dialer.edition();
-        let client = |flow| transport::client(dialer, node, &address, flow);
+        let client = |flow| transport::channel(dialer, node, &address, flow);
+        let endpoint = transport::endpoint(dialer, node, &address, Flow::Eager)?;
         Ok(Connection {
             node,
             edition,
             eager: client(Flow::Eager)?,
             paced: client(Flow::Paced)?,
+            short: client(Flow::Paced)?,
             control: client(Flow::Eager)?,
+            stripes: Link::new(budget, move || link::connect_lazy(&endpoint)),
             address,
             health: Mutex::default(),
             serves_clients: AtomicBool::new(false),
@@ -61,16 +70,21 @@ impl Connection {
     }
 
     /// For streams of bytes.
-    pub(super) fn bulk(&self, flow: Flow) -> Client {
-        match flow {
-            Flow::Eager => self.eager.clone(),
-            Flow::Paced => self.paced.clone(),
-        }
+    pub(super) fn bulk(&self, flow: Flow, direction: Direction) -> Client {
+        let channel = match flow {
+            Flow::Eager => &self.eager,
+            Flow::Paced => &self.paced,
+        };
+        transport::client(Striped::new(
+            channel.clone(),
+            self.stripes.clone(),
+            direction,
+        ))
     }
 
     /// For small calls.
     pub(super) fn control(&self) -> Client {
-        self.control.clone()
+        transport::client(Striped::never(self.control.clone()))
     }
 
     pub(super) fn answered(&self, round_trip: Duration) {
@@ -132,7 +146,13 @@ mod tests {
 
     #[tokio::test]
     async fn health_follows_answers_and_failures() {
-        let peer = Connection::new(&Dialer::plain(), NodeId(2), "127.0.0.1:1".into()).unwrap();
+        let peer = Connection::new(
+            &Dialer::plain(),
+            NodeId(2),
+            "127.0.0.1:1".into(),
+            Budget::default(),
+        )
+        .unwrap();
         assert!(peer.is_reachable());
         assert_eq!(peer.round_trip_us(), None);
         peer.answered(Duration::from_micros(800));
@@ -151,7 +171,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_serves_clients_as_long_as_it_answers() {
-        let peer = Connection::new(&Dialer::plain(), NodeId(2), "127.0.0.1:1".into()).unwrap();
+        let peer = Connection::new(
+            &Dialer::plain(),
+            NodeId(2),
+            "127.0.0.1:1".into(),
+            Budget::default(),
+        )
+        .unwrap();
         assert!(!peer.serves_clients());
         peer.set_serves_clients(true);
         assert!(peer.serves_clients());

@@ -18,6 +18,7 @@ use oci::{Algorithm, Digest};
 use proto::blob as wire;
 use runtime::{Clients, Shutdown};
 use storage::blob::StagedReader;
+use striping::Budget;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::{Code, Status};
@@ -68,9 +69,10 @@ impl Directory {
     }
 }
 
-/// The other nodes over gRPC. Connections are made when they are first used, two per peer: one for bulk data and one
-/// for small calls, so that these need not wait behind megabytes. Neither is the connection of consensus.
+/// The other nodes over gRPC. Connections are made when they are first used, apart for bulk data and
+/// for small calls, so that these need not wait behind megabytes. None is a connection of consensus.
 pub struct GrpcPeers {
+    stripes: Budget,
     this: NodeId,
     dialer: Dialer,
     directory: Directory,
@@ -90,7 +92,29 @@ impl GrpcPeers {
         copies_timeout: Duration,
         shutdown: &Shutdown,
     ) -> Arc<GrpcPeers> {
+        GrpcPeers::with_budget(
+            this,
+            dialer,
+            directory,
+            clients,
+            copies_timeout,
+            Budget::default(),
+            shutdown,
+        )
+    }
+
+    /// [`GrpcPeers::new`] with the node's memory for striped transfers.
+    pub fn with_budget(
+        this: NodeId,
+        dialer: Dialer,
+        directory: Directory,
+        clients: Clients,
+        copies_timeout: Duration,
+        stripes: Budget,
+        shutdown: &Shutdown,
+    ) -> Arc<GrpcPeers> {
         let peers = Arc::new(GrpcPeers {
+            stripes,
             this,
             dialer,
             directory,
@@ -121,7 +145,7 @@ impl GrpcPeers {
         {
             return Ok(known.clone());
         }
-        let connection = Connection::new(&self.dialer, node, address)
+        let connection = Connection::new(&self.dialer, node, address, self.stripes.clone())
             .map(Arc::new)
             .map_err(|error| PeerError::Unreachable {
                 node,
@@ -244,7 +268,10 @@ impl BlobPeers for GrpcPeers {
             digest: convert::digest_to_wire(digest),
             offset_bytes,
         };
-        let reply = connection.bulk(flow).fetch_blob(request).await;
+        let reply = connection
+            .bulk(flow, striping::Direction::Response)
+            .fetch_blob(request)
+            .await;
         let failure = |status: Status| match status.code() {
             Code::NotFound | Code::DataLoss => PeerError::Absent {
                 node,

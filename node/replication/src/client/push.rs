@@ -137,7 +137,10 @@ async fn begin(
     connection: &Connection,
     requests: ReceiverStream<wire::PushBlobRequest>,
 ) -> Result<(Streaming<wire::PushBlobReply>, u64), PeerError> {
-    let replies = connection.bulk(Flow::Eager).push_blob(requests).await;
+    let replies = connection
+        .bulk(Flow::Eager, striping::Direction::Request)
+        .push_blob(requests)
+        .await;
     let mut replies = outcome(connection, replies)?.into_inner();
     match next_reply(connection, &mut replies).await? {
         Reply::Standing(standing) => Ok((replies, standing.offset_bytes)),

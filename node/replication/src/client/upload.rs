@@ -14,7 +14,7 @@ use tokio::time::timeout_at;
 use super::connection::Connection;
 use super::{outcome, unexpected};
 use crate::error::PeerError;
-use crate::peers::{ByteStream, Flow, UploadAnswer, UploadRequest};
+use crate::peers::{ByteStream, Flow, UploadAction, UploadAnswer, UploadRequest};
 use crate::{COMMIT_TIMEOUT, convert};
 
 /// How long the owner may think after a body has ended, when the deadline of the caller comes sooner: the body may
@@ -32,6 +32,7 @@ pub(super) async fn ask(
     copies_timeout: Duration,
 ) -> Result<UploadAnswer, PeerError> {
     let deadline = request.deadline;
+    let is_finish = matches!(request.action, UploadAction::Finish(..));
     let (header, body) = convert::upload_to_wire(request);
     let patience = match body {
         Some(_) => answer_patience(copies_timeout),
@@ -41,15 +42,20 @@ pub(super) async fn ask(
     let first = stream::iter([message(Part::Header(header))]);
     let messages: BoxStream<'static, wire::UploadRequest> =
         first.chain(body_messages(body, sent)).boxed();
-    let mut client = connection.bulk(Flow::Eager);
+    let mut client = connection.bulk(Flow::Eager, striping::Direction::Request);
     let mut answer = client.upload(messages).boxed();
     let reply = tokio::select! {
         reply = &mut answer => reply,
         _ = all_sent => {
-            let latest = deadline.max(Instant::now() + patience);
-            timeout_at(latest.into(), &mut answer)
-                .await
-                .map_err(|_| PeerError::Timeout(connection.node))?
+            let mut latest = deadline.max(Instant::now() + patience);
+            loop {
+                match timeout_at(latest.into(), &mut answer).await {
+                    Ok(reply) => break reply,
+                    // The owner waits for as long as its copies make progress.
+                    Err(_) if is_finish && connection.is_reachable() => latest += patience,
+                    Err(_) => return Err(PeerError::Timeout(connection.node)),
+                }
+            }
         }
     };
     let reply = outcome(connection, reply)?.into_inner();
