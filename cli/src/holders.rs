@@ -151,6 +151,7 @@ impl Holders {
         let request = FetchBlobRequest {
             digest: digest.to_key().into(),
             offset_bytes,
+            ..FetchBlobRequest::default()
         };
         let asked = timeout(STALL_TIME, node.fetch_blob(request)).await;
         let asked = asked.map_err(|_| Failure::Node("no response".to_owned()))?;

@@ -82,12 +82,13 @@ pub(crate) fn start(
     let registry = Registry::new(
         log,
         blobs.clone(),
-        replication,
+        replication.clone(),
         peers.clone(),
         registry_options(config),
         work.clone(),
     );
     let blob_server = blob_server(&registry, blobs, clients, work);
+    blob_server.relay_through(&replication);
     if let Some((_, bucket)) = &bucket {
         raft.archive_to(Arc::<Bucket>::downgrade(bucket));
         bucket.start(config.gc.walk_interval, work);

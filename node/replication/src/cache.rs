@@ -2,7 +2,7 @@
 //!
 //! **These copies count for nothing.** The state does not know of them. Each is committed under a ticket that was never
 //! open, so the unlink rule (protocols.md section 6.2) lets go of it at any moment; it goes when room is needed, when the
-//! state does not know the blob any more, or when it is found damaged. Nobody else ever reads them.
+//! state does not know the blob any more, or when it is found damaged. Other edges of the region may read them.
 //!
 //! Whether this node is an edge, the state says: one that is configured as an edge and still has copies that count goes on
 //! as before until it has given them away.

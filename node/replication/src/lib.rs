@@ -42,7 +42,7 @@ use runtime::{Pacer, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::Semaphore;
 
-pub use fetch::FetchReader;
+pub use fetch::{FetchReader, FetchedBytes};
 pub use options::{COMMIT_TIMEOUT, ReplicationOptions};
 pub use spread::{Copies, Spread};
 pub use transport::channel;

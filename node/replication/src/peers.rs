@@ -1,12 +1,13 @@
 //! Other nodes, as the replication of blobs sees them.
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
-use metadata::ids::{NodeId, TicketId};
+use metadata::ids::{LogIndex, NodeId, TicketId};
 use oci::{Algorithm, ContentRange, Digest, RepositoryName};
 use storage::blob::StagedReader;
 use tokio::sync::watch;
@@ -34,6 +35,49 @@ pub enum Flow {
     Eager,
     /// At a rate, or as a client reads them, which may be not at all.
     Paced,
+}
+
+/// What a peer does when it lacks a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnMiss {
+    /// It is a holder, and checks its copy.
+    Report,
+    /// It only says so.
+    Refuse,
+    /// It fetches the blob, if it wants it too.
+    Fill {
+        /// No client waits.
+        is_background: bool,
+        /// A log index at which the blob is known.
+        revision: LogIndex,
+    },
+}
+
+/// Bytes to fetch.
+#[derive(Clone, Debug)]
+pub struct BlobPart {
+    /// The blob.
+    pub digest: Digest,
+    /// A peer of an older version sends on past the end.
+    pub range: Range<u64>,
+    /// How the bytes are taken.
+    pub flow: Flow,
+    /// False for bytes that a transfer of the whole blob is meant to overtake.
+    pub may_stripe: bool,
+    /// For a peer that lacks the blob.
+    pub on_miss: OnMiss,
+}
+
+impl BlobPart {
+    pub(crate) fn of_holder(digest: Digest, range: Range<u64>, flow: Flow) -> BlobPart {
+        BlobPart {
+            digest,
+            range,
+            flow,
+            may_stripe: true,
+            on_miss: OnMiss::Report,
+        }
+    }
 }
 
 /// A blob on its way from a peer.
@@ -170,6 +214,12 @@ pub trait BlobPeers: Send + Sync + 'static {
         offset_bytes: u64,
         flow: Flow,
     ) -> Result<Fetched, PeerError>;
+
+    /// [`BlobPeers::fetch`] of a range, or from a node that is no holder.
+    async fn fetch_part(&self, node: NodeId, part: BlobPart) -> Result<Fetched, PeerError> {
+        self.fetch(node, &part.digest, part.range.start, part.flow)
+            .await
+    }
 
     /// Asks the owner of an upload session.
     async fn upload(&self, node: NodeId, request: UploadRequest)

@@ -9,7 +9,7 @@ use striping::{Budget, Direction, Link, Striped};
 use tonic::transport::Channel;
 use trust::{Dialer, link};
 
-use crate::peers::Flow;
+use crate::peers::{BlobPart, Flow};
 use crate::transport::{self, Client};
 
 /// Failures in a row after which a peer counts as unreachable. One alone may be a connection that broke while idle.
@@ -17,6 +17,7 @@ const FAILURES_MAX: u32 = 2;
 
 /// The weight of a new round trip in the average is one in this many, as TCP has it.
 const SMOOTHING: u64 = 8;
+const SHORT_BYTES: u64 = 1 << 20;
 
 pub(super) struct Connection {
     pub(super) node: NodeId,
@@ -80,6 +81,16 @@ impl Connection {
             self.stripes.clone(),
             direction,
         ))
+    }
+
+    pub(super) fn for_part(&self, part: &BlobPart) -> Client {
+        if part.range.end.saturating_sub(part.range.start) <= SHORT_BYTES {
+            transport::client(Striped::never(self.short.clone()))
+        } else if part.may_stripe {
+            self.bulk(part.flow, Direction::Response)
+        } else {
+            transport::client(Striped::never(self.paced.clone()))
+        }
     }
 
     /// For small calls.

@@ -26,7 +26,9 @@ use trust::Dialer;
 
 use self::connection::Connection;
 use crate::error::PeerError;
-use crate::peers::{BlobPeers, Fetched, Flow, PushEnd, UploadAnswer, UploadRequest};
+use crate::peers::{
+    BlobPart, BlobPeers, Fetched, Flow, OnMiss, PushEnd, UploadAnswer, UploadRequest,
+};
 use crate::{convert, state};
 
 /// How often round trips are measured.
@@ -263,15 +265,32 @@ impl BlobPeers for GrpcPeers {
         offset_bytes: u64,
         flow: Flow,
     ) -> Result<Fetched, PeerError> {
-        let connection = self.connection(node)?;
+        self.fetch_part(
+            node,
+            BlobPart::of_holder(*digest, offset_bytes..u64::MAX, flow),
+        )
+        .await
+    }
+
+    async fn fetch_part(&self, node: NodeId, part: BlobPart) -> Result<Fetched, PeerError> {
+        let (connection, digest) = (self.connection(node)?, &part.digest);
         let request = wire::FetchBlobRequest {
             digest: convert::digest_to_wire(digest),
-            offset_bytes,
+            offset_bytes: part.range.start,
+            end_bytes: Some(part.range.end),
+            may_miss: part.on_miss != OnMiss::Report,
+            fill: match part.on_miss {
+                OnMiss::Fill {
+                    is_background,
+                    revision,
+                } => Some(wire::Fill {
+                    is_background,
+                    revision: revision.0,
+                }),
+                OnMiss::Report | OnMiss::Refuse => None,
+            },
         };
-        let reply = connection
-            .bulk(flow, striping::Direction::Response)
-            .fetch_blob(request)
-            .await;
+        let reply = connection.for_part(&part).fetch_blob(request).await;
         let failure = |status: Status| match status.code() {
             Code::NotFound | Code::DataLoss => PeerError::Absent {
                 node,

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
-use crate::peers::{ByteStream, Flow};
+use crate::peers::{BlobPart, ByteStream, Flow};
 
 /// What is read, and from whom it can be had.
 pub(super) struct Wanted {
@@ -126,12 +126,10 @@ impl Position {
     }
 
     async fn begin(&mut self, node: NodeId, wanted: &Wanted) -> Result<(), PeerError> {
-        let Wanted {
-            digest, size_bytes, ..
-        } = wanted;
+        let part = BlobPart::of_holder(wanted.digest, self.offset..wanted.size_bytes, Flow::Paced);
         let bytes = wanted
             .replication
-            .fetch_from(node, digest, *size_bytes, self.offset, Flow::Paced)
+            .fetch_from(node, part, wanted.size_bytes)
             .await?;
         self.receive_from(node, bytes, wanted).await
     }

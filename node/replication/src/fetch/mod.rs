@@ -11,6 +11,7 @@
 //! its readers has a stream of its own.
 
 mod direct;
+mod neighbours;
 mod pace;
 mod reader;
 mod suspects;
@@ -22,6 +23,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::TryStreamExt as _;
 use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use oci::Digest;
@@ -34,11 +36,13 @@ pub use self::reader::FetchReader;
 use self::suspects::Suspects;
 use self::transfer::{Purpose, Transfer};
 use crate::error::{PeerError, ReplicationError};
-use crate::peers::{ByteStream, Flow};
+use crate::peers::{BlobPart, ByteStream};
 use crate::{Replication, cache, state};
 
 /// Staged names of fetches start with this, then the boot, so that leftovers of an earlier boot are recognised.
 const STAGED_PREFIX: &str = "fetch-";
+/// For the windows of all ranges that are read ahead of their transfers.
+const AHEAD_MEMORY_BYTES: usize = 32 << 20;
 
 /// The transfers of this node.
 pub(crate) struct Fetches {
@@ -48,6 +52,18 @@ pub(crate) struct Fetches {
     suspects: Suspects,
     /// Transfers begun.
     pub(crate) started: AtomicU64,
+    ahead_memory: Arc<Semaphore>,
+    near_bytes: Arc<AtomicU64>,
+    far_bytes: Arc<AtomicU64>,
+}
+
+/// Blob bytes that this node has fetched since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchedBytes {
+    /// From nodes of its region.
+    pub near: u64,
+    /// From other nodes, and from the bucket.
+    pub far: u64,
 }
 
 /// Where a transfer stands. Readers hold receivers; the transfer counts them to know whether anybody reads.
@@ -62,6 +78,8 @@ struct State {
     /// Known at the end: whether the bytes became a counted copy of this node, or are in its cache.
     is_kept: Option<bool>,
     failure: Option<Failure>,
+    /// Each reader for which a client waits holds a clone.
+    clients: Arc<()>,
 }
 
 /// Why a transfer ended without the blob.
@@ -98,6 +116,9 @@ impl Fetches {
             turns: Arc::new(Semaphore::new(fetches_max)),
             suspects: Suspects::default(),
             started: AtomicU64::new(0),
+            ahead_memory: Arc::new(Semaphore::new(AHEAD_MEMORY_BYTES)),
+            near_bytes: Arc::default(),
+            far_bytes: Arc::default(),
         }
     }
 
@@ -262,25 +283,44 @@ impl Replication {
             size_bytes,
             holders,
         };
-        FetchReader::new(wanted, state)
+        let reader = FetchReader::new(wanted, state);
+        if purpose == Purpose::Read {
+            reader.for_client()
+        } else {
+            reader
+        }
     }
 
     /// Begins to read a blob from one node. A node whose blob has another size is suspect.
     async fn fetch_from(
         &self,
         node: NodeId,
-        digest: &Digest,
+        part: BlobPart,
         size_bytes: u64,
-        offset_bytes: u64,
-        flow: Flow,
     ) -> Result<ByteStream, PeerError> {
-        let fetched = self.fetch(node, digest, size_bytes, offset_bytes, flow);
+        let digest = &part.digest;
+        let fetched = async {
+            if node == NodeId::BUCKET {
+                self.fetch(node, digest, size_bytes, part.range.start, part.flow)
+                    .await
+            } else {
+                self.peers.fetch_part(node, part.clone()).await
+            }
+        };
         let patience = self.options.fetch_answer_timeout;
         let fetched = timeout(patience, fetched)
             .await
             .map_err(|_| PeerError::Timeout(node))??;
         if fetched.size_bytes == size_bytes {
-            return Ok(fetched.bytes);
+            let counter = Arc::clone(if self.is_in_region(node) {
+                &self.fetches.near_bytes
+            } else {
+                &self.fetches.far_bytes
+            });
+            let count = move |piece: &bytes::Bytes| {
+                _ = counter.fetch_add(piece.len() as u64, Ordering::Relaxed)
+            };
+            return Ok(Box::pin(fetched.bytes.inspect_ok(count)));
         }
         self.suspect(node, *digest);
         let reason = format!("it has {} bytes, not {size_bytes}", fetched.size_bytes);
@@ -292,6 +332,20 @@ impl Replication {
         if let (NodeId::BUCKET, Some(objects)) = (node, self.objects()) {
             objects.suspect(digest);
         }
+    }
+
+    /// By where they came from.
+    pub fn fetched_bytes(&self) -> FetchedBytes {
+        FetchedBytes {
+            near: self.fetches.near_bytes.load(Ordering::Relaxed),
+            far: self.fetches.far_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// How far the transfer of a blob is, if there is one.
+    pub fn received_bytes(&self, digest: &Digest) -> Option<u64> {
+        self.fetches
+            .with_running(|running| Some(running.get(digest)?.borrow().released_bytes))
     }
 
     /// The holder has a new copy.

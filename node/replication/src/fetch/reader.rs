@@ -20,6 +20,7 @@ pub struct FetchReader {
     state: watch::Receiver<State>,
     /// For a node whose disk is full.
     direct: Direct,
+    _client: Option<Arc<()>>,
 }
 
 impl FetchReader {
@@ -30,6 +31,16 @@ impl FetchReader {
             size_bytes,
             state,
             direct: Direct::new(Arc::new(wanted)),
+            _client: None,
+        }
+    }
+
+    /// Lifts the transfer's rate limits while this reader exists.
+    pub(super) fn for_client(self) -> FetchReader {
+        let client = self.state.borrow().clients.clone();
+        FetchReader {
+            _client: Some(client),
+            ..self
         }
     }
 
@@ -94,8 +105,7 @@ impl FetchReader {
         }
     }
 
-    /// Waits until the transfer has become a counted copy of this node. Counts as one reader all the time, by which
-    /// the transfer knows that nobody else waits.
+    /// Waits until the transfer has become a counted copy of this node.
     pub(super) async fn kept(mut self) -> Result<(), ReplicationError> {
         let over = self
             .state

@@ -1,9 +1,10 @@
 //! The task behind a fetch: one transfer of one blob, whoever reads it.
 
+mod sources;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use metadata::command::Placement;
 use metadata::ids::{NodeId, TicketId};
 use metadata::log::LogError;
@@ -16,10 +17,7 @@ use storage::failpoints::blob_hit;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::pace::START_BYTES;
 use super::{Failure, State};
-use crate::error::PeerError;
-use crate::peers::Flow;
 use crate::{Replication, state};
 
 /// Bytes that readers do not get before the digest of the whole is verified.
@@ -45,7 +43,7 @@ pub(super) enum Purpose {
 
 /// Why the bytes of a transfer stay on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Keep {
+pub(super) enum Keep {
     /// They are a copy that is missing.
     Counted,
     /// This node is an edge.
@@ -61,6 +59,7 @@ pub(super) struct Transfer {
     purpose: Purpose,
     /// Nodes that answered; the bytes are theirs.
     sources: Vec<NodeId>,
+    failed_neighbours: Vec<NodeId>,
     connected: bool,
     received_bytes: u64,
 }
@@ -82,6 +81,7 @@ impl Transfer {
             state,
             purpose,
             sources: Vec::new(),
+            failed_neighbours: Vec::new(),
             connected: false,
             received_bytes: 0,
         }
@@ -172,80 +172,6 @@ impl Transfer {
             }
         }
         self.verify(staged).await
-    }
-
-    /// Asks every holder once, until the blob is complete.
-    async fn receive_round(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
-        for node in self.replication.nearest_first(&self.digest, &self.holders) {
-            match self.receive_from(node, staged).await {
-                Ok(()) => {}
-                Err(Interruption::Peer(error)) => {
-                    let offset_bytes = self.received_bytes;
-                    tracing::warn!(peer = %node, digest = %self.digest, offset_bytes, %error, "failed to fetch a blob from a holder");
-                }
-                Err(Interruption::Local(error)) => return Err(self.local_failure(&error)),
-            }
-            if self.is_complete() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Continues the transfer from one source.
-    async fn receive_from(
-        &mut self,
-        node: NodeId,
-        staged: &mut StagedBlob,
-    ) -> Result<(), Interruption> {
-        let replication = self.replication.clone();
-        let flow = match self.purpose {
-            Purpose::Read => Flow::Eager,
-            Purpose::Repair | Purpose::Rebalance => Flow::Paced,
-        };
-        let fetched = replication.fetch_from(
-            node,
-            &self.digest,
-            self.size_bytes,
-            self.received_bytes,
-            flow,
-        );
-        let mut bytes = fetched.await?;
-        self.keep_pace(node, START_BYTES).await;
-        self.sources.push(node);
-        self.connected = true;
-        self.state.send_modify(|state| state.connected = true);
-        while self.received_bytes < self.size_bytes {
-            let patience = replication.options.fetch_stall_timeout;
-            let next = timeout(patience, bytes.next())
-                .await
-                .map_err(|_| PeerError::Timeout(node))?;
-            let Some(piece) = next.transpose()? else {
-                return Err(refused(node, "the blob stream ended early".into()));
-            };
-            if piece.len() as u64 > self.size_bytes - self.received_bytes {
-                return Err(refused(node, "it sent too many bytes".into()));
-            }
-            self.keep_pace(node, piece.len() as u64).await;
-            self.received_bytes += piece.len() as u64;
-            blob_hit("fetch_before_write").map_err(Interruption::Local)?;
-            staged.append(piece).await.map_err(Interruption::Local)?;
-            let released_bytes = self
-                .received_bytes
-                .min(self.size_bytes.saturating_sub(HELD_BACK_BYTES));
-            self.release(released_bytes);
-        }
-        Ok(())
-    }
-
-    async fn keep_pace(&self, source: NodeId, bytes: u64) {
-        if self.purpose == Purpose::Read || self.state.receiver_count() > 1 {
-            return;
-        }
-        if self.purpose == Purpose::Rebalance {
-            self.replication.rebalance_pacer.take(bytes).await;
-        }
-        self.replication.keep_pace(source, bytes).await;
     }
 
     async fn verify(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
@@ -408,7 +334,7 @@ impl Transfer {
 }
 
 /// Why this node wants a blob for itself; `None` when it does not.
-fn keep_of(replication: &Replication, digest: &Digest) -> Option<Keep> {
+pub(super) fn keep_of(replication: &Replication, digest: &Digest) -> Option<Keep> {
     let keep = || -> Result<_, ViewError> {
         Ok(
             match state::misses_copy(replication.log.as_ref(), digest)? {
@@ -434,20 +360,4 @@ async fn unread(replication: Arc<Replication>, digest: Digest, state: Arc<watch:
         }
         sleep(LOOK_AROUND).await;
     }
-}
-
-/// A source failed, or this node did.
-enum Interruption {
-    Peer(PeerError),
-    Local(BlobError),
-}
-
-impl From<PeerError> for Interruption {
-    fn from(error: PeerError) -> Self {
-        Interruption::Peer(error)
-    }
-}
-
-fn refused(node: NodeId, reason: String) -> Interruption {
-    Interruption::Peer(PeerError::Refused { node, reason })
 }

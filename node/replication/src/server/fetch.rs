@@ -1,9 +1,11 @@
 //! Sending a blob to another node.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use metadata::ids::LogIndex;
 use proto::blob as wire;
 use proto::blob::fetch_blob_reply::Part;
 use storage::blob::{BlobReader, CHUNK_BYTES};
@@ -19,26 +21,24 @@ const READ_AHEAD: usize = 2;
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
 
-/// The size, then the bytes from `offset` on, chunk by chunk; each is verified before it is sent.
+/// The size, then the bytes in `range`, chunk by chunk; each is verified before it is sent.
 pub(super) fn stream(
     shared: Arc<Shared>,
     reader: BlobReader,
-    offset: u64,
+    range: Range<u64>,
     turn: OwnedSemaphorePermit,
 ) -> Result<BoxStream<'static, Result<wire::FetchBlobReply, Status>>, Status> {
-    let size_bytes = reader.size_bytes();
+    let (size_bytes, offset) = (reader.size_bytes(), range.start);
     if offset > size_bytes {
         return Err(Status::out_of_range(
             "the offset is past the end of the blob",
         ));
     }
-    let pieces = stream::iter(offset / CHUNK..size_bytes.div_ceil(CHUNK));
+    let until = range.end.clamp(offset, size_bytes);
+    let pieces = stream::iter(offset / CHUNK..until.div_ceil(CHUNK));
     let data = pieces
         .map(move |chunk| {
-            let (start, end) = (
-                offset.max(chunk * CHUNK),
-                size_bytes.min((chunk + 1) * CHUNK),
-            );
+            let (start, end) = (offset.max(chunk * CHUNK), until.min((chunk + 1) * CHUNK));
             let (reader, shared) = (reader.clone(), shared.clone());
             async move {
                 let len = usize::try_from(end - start).unwrap_or(CHUNK_BYTES);
@@ -97,6 +97,37 @@ pub(super) async fn from_bucket(
             .chain(data)
             .boxed(),
     )
+}
+
+/// The same for a neighbour, while this node fetches the blob.
+pub(super) async fn filling(
+    shared: &Shared,
+    digest: &oci::Digest,
+    request: &wire::FetchBlobRequest,
+    turn: OwnedSemaphorePermit,
+) -> Result<BoxStream<'static, Result<wire::FetchBlobReply, Status>>, Status> {
+    let absent = || Status::not_found("no such blob");
+    let (fill, replication) = request.fill.zip(shared.replication()).ok_or_else(absent)?;
+    let opened = replication.open_for_neighbour(
+        digest,
+        request.offset_bytes,
+        LogIndex(fill.revision),
+        fill.is_background,
+    );
+    let reader = opened.await.ok_or_else(absent)?;
+    let first = stream::iter([Ok(reply(Part::SizeBytes(reader.size_bytes())))]);
+    let data = stream::try_unfold(
+        (reader, request.offset_bytes, turn),
+        |(reader, offset, turn)| async move {
+            let bytes = reader
+                .read_at(offset, CHUNK_BYTES)
+                .await
+                .map_err(|error| Status::aborted(error.to_string()))?;
+            let next = offset + bytes.len() as u64;
+            Ok((next > offset).then(|| (reply(Part::Data(bytes)), (reader, next, turn))))
+        },
+    );
+    Ok(first.chain(data).boxed())
 }
 
 fn reply(part: Part) -> wire::FetchBlobReply {

@@ -8,7 +8,7 @@ mod upload;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -28,6 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::push::Push;
+use crate::Replication;
 use crate::convert::{self, malformed};
 use crate::peers::{UploadAnswer, UploadRequest};
 use crate::transport::MESSAGE_MAX_BYTES;
@@ -82,6 +83,7 @@ struct Shared {
     blobs: Arc<dyn BlobStore>,
     uploads: UploadHandler,
     damage: OnceLock<DamageHandler>,
+    replication: OnceLock<Weak<Replication>>,
     objects: OnceLock<Arc<dyn crate::objects::ObjectHolder>>,
     options: ServerOptions,
     clients: Clients,
@@ -113,6 +115,7 @@ impl BlobServer {
             blobs,
             uploads,
             damage: OnceLock::new(),
+            replication: OnceLock::new(),
             objects: OnceLock::new(),
             options,
             clients,
@@ -142,6 +145,13 @@ impl BlobServer {
         let _ = self.0.objects.set(objects);
     }
 
+    /// Lets this node pass blobs on within its region.
+    pub fn relay_through(&self, replication: &Arc<Replication>) {
+        self.0
+            .replication
+            .get_or_init(|| Arc::downgrade(replication));
+    }
+
     /// For a router tuned by [`tune`].
     pub fn into_service(self) -> BlobServiceServer<BlobServer> {
         BlobServiceServer::new(self)
@@ -151,6 +161,10 @@ impl BlobServer {
 }
 
 impl Shared {
+    fn replication(&self) -> Option<Arc<Replication>> {
+        self.replication.get()?.upgrade()
+    }
+
     /// A blob could not be read. Whether this node should have it is for the handler to find out.
     fn unreadable(&self, digest: &Digest) {
         if let Some(handler) = self.damage.get() {
@@ -277,6 +291,11 @@ impl BlobService for BlobServer {
             .inspect_err(|_| self.0.unreadable(&digest))
             .map_err(|error| blob_status(&error))?;
         let Some(reader) = reader else {
+            if request.may_miss {
+                return fetch::filling(&self.0, &digest, &request, turn)
+                    .await
+                    .map(Response::new);
+            }
             self.0.unreadable(&digest);
             return fetch::from_bucket(&self.0, &digest, request.offset_bytes, turn)
                 .await
@@ -298,7 +317,7 @@ impl BlobService for BlobServer {
         Ok(Response::new(fetch::stream(
             shared,
             reader,
-            request.offset_bytes,
+            request.offset_bytes..request.end_bytes.unwrap_or(u64::MAX),
             turn,
         )?))
     }

@@ -1,0 +1,201 @@
+//! Where the bytes of a transfer come from: a neighbour, or else the nearest holder.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use metadata::ids::NodeId;
+use storage::blob::StagedBlob;
+use storage::error::BlobError;
+use storage::failpoints::blob_hit;
+use tokio::time::{sleep, timeout};
+
+use super::{HELD_BACK_BYTES, Purpose, Transfer};
+use crate::error::PeerError;
+use crate::fetch::Failure;
+use crate::fetch::pace::START_BYTES;
+use crate::peers::{BlobPart, ByteStream, Flow, OnMiss};
+
+const FAILED_NEIGHBOURS_MAX: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+async fn until(holds: impl Fn() -> bool) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if holds() {
+            return;
+        }
+    }
+}
+
+impl Transfer {
+    /// Asks every source once, until the blob is complete.
+    pub(super) async fn receive_round(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
+        while !self.is_complete()
+            && self.failed_neighbours.len() < FAILED_NEIGHBOURS_MAX
+            && let Some(neighbour) = self
+                .replication
+                .neighbour(&self.digest, self.size_bytes, &self.failed_neighbours)
+                .await
+        {
+            let is_background = self.is_background();
+            let on_miss = neighbour
+                .fills_at
+                .map_or(OnMiss::Refuse, |revision| OnMiss::Fill {
+                    is_background,
+                    revision,
+                });
+            if !self.try_source(neighbour.node, on_miss, staged).await? {
+                self.failed_neighbours.push(neighbour.node);
+            }
+        }
+        for node in self.replication.nearest_first(&self.digest, &self.holders) {
+            if !self.is_complete() {
+                self.try_source(node, OnMiss::Report, staged).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// False if the source failed.
+    async fn try_source(
+        &mut self,
+        node: NodeId,
+        on_miss: OnMiss,
+        staged: &mut StagedBlob,
+    ) -> Result<bool, Failure> {
+        match self.receive_from(node, on_miss, staged).await {
+            Ok(()) => Ok(true),
+            Err(Interruption::Peer(PeerError::Absent { .. })) if on_miss != OnMiss::Report => {
+                Ok(false)
+            }
+            Err(Interruption::Peer(error)) => {
+                let (offset_bytes, source) = (
+                    self.received_bytes,
+                    if on_miss == OnMiss::Report {
+                        "holder"
+                    } else {
+                        "neighbour"
+                    },
+                );
+                tracing::warn!(peer = %node, digest = %self.digest, offset_bytes, %error, "failed to fetch a blob from a {source}");
+                Ok(false)
+            }
+            Err(Interruption::Local(error)) => Err(self.local_failure(&error)),
+        }
+    }
+
+    /// Continues the transfer from one source. Returns early if that has to be told of a client.
+    async fn receive_from(
+        &mut self,
+        node: NodeId,
+        on_miss: OnMiss,
+        staged: &mut StagedBlob,
+    ) -> Result<(), Interruption> {
+        let flow = if self.purpose == Purpose::Read {
+            Flow::Eager
+        } else {
+            Flow::Paced
+        };
+        let part = BlobPart {
+            on_miss,
+            ..BlobPart::of_holder(self.digest, self.received_bytes..self.size_bytes, flow)
+        };
+        let mut bytes = self
+            .replication
+            .fetch_from(node, part, self.size_bytes)
+            .await?;
+        self.sources.push(node);
+        self.connected = true;
+        self.state.send_modify(|state| state.connected = true);
+        self.keep_pace(node, START_BYTES).await;
+        let is_source_paced = matches!(
+            on_miss,
+            OnMiss::Fill {
+                is_background: true,
+                ..
+            }
+        );
+        while self.received_bytes < self.size_bytes && (!is_source_paced || self.is_background()) {
+            let piece = tokio::select! {
+                piece = self.next_piece(node, on_miss, &mut bytes) => piece?,
+                () = until(|| !self.is_background()), if is_source_paced => break,
+            };
+            self.keep_pace(node, piece.len() as u64).await;
+            self.received_bytes += piece.len() as u64;
+            blob_hit("fetch_before_write").map_err(Interruption::Local)?;
+            staged.append(piece).await.map_err(Interruption::Local)?;
+            self.release(
+                self.received_bytes
+                    .min(self.size_bytes.saturating_sub(HELD_BACK_BYTES)),
+            );
+        }
+        Ok(())
+    }
+
+    async fn next_piece(
+        &self,
+        node: NodeId,
+        on_miss: OnMiss,
+        bytes: &mut ByteStream,
+    ) -> Result<Bytes, PeerError> {
+        // A neighbour that fills needs time to change holders, and to keep to its rate. Pings tell sooner that it hangs.
+        let stalls = match on_miss {
+            OnMiss::Report | OnMiss::Refuse => 1,
+            OnMiss::Fill {
+                is_background: false,
+                ..
+            } => 2,
+            OnMiss::Fill { .. } => 30,
+        };
+        let is_dead = || !self.replication.peers.reachable().contains(&node);
+        let next = tokio::select! {
+            next = timeout(self.replication.options.fetch_stall_timeout * stalls, bytes.next()) => next.ok(),
+            () = until(is_dead), if on_miss != OnMiss::Report => None,
+        };
+        let reason = match next.ok_or(PeerError::Timeout(node))?.transpose()? {
+            Some(piece) if piece.len() as u64 <= self.size_bytes - self.received_bytes => {
+                return Ok(piece);
+            }
+            Some(_) => "it sent too many bytes",
+            None => "the blob stream ended early",
+        };
+        Err(PeerError::Refused {
+            node,
+            reason: reason.into(),
+        })
+    }
+
+    fn is_background(&self) -> bool {
+        self.purpose != Purpose::Read
+            && std::sync::Arc::strong_count(&self.state.borrow().clients) == 1
+    }
+
+    async fn keep_pace(&self, source: NodeId, bytes: u64) {
+        if !self.is_background() {
+            return;
+        }
+        let turn = async {
+            if self.purpose == Purpose::Rebalance {
+                self.replication.rebalance_pacer.take(bytes).await;
+            }
+            self.replication.keep_pace(source, bytes).await;
+        };
+        tokio::select! {
+            () = turn => {}
+            () = until(|| !self.is_background()) => {}
+        }
+    }
+}
+
+/// A source failed, or this node did.
+enum Interruption {
+    Peer(PeerError),
+    Local(BlobError),
+}
+
+impl From<PeerError> for Interruption {
+    fn from(error: PeerError) -> Self {
+        Interruption::Peer(error)
+    }
+}
