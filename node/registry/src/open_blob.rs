@@ -89,6 +89,8 @@ pub struct OpenBlob {
     registry: Arc<Registry>,
     holders: Vec<NodeId>,
     memory: Option<Transfer>,
+    /// The end of the range that is being read; `None` while the whole blob is.
+    range_end: Option<u64>,
 }
 
 impl OpenBlob {
@@ -124,6 +126,7 @@ impl OpenBlob {
             registry: registry.clone(),
             holders,
             memory: None,
+            range_end: None,
         })
     }
 
@@ -184,9 +187,10 @@ impl OpenBlob {
         mut segments: Vec<Segment>,
         sends_files: bool,
     ) -> impl Stream<Item = Result<Piece>> + Send + 'static {
+        let is_whole = matches!(&segments[..], [Segment::Blob(all)] if all.start == 0 && all.end >= self.info.size_bytes);
         segments.reverse();
         futures::stream::try_unfold((self, segments), move |(mut blob, mut rest)| async move {
-            let piece = blob.next_piece(&mut rest, sends_files).await?;
+            let piece = blob.next_piece(&mut rest, sends_files, is_whole).await?;
             Ok(piece.map(|piece| (piece, (blob, rest))))
         })
     }
@@ -196,12 +200,14 @@ impl OpenBlob {
         &mut self,
         rest: &mut Vec<Segment>,
         sends_files: bool,
+        is_whole: bool,
     ) -> Result<Option<Piece>> {
         while let Some(segment) = rest.pop() {
             let Range { start, end } = match segment {
                 Segment::Literal(bytes) => return Ok(Some(Piece::Bytes(bytes))),
                 Segment::Blob(range) => range,
             };
+            self.range_end = (!is_whole).then_some(end);
             let left = end.min(self.info.size_bytes).saturating_sub(start);
             let limit_bytes = usize::try_from(left).map_or(READ_BYTES, |left| left.min(READ_BYTES));
             if limit_bytes == 0 {
@@ -263,10 +269,11 @@ impl OpenBlob {
             }
         }
         match &self.source {
-            BlobSource::Remote(reader) => reader
-                .read_at(offset, limit_bytes)
-                .await
-                .map_err(not_copied),
+            BlobSource::Remote(reader) => match self.range_end {
+                Some(end) => reader.read_range(offset..end, limit_bytes).await,
+                None => reader.read_at(offset, limit_bytes).await,
+            }
+            .map_err(not_copied),
             BlobSource::Local(_) => Err(RegistryError::ContentUnavailable(self.info.digest)),
         }
     }

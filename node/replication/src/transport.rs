@@ -17,7 +17,7 @@ use crate::peers::Flow;
 pub(crate) const MESSAGE_MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// Bytes a peer may send on one stream before they are taken: what a round trip of 10 ms needs at 400 MB/s.
-const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// The same for all streams of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;

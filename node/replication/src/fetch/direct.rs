@@ -1,20 +1,24 @@
-//! Reading from another node without a disk in between: for a node whose disk is full.
+//! Reading from another node without a disk in between: for a node whose disk is full, and for a range that the
+//! transfer has not reached.
 //!
 //! Every reader has a stream of its own then. A reader that began at the start still has the digest of the whole
 //! verified before it gets the last bytes; one that began elsewhere relies on the checks its source makes chunk by
 //! chunk.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use metadata::ids::NodeId;
 use oci::{Digest, Hasher};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
-use crate::peers::{BlobPart, ByteStream, Flow};
+use crate::peers::{BlobPart, ByteStream, Flow, OnMiss};
+use crate::transport::STREAM_WINDOW_BYTES;
 
 /// What is read, and from whom it can be had.
 pub(super) struct Wanted {
@@ -38,6 +42,15 @@ struct Position {
     source: Option<(NodeId, ByteStream)>,
     /// Received and not yet returned.
     rest: Bytes,
+    ahead: Option<Ahead>,
+}
+
+/// A range that is read ahead of the transfer.
+struct Ahead {
+    end: u64,
+    /// It has the blob, and is asked first.
+    neighbour: Option<NodeId>,
+    _memory: OwnedSemaphorePermit,
 }
 
 impl Clone for Direct {
@@ -68,13 +81,101 @@ impl Direct {
         offset: u64,
         limit_bytes: usize,
     ) -> Result<Bytes, ReplicationError> {
-        let known = self.take().filter(|position| position.offset == offset);
-        let mut position = known.unwrap_or_else(|| Position::at(offset, &self.wanted.digest));
-        if position.rest.is_empty() {
-            position.receive(&self.wanted).await?;
+        let known = self
+            .take()
+            .filter(|position| position.offset == offset && position.ahead.is_none());
+        self.read_from(
+            known.unwrap_or_else(|| Position::at(offset, &self.wanted.digest)),
+            limit_bytes,
+        )
+        .await
+    }
+
+    /// Nodes check each chunk that they send. The bucket does not, nor does a node that falls back to it.
+    pub(super) fn has_checked_chunks(&self) -> bool {
+        !self.wanted.holders.contains(&NodeId::BUCKET)
+    }
+
+    /// The start of `range`. Waits while other ranges take the memory for it.
+    pub(super) async fn read_ahead(&self, range: Range<u64>, limit_bytes: usize) -> Option<Bytes> {
+        let Wanted {
+            replication,
+            digest,
+            size_bytes,
+            ..
+        } = &*self.wanted;
+        let continues = |position: &Position| {
+            position
+                .ahead
+                .as_ref()
+                .is_some_and(|ahead| (position.offset..ahead.end) == range)
+        };
+        let position = match self.take().filter(continues) {
+            Some(position) => position,
+            None => {
+                let window = u32::try_from(range.end - range.start)
+                    .unwrap_or(u32::MAX)
+                    .min(STREAM_WINDOW_BYTES);
+                let memory = replication
+                    .fetches
+                    .ahead_memory
+                    .clone()
+                    .acquire_many_owned(window)
+                    .await
+                    .ok()?;
+                let neighbour = replication
+                    .neighbour(digest, *size_bytes, &[])
+                    .await
+                    .filter(|one| one.fills_at.is_none());
+                let ahead = Ahead {
+                    end: range.end,
+                    neighbour: neighbour.map(|one| one.node),
+                    _memory: memory,
+                };
+                Position {
+                    ahead: Some(ahead),
+                    ..Position::at(range.start, digest)
+                }
+            }
+        };
+        self.read_from(position, limit_bytes).await.ok()
+    }
+
+    /// The start of `range`, out of a stream of the whole blob. Its last bytes wait for the digest.
+    pub(super) async fn read_checked(
+        &self,
+        range: Range<u64>,
+        limit_bytes: usize,
+    ) -> Result<Bytes, ReplicationError> {
+        let known = self
+            .take()
+            .filter(|position| position.hasher.is_some() && position.offset <= range.start);
+        let mut position = known.unwrap_or_else(|| Position::at(0, &self.wanted.digest));
+        position.skip_to(range.start, &self.wanted).await?;
+        let bytes = position.read(limit_bytes, &self.wanted).await?;
+        if position.offset >= range.end {
+            position
+                .skip_to(self.wanted.size_bytes, &self.wanted)
+                .await?;
         }
-        let bytes = position.rest.split_to(position.rest.len().min(limit_bytes));
-        position.offset += bytes.len() as u64;
+        self.put(position);
+        Ok(bytes)
+    }
+
+    /// The transfer has caught up.
+    pub(super) fn stop_reading_ahead(&self) {
+        self.position
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take_if(|position| position.ahead.is_some());
+    }
+
+    async fn read_from(
+        &self,
+        mut position: Position,
+        limit_bytes: usize,
+    ) -> Result<Bytes, ReplicationError> {
+        let bytes = position.read(limit_bytes, &self.wanted).await?;
         self.put(position);
         Ok(bytes)
     }
@@ -100,7 +201,32 @@ impl Position {
             hasher,
             source: None,
             rest: Bytes::new(),
+            ahead: None,
         }
+    }
+
+    async fn read(
+        &mut self,
+        limit_bytes: usize,
+        wanted: &Wanted,
+    ) -> Result<Bytes, ReplicationError> {
+        if self.rest.is_empty() {
+            self.receive(wanted).await?;
+        }
+        let bytes = self.rest.split_to(self.rest.len().min(limit_bytes));
+        self.offset += bytes.len() as u64;
+        Ok(bytes)
+    }
+
+    async fn skip_to(&mut self, offset: u64, wanted: &Wanted) -> Result<(), ReplicationError> {
+        while self.offset < offset {
+            self.read(
+                usize::try_from(offset - self.offset).unwrap_or(usize::MAX),
+                wanted,
+            )
+            .await?;
+        }
+        Ok(())
     }
 
     /// Receives the next piece, from the next holder when one fails.
@@ -108,6 +234,7 @@ impl Position {
         let mut nodes = wanted
             .replication
             .nearest_first(&wanted.digest, &wanted.holders);
+        nodes.splice(..0, self.ahead.as_ref().and_then(|ahead| ahead.neighbour));
         if let Some((node, bytes)) = self.source.take() {
             match self.receive_from(node, bytes, wanted).await {
                 Ok(()) => return self.verify(node, wanted),
@@ -126,7 +253,12 @@ impl Position {
     }
 
     async fn begin(&mut self, node: NodeId, wanted: &Wanted) -> Result<(), PeerError> {
-        let part = BlobPart::of_holder(wanted.digest, self.offset..wanted.size_bytes, Flow::Paced);
+        let mut part =
+            BlobPart::of_holder(wanted.digest, self.offset..wanted.size_bytes, Flow::Paced);
+        part.may_stripe = false;
+        if let Some(ahead) = &self.ahead {
+            (part.range.end, part.on_miss) = (ahead.end, OnMiss::Refuse);
+        }
         let bytes = wanted
             .replication
             .fetch_from(node, part, wanted.size_bytes)

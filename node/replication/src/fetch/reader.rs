@@ -1,5 +1,6 @@
 //! What a client of a fetched blob reads from.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +12,9 @@ use tokio::sync::watch;
 use super::direct::{Direct, Wanted};
 use super::{Failure, State};
 use crate::error::ReplicationError;
+
+/// A range that starts this close to the transfer waits for it.
+const NEAR_BYTES: u64 = 1 << 20;
 
 /// A blob that arrives from another node while it is read. Cheap to clone.
 #[derive(Clone)]
@@ -68,6 +72,38 @@ impl FetchReader {
             }
             read => read,
         }
+    }
+
+    /// [`FetchReader::read_at`] for a client that wants only `range` of the blob. A range far ahead of the transfer comes from a
+    /// holder at once.
+    ///
+    /// # Errors
+    /// As [`FetchReader::read_at`].
+    pub async fn read_range(
+        &self,
+        range: Range<u64>,
+        limit_bytes: usize,
+    ) -> Result<Bytes, ReplicationError> {
+        let (offset, end) = (range.start, range.end.min(self.size_bytes));
+        let is_far = offset < end && offset > self.state.borrow().released_bytes + NEAR_BYTES;
+        if !self.direct.has_checked_chunks() && offset < end {
+            // Only the digest can check these bytes, and holding back the last ones does not stop this client.
+            match self.wait_beyond(self.size_bytes - 1).await {
+                Ok(_) => {}
+                Err(ReplicationError::Local(BlobError::NoSpace)) => {
+                    return Box::pin(self.direct.read_checked(offset..end, limit_bytes)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        } else if is_far {
+            tokio::select! {
+                biased;
+                _ = self.wait_beyond(offset) => {}
+                Some(bytes) = Box::pin(self.direct.read_ahead(offset..end, limit_bytes)) => return Ok(bytes),
+            }
+        }
+        self.direct.stop_reading_ahead();
+        self.read_at(offset, limit_bytes).await
     }
 
     async fn read_staged(

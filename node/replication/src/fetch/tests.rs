@@ -1,4 +1,5 @@
 mod full_disk;
+mod ranges;
 
 use super::*;
 use crate::ReplicationOptions;
