@@ -1,5 +1,6 @@
 //! Other nodes, as the replication of blobs sees them.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::Pin;
 use std::time::Instant;
@@ -10,12 +11,15 @@ use futures::Stream;
 use metadata::ids::{LogIndex, NodeId, TicketId};
 use oci::{Algorithm, ContentRange, Digest, RepositoryName};
 use storage::blob::StagedReader;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::error::PeerError;
 
 /// Bytes of a request body or of a fetched blob.
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, PeerError>> + Send>>;
+
+/// Nodes that get a blob through another one. Each is signalled once its copy is durable and pinned, or dropped.
+pub type Relays = BTreeMap<NodeId, oneshot::Sender<()>>;
 
 /// How a push ends: known once the client has named the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +66,7 @@ pub struct BlobPart {
     pub range: Range<u64>,
     /// How the bytes are taken.
     pub flow: Flow,
-    /// False for bytes that a transfer of the whole blob is meant to overtake.
+    /// False for a client's own stream, which would hold its stripes for as long as that client stalls.
     pub may_stripe: bool,
     /// For a peer that lacks the blob.
     pub on_miss: OnMiss,
@@ -197,6 +201,19 @@ pub trait BlobPeers: Send + Sync + 'static {
         algorithm: Algorithm,
         end: watch::Receiver<Option<PushEnd>>,
     ) -> Result<(), PeerError>;
+
+    /// [`BlobPeers::push`] to a node that passes the blob on. Does not wait for the `relays`.
+    async fn push_and_relay(
+        &self,
+        node: NodeId,
+        source: StagedReader,
+        algorithm: Algorithm,
+        end: watch::Receiver<Option<PushEnd>>,
+        relays: Relays,
+    ) -> Result<(), PeerError> {
+        drop(relays);
+        self.push(node, source, algorithm, end).await
+    }
 
     /// Pushes a small blob whole, in one message.
     async fn push_small(&self, node: NodeId, end: PushEnd, body: Bytes) -> Result<(), PeerError>;

@@ -27,7 +27,7 @@ use trust::Dialer;
 use self::connection::Connection;
 use crate::error::PeerError;
 use crate::peers::{
-    BlobPart, BlobPeers, Fetched, Flow, OnMiss, PushEnd, UploadAnswer, UploadRequest,
+    BlobPart, BlobPeers, Fetched, Flow, OnMiss, PushEnd, Relays, UploadAnswer, UploadRequest,
 };
 use crate::{convert, state};
 
@@ -222,7 +222,19 @@ impl BlobPeers for GrpcPeers {
         algorithm: Algorithm,
         end: watch::Receiver<Option<PushEnd>>,
     ) -> Result<(), PeerError> {
-        push::Push::new(self, node, source, algorithm, end)
+        self.push_and_relay(node, source, algorithm, end, Relays::new())
+            .await
+    }
+
+    async fn push_and_relay(
+        &self,
+        node: NodeId,
+        source: StagedReader,
+        algorithm: Algorithm,
+        end: watch::Receiver<Option<PushEnd>>,
+        relays: Relays,
+    ) -> Result<(), PeerError> {
+        push::Push::new(self, node, source, algorithm, end, relays)
             .run()
             .await
     }

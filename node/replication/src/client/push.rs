@@ -19,7 +19,7 @@ use super::{GrpcPeers, outcome, unexpected};
 use crate::convert;
 use crate::error::PeerError;
 use crate::follow::{Follower, Step};
-use crate::peers::{BlobPeers, Flow, PushEnd};
+use crate::peers::{BlobPeers, Flow, PushEnd, Relays};
 
 /// Streams in a row that get no further than the ones before them, after which the push fails. With the delays below
 /// a dead peer is given up after some three seconds, and replaced by whoever spreads the blob.
@@ -41,6 +41,7 @@ pub(super) struct Push<'a> {
     name: String,
     algorithm: Algorithm,
     follower: Follower,
+    relays: Relays,
     /// Where the peer stood when the last stream began.
     standing_bytes: u64,
 }
@@ -52,6 +53,7 @@ impl Push<'_> {
         source: StagedReader,
         algorithm: Algorithm,
         end: watch::Receiver<Option<PushEnd>>,
+        relays: Relays,
     ) -> Push<'_> {
         let name = format!("{:032x}", rand::random::<u128>());
         let follower = Follower::new(source, end);
@@ -62,6 +64,7 @@ impl Push<'_> {
             algorithm,
             follower,
             standing_bytes: 0,
+            relays,
         }
     }
 
@@ -109,15 +112,19 @@ impl Push<'_> {
         let start = wire::PushStart {
             name: self.name.clone(),
             algorithm: self.algorithm.to_string(),
+            relay_to: self.relays.keys().map(|node| node.0).collect(),
         };
         send(&requests, Request::Start(start)).await;
         let standing = begin(&connection, ReceiverStream::new(outgoing));
-        let (mut replies, standing_bytes) = tokio::select! {
+        let (mut replies, standing) = tokio::select! {
             standing = timeout(STANDING_TIMEOUT, standing) => standing.map_err(|_| silent(&connection))??,
             () = self.follower.abandoned() => return Err(PeerError::Abandoned),
         };
-        self.standing_bytes = standing_bytes;
-        self.follower.seek(standing_bytes);
+        self.standing_bytes = standing.offset_bytes;
+        self.follower.seek(standing.offset_bytes);
+        if !standing.relays {
+            self.relays.clear();
+        }
         // The peer says nothing more until it has stored everything, unless it fails.
         tokio::select! {
             sent = feed(&mut self.follower, &requests) => sent?,
@@ -126,8 +133,34 @@ impl Push<'_> {
             }
         }
         match next_reply(&connection, &mut replies).await? {
-            Reply::Stored(_) => Ok(()),
-            Reply::Standing(_) => Err(unexpected(self.node)),
+            Reply::Stored(_) => {
+                if !self.relays.is_empty() {
+                    tokio::spawn(report_relays(replies, std::mem::take(&mut self.relays)));
+                }
+                Ok(())
+            }
+            Reply::Standing(_) | Reply::Relayed(_) => Err(unexpected(self.node)),
+        }
+    }
+}
+
+/// Ends, and with it the relaying, when nobody waits for it any more.
+async fn report_relays(mut replies: Streaming<wire::PushBlobReply>, mut relays: Relays) {
+    loop {
+        let unwanted = async {
+            for relay in relays.values_mut() {
+                relay.closed().await;
+            }
+        };
+        let reply = tokio::select! {
+            reply = replies.message() => reply.ok().flatten().and_then(|reply| reply.part),
+            () = unwanted => None,
+        };
+        let Some(Reply::Relayed(node)) = reply else {
+            return;
+        };
+        if let Some(relay) = relays.remove(&NodeId(node)) {
+            let _ = relay.send(());
         }
     }
 }
@@ -136,15 +169,15 @@ impl Push<'_> {
 async fn begin(
     connection: &Connection,
     requests: ReceiverStream<wire::PushBlobRequest>,
-) -> Result<(Streaming<wire::PushBlobReply>, u64), PeerError> {
+) -> Result<(Streaming<wire::PushBlobReply>, wire::Standing), PeerError> {
     let replies = connection
         .bulk(Flow::Eager, striping::Direction::Request)
         .push_blob(requests)
         .await;
     let mut replies = outcome(connection, replies)?.into_inner();
     match next_reply(connection, &mut replies).await? {
-        Reply::Standing(standing) => Ok((replies, standing.offset_bytes)),
-        Reply::Stored(_) => Err(unexpected(connection.node)),
+        Reply::Standing(standing) => Ok((replies, standing)),
+        Reply::Stored(_) | Reply::Relayed(_) => Err(unexpected(connection.node)),
     }
 }
 

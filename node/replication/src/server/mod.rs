@@ -2,6 +2,7 @@
 
 mod fetch;
 mod push;
+mod relay;
 #[cfg(test)]
 mod tests;
 mod upload;

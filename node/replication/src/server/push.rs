@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use metadata::ids::NodeId;
 use oci::Algorithm;
 use proto::blob as wire;
 use proto::blob::push_blob_reply::Part as Reply;
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
+use super::relay::Relay;
 use super::{Shared, blob_status, turn};
 use crate::convert::{self, malformed};
 use crate::discard_staged;
@@ -46,6 +48,7 @@ pub(super) struct Push {
     shared: Arc<Shared>,
     name: String,
     algorithm: Algorithm,
+    relay_to: Vec<NodeId>,
     stream: u64,
     take_over: CancellationToken,
     /// Where the bytes go when another stream takes over.
@@ -104,6 +107,7 @@ impl Push {
             take_over,
             heir,
             turn: Some(turn),
+            relay_to: start.relay_to.iter().copied().map(NodeId).collect(),
         };
         shared
             .shutdown
@@ -125,17 +129,24 @@ impl Push {
                 return;
             }
         };
+        let relay = Relay::start(&self.shared, &self.relay_to, &staged, self.algorithm);
         match self.receive(&mut staged, &mut requests, &replies).await {
             Ok(end) => {
+                relay.finish(end);
                 let stored = commit(&self.shared, staged, &end).await;
                 self.forget();
                 let reply = stored.map(|()| reply(Reply::Stored(wire::Stored {})));
                 // A sender that is gone asks again, and finds the blob pinned.
                 let _ = replies.send(reply).await;
+                self.shared
+                    .shutdown
+                    .token()
+                    .run_until_cancelled(report(relay, &replies))
+                    .await;
             }
             Err(Stop::Broken) => {
                 // Ends the reply stream, so that the transport lets go of it.
-                drop((requests, replies, self.turn.take()));
+                drop((requests, replies, relay, self.turn.take()));
                 self.wait_for_heir(staged).await;
             }
             Err(Stop::Abandoned) => {
@@ -175,6 +186,7 @@ impl Push {
         let mut received_bytes = staged.len_bytes();
         let standing = wire::Standing {
             offset_bytes: received_bytes,
+            relays: self.shared.replication().is_some(),
         };
         replies
             .send(Ok(reply(Reply::Standing(standing))))
@@ -295,6 +307,18 @@ impl Shared {
     ) -> T {
         // Every change of the map is one call; a panic elsewhere leaves it whole.
         body(&mut self.pushes.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+async fn report(mut relay: Relay, replies: &Replies) {
+    let all = async {
+        while let Some(node) = relay.next().await {
+            let _ = replies.send(Ok(reply(Reply::Relayed(node.0)))).await;
+        }
+    };
+    tokio::select! {
+        () = all => {}
+        () = replies.closed() => {}
     }
 }
 

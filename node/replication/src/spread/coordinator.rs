@@ -18,6 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::copy::{Copy, Source};
 use super::lane::{Failures, Lane};
+use super::relay;
 use crate::error::PeerError;
 use crate::peers::PushEnd;
 use crate::state::{self, Target};
@@ -253,21 +254,42 @@ impl Coordinator {
             return;
         }
         self.look_at_nodes();
-        for node in self.target.choose(&self.coming(), &self.candidates()) {
-            let (source, mark) = self.source.marked();
-            let copy = Copy {
-                peers: self.replication.peers.clone(),
-                node,
-                source,
-                end: self.end.clone(),
-                small_max_bytes: self.replication.options.small_max_bytes,
-                again: self.failures.contains_key(&node),
-            };
-            self.running.insert(node, Lane::new(mark));
+        let chosen = self.target.choose(&self.coming(), &self.candidates());
+        for (first, others) in relay::routes(
+            &self.target.topology,
+            self.replication.log.node_id(),
+            chosen,
+        ) {
+            let (mut copy, mark) = self.copy_to(first);
+            for node in others {
+                let ((direct, own_mark), (relay, relayed)) =
+                    (self.copy_to(node), oneshot::channel());
+                copy.relays.insert(node, relay);
+                self.running
+                    .insert(node, Lane::new(own_mark).relayed(mark.clone()));
+                let copied = direct.run_through(first, mark.clone(), relayed);
+                self.lanes
+                    .push(Box::pin(async move { Done::Copied(node, copied.await) }));
+            }
+            self.running.insert(first, Lane::new(mark));
             self.lanes.push(Box::pin(
-                async move { Done::Copied(node, copy.run().await) },
+                async move { Done::Copied(first, copy.run().await) },
             ));
         }
+    }
+
+    fn copy_to(&self, node: NodeId) -> (Copy, ReadMark) {
+        let (source, mark) = self.source.marked();
+        let copy = Copy {
+            peers: self.replication.peers.clone(),
+            node,
+            source,
+            end: self.end.clone(),
+            small_max_bytes: self.replication.options.small_max_bytes,
+            again: self.failures.contains_key(&node),
+            relays: BTreeMap::new(),
+        };
+        (copy, mark)
     }
 
     /// Peers worth trying now: the untried first, then by rendezvous.

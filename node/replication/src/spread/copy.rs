@@ -10,7 +10,7 @@ use storage::error::BlobError;
 use tokio::sync::watch;
 
 use crate::error::PeerError;
-use crate::peers::{BlobPeers, PushEnd};
+use crate::peers::{BlobPeers, PushEnd, Relays};
 
 /// Where the bytes of a copy come from.
 #[derive(Clone)]
@@ -58,6 +58,8 @@ pub(super) struct Copy {
     pub(super) small_max_bytes: u64,
     /// An earlier try failed, perhaps only after the node had stored the blob.
     pub(super) again: bool,
+    /// The nodes that wait for this one to pass the blob on.
+    pub(super) relays: Relays,
 }
 
 impl Copy {
@@ -71,6 +73,7 @@ impl Copy {
         }
         match self.source.clone() {
             Source::Body(body) => {
+                self.relays.clear();
                 let end = self.wait_for_end().await?;
                 self.peers.push_small(self.node, end, body).await
             }
@@ -79,12 +82,14 @@ impl Copy {
                 algorithm,
             } => match self.small(&mut reader).await? {
                 Some(end) => {
+                    // One message costs less than a second hop.
+                    self.relays.clear();
                     let body = read_whole(&reader, end.size_bytes).await?;
                     self.peers.push_small(self.node, end, body).await
                 }
                 None => {
                     self.peers
-                        .push(self.node, reader, algorithm, self.end)
+                        .push_and_relay(self.node, reader, algorithm, self.end, self.relays)
                         .await
                 }
             },

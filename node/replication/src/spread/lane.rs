@@ -11,6 +11,8 @@ pub(super) const LATE_AFTER: Duration = Duration::from_secs(3);
 /// A copy on its way, or the counting of one.
 pub(super) struct Lane {
     mark: ReadMark,
+    /// Of the node that passes the blob on to this one.
+    relay_mark: ReadMark,
     seen_bytes: u64,
     moved_at: Instant,
 }
@@ -19,14 +21,19 @@ impl Lane {
     pub(super) fn new(mark: ReadMark) -> Lane {
         Lane {
             mark,
+            relay_mark: ReadMark::default(),
             seen_bytes: 0,
             moved_at: Instant::now(),
         }
     }
 
+    pub(super) fn relayed(self, relay_mark: ReadMark) -> Lane {
+        Lane { relay_mark, ..self }
+    }
+
     /// Notes whether it got further.
     pub(super) fn look(&mut self) {
-        let offset_bytes = self.mark.offset_bytes();
+        let offset_bytes = self.mark.offset_bytes() + self.relay_mark.offset_bytes();
         if offset_bytes > self.seen_bytes {
             self.seen_bytes = offset_bytes;
             self.moved_at = Instant::now();

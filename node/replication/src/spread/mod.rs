@@ -14,6 +14,7 @@
 mod coordinator;
 mod copy;
 mod lane;
+mod relay;
 #[cfg(test)]
 mod tests;
 

@@ -1,0 +1,57 @@
+//! Passes a push on to other nodes of this region while it arrives.
+
+use metadata::ids::NodeId;
+use oci::Algorithm;
+use storage::blob::StagedBlob;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::Shared;
+use crate::peers::PushEnd;
+
+/// Dropping it abandons the copies. The sender makes those that it hears nothing of.
+pub(super) struct Relay {
+    end: watch::Sender<Option<PushEnd>>,
+    copies: JoinSet<Option<NodeId>>,
+}
+
+impl Relay {
+    pub(super) fn start(
+        shared: &Shared,
+        nodes: &[NodeId],
+        staged: &StagedBlob,
+        algorithm: Algorithm,
+    ) -> Relay {
+        let mut relay = Relay {
+            end: watch::Sender::new(None),
+            copies: JoinSet::new(),
+        };
+        for &node in nodes {
+            let (replication, reader, end) =
+                (shared.replication(), staged.reader(), relay.end.subscribe());
+            relay.copies.spawn(async move {
+                let pushed = replication?.peers.push(node, reader, algorithm, end).await;
+                pushed
+                    .inspect_err(
+                        |error| tracing::info!(peer = %node, %error, "failed to relay a blob"),
+                    )
+                    .ok()
+                    .map(|()| node)
+            });
+        }
+        relay
+    }
+
+    pub(super) fn finish(&self, end: PushEnd) {
+        self.end.send_replace(Some(end));
+    }
+
+    /// The next node whose copy is durable and pinned.
+    pub(super) async fn next(&mut self) -> Option<NodeId> {
+        loop {
+            if let Ok(Some(node)) = self.copies.join_next().await? {
+                return Some(node);
+            }
+        }
+    }
+}
