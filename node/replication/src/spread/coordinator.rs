@@ -34,6 +34,8 @@ pub(super) struct Progress {
     pub(super) durable: Vec<NodeId>,
     /// Copies on their way.
     pub(super) running: u32,
+    /// When one of them last took bytes.
+    pub(super) moved_at: Option<Instant>,
 }
 
 /// What is told after the commit.
@@ -370,7 +372,17 @@ impl Coordinator {
     fn publish(&self) {
         let running = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
         let durable = self.durable.iter().copied().collect();
-        self.publish.send_replace(Progress { durable, running });
+        let moved_at = self
+            .running
+            .values()
+            .filter_map(Lane::last_progress)
+            .max()
+            .max(self.publish.borrow().moved_at);
+        self.publish.send_replace(Progress {
+            durable,
+            running,
+            moved_at,
+        });
     }
 
     fn start_placing(&mut self, node: NodeId, end: PushEnd) {

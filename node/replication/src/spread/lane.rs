@@ -45,6 +45,11 @@ impl Lane {
         self.moved_at = Instant::now();
     }
 
+    /// `None` before the first byte.
+    pub(super) fn last_progress(&self) -> Option<Instant> {
+        (self.seen_bytes > 0).then_some(self.moved_at)
+    }
+
     pub(super) fn is_late(&self) -> bool {
         self.moved_at.elapsed() >= LATE_AFTER
     }

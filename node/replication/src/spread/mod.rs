@@ -26,7 +26,7 @@ use metadata::placement::Tally;
 use oci::{Algorithm, RepositoryName};
 use storage::blob::StagedReader;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::coordinator::{Coordinator, Progress, Settlement};
 use self::copy::Source;
@@ -214,11 +214,21 @@ impl Spread {
                 return Err(ReplicationError::NodesDown(down));
             }
         }
-        let enough = progress.wait_for(|now| tally(now).is_met());
-        match timeout(limit, enough).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(_)) if self.settle.is_some() => return Err(ReplicationError::ShuttingDown),
-            Ok(Err(_)) | Err(_) => {}
+        // A client beside this node is done long before a slow link is, so the timeout counts from the last progress.
+        let mut deadline = Instant::now() + limit;
+        while Instant::now() < deadline {
+            match timeout_at(deadline, progress.wait_for(|now| tally(now).is_met())).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(_)) if self.settle.is_some() => return Err(ReplicationError::ShuttingDown),
+                Ok(Err(_)) => break,
+                Err(_) => {
+                    deadline = self
+                        .progress
+                        .borrow()
+                        .moved_at
+                        .map_or(deadline, |moved| moved + limit)
+                }
+            }
         }
         let Tally { reached, wanted } = tally(&self.progress.borrow());
         Err(ReplicationError::TooFewCopies { reached, wanted })

@@ -112,3 +112,11 @@ async fn a_push_waits_for_a_lost_node_until_that_is_held_to_be_down() {
     assert_eq!((copies.holders, copies.counts_own), (vec![TWO], true));
     stop(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_push_outlasts_its_timeout_while_a_slow_link_takes_bytes() {
+    let cluster = cluster(regions(&["eu"], Acknowledgement::All));
+    cluster.network.set_round_trip_us(ONE, TWO, 16_000_000);
+    assert_eq!(push(&cluster, 47).await.unwrap().holders, [TWO]);
+    stop(cluster).await;
+}
