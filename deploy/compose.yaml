@@ -17,7 +17,7 @@ x-cluster: &cluster
   ARGOSY__CLUSTER__SECRET_FILE: /cluster/secret
   CLUSTERCTL_SECRET_FILE: /cluster/secret
   # Without a quorum, keep serving pulls from each node's own state. A tag may then be stale, or already deleted.
-  ARGOSY__REGISTRY__READ_LEVEL: available
+  ARGOSY__REGISTRY__READ_LEVEL: tags
   ARGOSY__CLUSTER__MEMBERS: >-
     [{ id = 1, grpc = "node1:5100" }, { id = 2, grpc = "node2:5100" }, { id = 3, grpc = "node3:5100" }]
 

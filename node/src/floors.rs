@@ -167,6 +167,7 @@ fn read_options(config: &Config) -> ReadOptions {
             config::ReadLevel::Bounded => ReadLevel::Bounded,
             config::ReadLevel::Local => ReadLevel::Local,
             config::ReadLevel::Available => ReadLevel::Available,
+            config::ReadLevel::Tags => ReadLevel::Tags,
         },
         bounds: Bounds {
             age: Duration::from_millis(section.bounded_ms),

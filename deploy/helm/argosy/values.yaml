@@ -43,7 +43,7 @@ tls:
 config:
   registry:
     # Keeps pulls working without a quorum. A tag may then be stale.
-    read_level: available
+    read_level: tags
   backup:
     # s3://BUCKET/PREFIX for scheduled backups; empty: none. Give its AWS_ variables in extraEnv.
     to: ""

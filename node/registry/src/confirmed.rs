@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use metadata::ids::LogIndex;
 use tokio::sync::Semaphore;
 
-use crate::{ReadLevel, Registry, heal};
+use crate::{Registry, heal};
 
 /// The note that carries a confirmation over a restart: Unix milliseconds, and the index applied by then.
 const NOTE: &str = "confirmed";
@@ -58,7 +58,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     heal::every(registry, "confirm the state", interval, move |registry| {
         Box::pin(async move { registry.confirm_if_idle(interval).await })
     });
-    if registry.options.reads.level == ReadLevel::Available {
+    if registry.options.reads.level.falls_back() {
         let loading = registry.clone();
         let load = async move { loading.load_confirmation().await };
         drop(registry.shutdown.spawn("load the confirmation", load));

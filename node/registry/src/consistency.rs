@@ -17,13 +17,13 @@ use metadata::view::{MetadataView, ViewError};
 
 use crate::error::{About, RegistryError, no_answer, refused, unreadable};
 use crate::read_level::Promise;
-use crate::{Caller, Lag, ReadLevel, Registry, Result, Seen, SeenState};
+use crate::{Caller, Freshness, Lag, ReadLevel, Registry, Result, Seen, SeenState};
 
 impl Registry {
     /// Whether reads at the configured level are served now although this node is not up to date.
     pub fn serves_stale_reads(&self) -> bool {
         let promise = self.options.reads.promise(None);
-        if promise.level == ReadLevel::Available && self.log.has_quorum() {
+        if promise.level.falls_back() && self.log.has_quorum() {
             return false;
         }
         let seen = self.look_with_lag(&SeenState::default(), &promise, |_| Ok(()));
@@ -38,7 +38,7 @@ impl Registry {
         caller: &Caller,
         query: impl Fn(&dyn MetadataView) -> std::result::Result<Result<T>, ViewError>,
     ) -> Result<Seen<T>> {
-        self.read_within(caller, Duration::ZERO, query).await
+        self.read_within(caller, Freshness::Configured, query).await
     }
 
     /// Reads a blob, which is served for a while when nobody can be asked.
@@ -47,22 +47,28 @@ impl Registry {
         caller: &Caller,
         query: impl Fn(&dyn MetadataView) -> std::result::Result<Result<T>, ViewError>,
     ) -> Result<Seen<T>> {
-        self.read_within(caller, self.options.offline_reads, query)
-            .await
+        self.read_within(caller, Freshness::Blob, query).await
     }
 
     /// Reads at the level of the request. When the cluster must be asked and does not answer, a state that was up to date
-    /// within `offline` will do.
-    async fn read_within<T>(
+    /// a short while ago will do for a blob.
+    pub(crate) async fn read_within<T>(
         &self,
         caller: &Caller,
-        offline: Duration,
+        freshness: Freshness,
         query: impl Fn(&dyn MetadataView) -> std::result::Result<Result<T>, ViewError>,
     ) -> Result<Seen<T>> {
         self.catch_up(caller).await?;
         let promise = self.promise(caller);
         self.read_counts.count(promise.level);
-        if promise.level == ReadLevel::Available && self.barrier_unless_lost(caller).await? {
+        if let Some(bounded) = self
+            .relaxed(&promise, freshness)
+            .filter(|_| !caller.seen.is_current())
+            && let Some(found) = self.own_answer(&caller.seen, &bounded, &query)?
+        {
+            return Ok(found);
+        }
+        if promise.level.falls_back() && self.barrier_unless_lost(caller).await? {
             return found(self.look_for(caller, &query)?);
         }
         if let Some(found) = self.own_answer(&caller.seen, &promise, &query)? {
@@ -71,7 +77,7 @@ impl Registry {
         if promise.level != ReadLevel::Linearizable {
             self.read_counts.count_asked(promise.level);
         }
-        let mut is_current = self.ask_cluster(caller, offline).await?;
+        let mut is_current = self.ask_cluster(caller, self.offline(freshness)).await?;
         let (mut seen, mut lag) = self.look_with_lag(&caller.seen, &promise, &query)?;
         if seen.value.is_err() && !is_current {
             self.barrier(caller.deadline).await?;
@@ -191,7 +197,7 @@ impl Registry {
         // `Bounded` is a guarantee, and so must not depend on the wall clock.
         let before_restart = || {
             let age = self.confirmed.age_before_restart(seen.revision);
-            age.filter(|_| promise.level == ReadLevel::Available)
+            age.filter(|_| promise.level.falls_back())
         };
         let lag = Lag {
             age: confirmed

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use metadata::log::LogError;
+use oci::Reference;
 
-use crate::{Caller, ReadLevel, Registry, RegistryError, Result, SeenState};
+use crate::read_level::Promise;
+use crate::{Caller, Registry, RegistryError, Result, SeenState};
 
 /// How up to date the state must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +19,18 @@ pub enum Freshness {
     Configured,
     /// Linearizable.
     Current,
+    /// As for a manifest that its digest names.
+    Digest,
+}
+
+impl Freshness {
+    /// For a read of this manifest.
+    pub fn of(reference: &Reference) -> Freshness {
+        match reference {
+            Reference::Tag(_) => Freshness::Configured,
+            Reference::Digest(_) => Freshness::Digest,
+        }
+    }
 }
 
 impl Registry {
@@ -26,7 +40,7 @@ impl Registry {
     /// `Unavailable`.
     pub async fn refresh(&self, caller: &Caller, freshness: Freshness) -> Result<()> {
         self.catch_up(caller).await?;
-        let offline = match freshness {
+        match freshness {
             Freshness::SinceStart => {
                 if self.confirmed.last().is_none() {
                     self.barrier_unless_lost(caller).await?;
@@ -34,23 +48,44 @@ impl Registry {
                 return Ok(());
             }
             Freshness::Current => return self.barrier(caller.deadline).await,
-            Freshness::Blob => self.options.offline_reads,
-            Freshness::Configured => Duration::ZERO,
-        };
+            Freshness::Blob | Freshness::Configured | Freshness::Digest => {}
+        }
         let promise = self.options.reads.promise(None);
-        let is_current =
-            promise.level == ReadLevel::Available && self.barrier_unless_lost(caller).await?;
-        // The lag in the response is that of the read itself.
-        let unnoted = SeenState::default();
+        if let Some(bounded) = self.relaxed(&promise, freshness)
+            && self.keeps(&bounded)?
+        {
+            return Ok(());
+        }
+        let is_current = promise.level.falls_back() && self.barrier_unless_lost(caller).await?;
         if is_current
-            || (self
-                .own_answer(&unnoted, &promise, |_| Ok(Ok(())))?
-                .is_none()
-                && self.ask_cluster(caller, offline).await?)
+            || (!self.keeps(&promise)? && self.ask_cluster(caller, self.offline(freshness)).await?)
         {
             caller.seen.note_current();
         }
         Ok(())
+    }
+
+    /// Whether this node's state keeps the promise. The lag in the response is that of the read itself.
+    fn keeps(&self, promise: &Promise) -> Result<bool> {
+        Ok(self
+            .own_answer(&SeenState::default(), promise, |_| Ok(Ok(())))?
+            .is_some())
+    }
+
+    /// A weaker promise that is tried first.
+    pub(crate) fn relaxed(&self, promise: &Promise, freshness: Freshness) -> Option<Promise> {
+        self.options
+            .reads
+            .by_digest(promise)
+            .filter(|_| matches!(freshness, Freshness::Blob | Freshness::Digest))
+    }
+
+    pub(crate) fn offline(&self, freshness: Freshness) -> Duration {
+        if freshness == Freshness::Blob {
+            self.options.offline_reads
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// False if there is no quorum.

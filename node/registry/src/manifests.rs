@@ -14,7 +14,7 @@ use storage::error::BlobError;
 use crate::error::{About, RegistryError};
 use crate::facts::{self, Parsed};
 use crate::failpoints::hit;
-use crate::{Caller, Registry, Result, SMALL_BODY_BYTES, Seen};
+use crate::{Caller, Freshness, Registry, Result, SMALL_BODY_BYTES, Seen};
 
 /// Bodies from this length on are parsed and hashed off the async threads: a few milliseconds per megabyte.
 const LARGE_BODY_BYTES: usize = 128 * 1024;
@@ -55,8 +55,10 @@ impl Registry {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Seen<ManifestInfo>> {
-        self.read(caller, |view| find(view, repository, reference))
-            .await
+        self.read_within(caller, Freshness::of(reference), |view| {
+            find(view, repository, reference)
+        })
+        .await
     }
 
     /// A manifest, byte for byte as pushed (end-3). Tag, record and bytes are of one state.
@@ -82,7 +84,9 @@ impl Registry {
             Ok(body.ok_or_else(lost).map(|body| (info, Some(body))))
         };
         loop {
-            let Seen { revision, value } = self.read(caller, query).await?;
+            let Seen { revision, value } = self
+                .read_within(caller, Freshness::of(reference), query)
+                .await?;
             let body = match value {
                 (_, Some(ref body)) => self.memory.hold(body.clone()),
                 (ref info, None) => self.large_body(caller, repository, info).await,

@@ -6,11 +6,12 @@ use replication::cache::CacheStatus;
 
 use crate::{ReadLevel, Registry};
 
-const LEVELS: [ReadLevel; 4] = [
+const LEVELS: [ReadLevel; 5] = [
     ReadLevel::Linearizable,
     ReadLevel::Bounded,
     ReadLevel::Local,
     ReadLevel::Available,
+    ReadLevel::Tags,
 ];
 
 /// Reads of one level since this node started.

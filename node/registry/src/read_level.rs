@@ -14,6 +14,15 @@ pub enum ReadLevel {
     Local,
     /// `Linearizable` while a quorum responds, and `Local` up to an optional age while none does.
     Available,
+    /// `Available`, but content that is named by its digest, and present, is served as at `Bounded`.
+    Tags,
+}
+
+impl ReadLevel {
+    /// Waits for a quorum while there is one, and serves this node's own state otherwise.
+    pub(crate) fn falls_back(self) -> bool {
+        matches!(self, ReadLevel::Available | ReadLevel::Tags)
+    }
 }
 
 /// How far behind an answer at [`ReadLevel::Bounded`] may be. Both hold.
@@ -119,15 +128,24 @@ impl ReadOptions {
             (ReadLevel::Linearizable, _) | (_, ReadLevel::Linearizable) => ReadLevel::Linearizable,
             (_, ReadLevel::Local) => return configured,
             (ReadLevel::Bounded, ReadLevel::Bounded) => ReadLevel::Bounded,
+            (ReadLevel::Tags, ReadLevel::Tags) => ReadLevel::Tags,
             _ => ReadLevel::Available,
         };
         let bounds = wished.bounds.narrowed(configured.bounds);
         Promise { level, bounds }
     }
 
+    /// What `promise` settles for when a digest names the content, if that is less.
+    pub(crate) fn by_digest(&self, promise: &Promise) -> Option<Promise> {
+        (promise.level == ReadLevel::Tags).then(|| Promise {
+            level: ReadLevel::Bounded,
+            bounds: self.bounds.narrowed(promise.bounds),
+        })
+    }
+
     fn bounds_of(&self, level: ReadLevel) -> Bounds {
         match level {
-            ReadLevel::Available => Bounds {
+            ReadLevel::Available | ReadLevel::Tags => Bounds {
                 age: self.available_age.unwrap_or(Duration::MAX),
                 entries: u64::MAX,
             },
@@ -141,7 +159,7 @@ impl Promise {
     pub(crate) fn is_kept_by(&self, lag: &Lag) -> bool {
         match self.level {
             ReadLevel::Linearizable => false,
-            ReadLevel::Bounded | ReadLevel::Available => {
+            ReadLevel::Bounded | ReadLevel::Available | ReadLevel::Tags => {
                 lag.age.unwrap_or(Duration::MAX) <= self.bounds.age
                     && lag.entries.is_none_or(|count| count <= self.bounds.entries)
             }

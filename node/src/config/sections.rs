@@ -462,4 +462,6 @@ pub enum ReadLevel {
     Local,
     /// `Linearizable` while a quorum responds, and `Local` while none does.
     Available,
+    /// `Available`, but `Bounded` for content that its digest names.
+    Tags,
 }

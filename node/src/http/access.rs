@@ -58,10 +58,15 @@ impl Need {
             Route::GetBlob { repository, .. } | Route::HeadBlob { repository, .. } => {
                 (repository, Role::Pull, Freshness::Blob)
             }
-            Route::GetManifest { repository, .. }
-            | Route::HeadManifest { repository, .. }
-            | Route::ListTags { repository, .. }
-            | Route::ListReferrers { repository, .. } => {
+            Route::GetManifest {
+                repository,
+                reference,
+            }
+            | Route::HeadManifest {
+                repository,
+                reference,
+            } => (repository, Role::Pull, Freshness::of(reference)),
+            Route::ListTags { repository, .. } | Route::ListReferrers { repository, .. } => {
                 (repository, Role::Pull, Freshness::Configured)
             }
             Route::StartUpload { repository, .. }

@@ -7,6 +7,7 @@ use mirror::MirrorError;
 use mirror::cache::Target;
 use oci::{Digest, ErrorCode, Reference, RepositoryName};
 use policy::{Pull, Requester};
+use registry::Freshness;
 
 use super::error::HttpError;
 use super::request::Head;
@@ -34,8 +35,9 @@ impl Front {
         let agent = headers::text(&head.parts.headers, USER_AGENT).unwrap_or_default();
         let is_signer = SIGNERS.iter().any(|signer| agent.starts_with(signer))
             || (is_head && agent.starts_with(ATTACHER));
-        let requester = Requester {
-            is: &|subject| session.is_some_and(|session| session.is(subject)),
+        let is = |subject: &str| session.is_some_and(|session| session.is(subject));
+        let requester = || Requester {
+            is: &is,
             claims_to_sign: is_signer && may_push(),
             reference,
         };
@@ -44,7 +46,15 @@ impl Front {
             digest,
             upstream,
         };
-        let reason = match policies.admit_for(&pull, requester).await {
+        let mut outcome = policies.admit_for(&pull, requester()).await;
+        // Its signature or its report may just have been pushed through another node.
+        if matches!(outcome, Err(MirrorError::Denied(_)))
+            && head.caller.seen.lag().is_some()
+            && self.catch_up(head, Freshness::Configured).await
+        {
+            outcome = policies.admit_for(&pull, requester()).await;
+        }
+        let reason = match outcome {
             Err(MirrorError::Denied(reason)) => reason,
             outcome => {
                 return outcome

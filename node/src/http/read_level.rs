@@ -24,13 +24,13 @@ pub(super) fn wish(headers: &HeaderMap) -> Result<Option<ReadWish>, HttpError> {
         None => Err(HttpError::new(
             StatusCode::BAD_REQUEST,
             ErrorCode::Unsupported,
-            "Argosy-Read must be one of: linearizable; local; available, with optional max-ms=N; bounded, with \
+            "Argosy-Read must be one of: linearizable; local; available or tags, with optional max-ms=N; bounded, with \
              optional max-ms=N and max-entries=N",
         )),
     }
 }
 
-/// `linearizable`, `local`, or `bounded` or `available` with `; max-ms=N` and `; max-entries=N`, each at most once.
+/// `linearizable`, `local`, or `bounded`, `available` or `tags` with `; max-ms=N` and `; max-entries=N`, each at most once.
 fn parse(text: &str) -> Option<ReadWish> {
     let mut parts = text.split(';').map(str::trim);
     let name = parts.next()?;
@@ -39,6 +39,7 @@ fn parse(text: &str) -> Option<ReadWish> {
         ("bounded", ReadLevel::Bounded),
         ("local", ReadLevel::Local),
         ("available", ReadLevel::Available),
+        ("tags", ReadLevel::Tags),
     ];
     let (_, level) = levels
         .into_iter()
@@ -49,7 +50,10 @@ fn parse(text: &str) -> Option<ReadWish> {
         max_entries: None,
     };
     for part in parts {
-        if !matches!(level, ReadLevel::Bounded | ReadLevel::Available) {
+        if !matches!(
+            level,
+            ReadLevel::Bounded | ReadLevel::Available | ReadLevel::Tags
+        ) {
             return None;
         }
         let (key, number) = part.split_once('=')?;

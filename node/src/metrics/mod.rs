@@ -261,6 +261,7 @@ fn reads(page: &mut Page, registry: &Registry) {
     let counts = [
         ("linearizable", ReadLevel::Linearizable),
         ("available", ReadLevel::Available),
+        ("tags", ReadLevel::Tags),
         ("bounded", ReadLevel::Bounded),
         ("local", ReadLevel::Local),
     ]

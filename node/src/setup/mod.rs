@@ -131,7 +131,7 @@ pub fn random_password() -> String {
 /// Creates a cluster with TLS, an administrator and autopilot, without opening a port.
 pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, SetupError> {
     let mut settings = Table::new();
-    set(&mut settings, "registry", "read_level", "available");
+    set(&mut settings, "registry", "read_level", "tags");
     if let Some(email) = &identity.acme {
         set(&mut settings, "acme", "domains", identity.host.clone());
         set(&mut settings, "acme", "email", &**email);
