@@ -346,7 +346,8 @@ impl Access {
         )
     }
 
-    fn revision(&self) -> Result<LogIndex, AccessError> {
+    /// Decisions hold while this stays the same.
+    pub fn revision(&self) -> Result<LogIndex, AccessError> {
         Ok(log::read(&*self.log, resource::revision)?)
     }
 
@@ -366,20 +367,7 @@ impl Access {
                     login.subject
                 )));
             }
-            if log::read(&*self.log, |view| login.is_locked(view))? {
-                return Err(AccessError::bad(format!(
-                    "{} was removed, and is locked out until `clusterctl user unlock`",
-                    login.subject
-                )));
-            }
-            if !log::read(&*self.log, |view| {
-                login.holds(view, sources.htpasswd.as_ref())
-            })? {
-                return Err(AccessError::bad(format!(
-                    "the login of {} was revoked",
-                    login.subject
-                )));
-            }
+            self.require_unrevoked(login, sources)?;
             until_ms = until_ms.min(login.expires_ms);
         }
         let cached = CachedIdentity {
@@ -392,7 +380,11 @@ impl Access {
         self.session(identity, revision)
     }
 
-    fn session(&self, identity: Arc<Identity>, revision: LogIndex) -> Result<Session, AccessError> {
+    pub(crate) fn session(
+        &self,
+        identity: Arc<Identity>,
+        revision: LogIndex,
+    ) -> Result<Session, AccessError> {
         let permissions = identity.login.as_ref().map(|login| {
             let key = (identity.principal.clone(), login.proof == Proof::Htpasswd);
             let cached = self.permissions.get(&key);

@@ -21,6 +21,7 @@ mod options;
 mod password;
 pub mod personal;
 mod policy;
+mod recheck;
 mod scope;
 mod session;
 mod sources;

@@ -29,7 +29,7 @@ const SKIPPED_INDEXES: u64 = 1 << 24;
 /// What a client counts on once it is acknowledged. Administration must go on while the archive is down.
 fn changes_images(command: &Command) -> bool {
     matches!(
-        command,
+        command.inner(),
         Command::PutManifest(_)
             | Command::Publish(_)
             | Command::DeleteManifest(_)

@@ -116,6 +116,18 @@ pub enum Command {
     RemoveLinks(RemoveLinks),
     /// Deletes tags that retention does not keep.
     ExpireTags(ExpireTags),
+    /// Another command, which is rejected unless the resources are still at the revision that allowed it. Never nested.
+    Authorized(crate::ids::LogIndex, Box<Command>),
+}
+
+impl Command {
+    /// The change itself, without [`Command::Authorized`] around it.
+    pub fn inner(&self) -> &Command {
+        match self {
+            Command::Authorized(_, command) => command.inner(),
+            command => command,
+        }
+    }
 }
 
 /// Fixes what is true for the life of a cluster. Accepted once.

@@ -57,6 +57,7 @@ impl Command {
             }
             Command::Publish(publish) if publish.has_source_times() => GUARDS_LEVEL,
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
+            Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::ChangeResources(change) => {
                 let levels = change.puts.iter().map(|put| put.feature_level);

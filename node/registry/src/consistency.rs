@@ -217,10 +217,7 @@ impl Registry {
     ) -> Result<Seen<Response>> {
         self.claim_for(&command);
         let asked = Instant::now();
-        let proposed = self.log.propose(command, &caller.subject, caller.deadline);
-        let outcome = self
-            .unless_quorum_lost(proposed, LogError::OutcomeUnknown)
-            .await?;
+        let outcome = Box::pin(self.propose_for(caller, command)).await?;
         // Applied here, behind everything that was acknowledged before. What is refused for its size alone need not have
         // been in the log.
         if outcome.response != Response::Rejected(Rejection::OutOfBounds) {
@@ -259,7 +256,7 @@ impl Registry {
     }
 
     /// Gives up with `error` once the quorum has been lost for long. One short attempt is always made.
-    async fn unless_quorum_lost<T>(
+    pub(crate) async fn unless_quorum_lost<T>(
         &self,
         attempt: impl Future<Output = std::result::Result<T, LogError>>,
         error: LogError,
@@ -330,6 +327,7 @@ impl Registry {
         let caller = Caller {
             host: String::new(),
             source_time: None,
+            permit: None,
             subject: String::new(),
             min_revision: None,
             wish: None,

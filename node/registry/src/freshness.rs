@@ -6,7 +6,7 @@ use metadata::log::LogError;
 use oci::Reference;
 
 use crate::read_level::Promise;
-use crate::{Caller, Registry, RegistryError, Result, SeenState};
+use crate::{Caller, ReadLevel, Registry, RegistryError, Result, SeenState};
 
 /// How up to date the state must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub enum Freshness {
     Current,
     /// As for a manifest that its digest names.
     Digest,
+    /// For a write with a [`Permit`](crate::Permit): as at `Bounded` while there is a quorum, and otherwise linearizable.
+    Recent,
 }
 
 impl Freshness {
@@ -34,6 +36,11 @@ impl Freshness {
 }
 
 impl Registry {
+    /// Whether a quorum responded lately.
+    pub fn has_quorum(&self) -> bool {
+        self.log.has_quorum()
+    }
+
     /// Waits until the state is fresh enough. A barrier that this passes also serves the request's reads.
     ///
     /// # Errors
@@ -47,7 +54,16 @@ impl Registry {
                 }
                 return Ok(());
             }
-            Freshness::Current => return self.barrier(caller.deadline).await,
+            Freshness::Recent
+                if self.log.has_quorum()
+                    && self.keeps(&Promise {
+                        level: ReadLevel::Bounded,
+                        bounds: self.options.reads.bounds,
+                    })? =>
+            {
+                return Ok(());
+            }
+            Freshness::Current | Freshness::Recent => return self.barrier(caller.deadline).await,
             Freshness::Blob | Freshness::Configured | Freshness::Digest => {}
         }
         let promise = self.options.reads.promise(None);
@@ -60,6 +76,17 @@ impl Registry {
         if is_current
             || (!self.keeps(&promise)? && self.ask_cluster(caller, self.offline(freshness)).await?)
         {
+            caller.seen.note_current();
+        }
+        Ok(())
+    }
+
+    /// After [`Registry::refresh`], before acting on what the state lacks: the level `Tags` relaxes only what is present.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn refresh_for_absence(&self, caller: &Caller) -> Result<()> {
+        if self.options.reads.level == ReadLevel::Tags && self.barrier_unless_lost(caller).await? {
             caller.seen.note_current();
         }
         Ok(())

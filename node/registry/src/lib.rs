@@ -58,6 +58,7 @@ mod objects;
 pub mod open_blob;
 pub mod options;
 mod pages;
+mod permit;
 pub mod placement;
 mod prefetch;
 mod proxy;
@@ -85,6 +86,7 @@ pub use memory::{MemoryBudget, Reservation, SMALL_BODY_BYTES};
 pub use open_blob::{BlobSource, OpenBlob, Piece, Segment};
 pub use options::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
 pub use pages::ListPage;
+pub use permit::Permit;
 pub use read_counts::ReadCount;
 pub use read_level::{Bounds, Lag, ReadLevel, ReadOptions, ReadWish};
 pub use referrers::Referrer;
@@ -121,6 +123,8 @@ pub struct Caller {
     pub host: String,
     /// The time that a copying client gives the tags of a manifest push; zero: unknown.
     pub source_time: Option<metadata::ids::Timestamp>,
+    /// Decides about the caller's writes where they commit; `None`: they were authorized before.
+    pub permit: Option<Permit>,
 }
 
 impl Caller {
@@ -134,6 +138,7 @@ impl Caller {
             seen: SeenState::default(),
             host: String::new(),
             source_time: None,
+            permit: None,
         }
     }
 }

@@ -25,6 +25,7 @@ impl Registry {
         let caller = Caller {
             host: String::new(),
             source_time: None,
+            permit: None,
             subject,
             min_revision: None,
             wish: None,
@@ -134,11 +135,12 @@ impl Registry {
         digest: &Digest,
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
+        let (chunk, mut refusal) = self.permit_at_end(caller, chunk);
         let action = UploadAction::Finish(*digest, passed_on(chunk));
-        match self
+        let answer = self
             .ask(owner, request(caller, repository, id, action))
-            .await?
-        {
+            .await;
+        match refusal.try_recv().map_or(answer, Err)? {
             UploadAnswer::Finished {
                 size_bytes,
                 revision,

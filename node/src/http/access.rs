@@ -10,13 +10,13 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use ipnet::IpNet;
 use oci::{ErrorCode, RepositoryName, Route};
-use registry::Freshness;
+use registry::{Freshness, Permit, RegistryError};
 use runtime::Clock;
 
 use super::error::HttpError;
 use super::location::Locations;
 use super::peer::Peer;
-use super::request::Head;
+use super::request::{Head, has_role};
 use super::{Front, token};
 use crate::config::{AccessLog, Challenge};
 
@@ -73,12 +73,11 @@ impl Need {
             | Route::UploadStatus { repository, .. }
             | Route::AppendUpload { repository, .. }
             | Route::FinishUpload { repository, .. }
-            | Route::CancelUpload { repository, .. } => {
-                (repository, Role::Create, Freshness::Current)
+            | Route::PutManifest { repository, .. } => {
+                (repository, Role::Create, Freshness::Recent)
             }
-            // `admit_again` decides.
-            Route::PutManifest { repository, .. } => {
-                (repository, Role::Create, Freshness::Configured)
+            Route::CancelUpload { repository, .. } => {
+                (repository, Role::Create, Freshness::Current)
             }
             Route::DeleteBlob { repository, .. } | Route::DeleteManifest { repository, .. } => {
                 (repository, Role::Maintain, Freshness::Current)
@@ -140,7 +139,11 @@ impl Front {
         let checked = need.check(&session);
         head.caller.subject = session.principal().to_owned();
         head.session = Some(session);
-        checked.map_err(|error| self.refusal(error, &head.parts, need))
+        checked.map_err(|error| self.refusal(error, &head.parts, need))?;
+        if let (Need::Role(repository, role), Freshness::Recent) = (need, freshness) {
+            self.permit(head, vec![(Some(repository.clone()), *role)])?;
+        }
+        Ok(())
     }
 
     /// Checks the credentials against a fresh state, and counts the request.
@@ -152,46 +155,105 @@ impl Front {
         need: &Need,
         freshness: Freshness,
     ) -> Result<Session, HttpError> {
-        self.registry.refresh(&head.caller, freshness).await?;
-        let client = Peer::client(&head.parts, &gate.trusted_proxies);
+        // At the level `tags`, the challenge that starts a pull costs no round trip this way.
+        let first = if freshness == Freshness::Configured {
+            Freshness::Digest
+        } else {
+            freshness
+        };
+        self.registry.refresh(&head.caller, first).await?;
+        let (client, revision) = (
+            Peer::client(&head.parts, &gate.trusted_proxies),
+            gate.access.revision()?,
+        );
+        let mut session = gate.access.authenticate(credentials, client).await;
+        let is_refreshed = if session
+            .as_ref()
+            .is_ok_and(|session| need.check(session).is_ok())
+        {
+            first != freshness
+                && self
+                    .registry
+                    .refresh(&head.caller, freshness)
+                    .await
+                    .map(|()| true)?
+        } else {
+            // The account or the grant may be newer than this node's state.
+            let stricter = if freshness == Freshness::Recent {
+                Freshness::Current
+            } else {
+                Freshness::Configured
+            };
+            gate.is_presented(credentials) && self.catch_up(head, stricter).await
+        };
+        if is_refreshed && gate.access.revision()? != revision {
+            session = gate.access.authenticate(credentials, client).await;
+        }
         let refuse = |error| self.refusal(error, &head.parts, need);
-        let session = gate
-            .access
-            .authenticate(credentials, client)
-            .await
-            .map_err(refuse)?;
+        let session = session.map_err(refuse)?;
         gate.access
             .count_request(&session, client)
             .map_err(refuse)?;
         Ok(session)
     }
 
-    /// Checks a manifest push again when its body is in: a slow body must not outlast a revocation.
+    /// Before a refusal that a newer state might not give. False without a quorum.
+    pub(super) async fn catch_up(&self, head: &Head, freshness: Freshness) -> bool {
+        self.registry.has_quorum() && self.registry.refresh(&head.caller, freshness).await.is_ok()
+    }
+
+    /// Checks a manifest push again when its body is in, and returns whether it may move tags.
     pub(super) async fn admit_again(
         &self,
         head: &mut Head,
         repository: &RepositoryName,
-    ) -> Result<(), HttpError> {
-        let (Some(gate), Some(_)) = (&self.gate, &head.session) else {
-            return Ok(());
+    ) -> Result<bool, HttpError> {
+        let (Some(gate), Some(session)) = (&self.gate, &head.session) else {
+            return Ok(true);
         };
-        self.registry
-            .refresh(&head.caller, Freshness::Current)
-            .await?;
         let need = Need::Role(repository.clone(), Role::Create);
-        let checked = async {
-            let client = Peer::client(&head.parts, &gate.trusted_proxies);
-            let session = gate
-                .access
-                .authenticate(&credentials(&head.parts)?, client)
-                .await?;
+        let current = || {
+            let session = gate.access.recheck(&credentials(&head.parts)?, session)?;
             need.check(&session).map(|()| session)
         };
-        head.session = Some(
-            checked
-                .await
-                .map_err(|error| self.refusal(error, &head.parts, &need))?,
-        );
+        let may_push = |session: Session| session.require(repository, Role::Push).is_ok();
+        if !current().is_ok_and(may_push) {
+            self.registry
+                .refresh(&head.caller, Freshness::Current)
+                .await?;
+        }
+        let may_push =
+            may_push(current().map_err(|error| self.refusal(error, &head.parts, &need))?);
+        let role = if may_push { Role::Push } else { Role::Create };
+        self.permit(head, vec![(Some(repository.clone()), role)])?;
+        Ok(may_push)
+    }
+
+    /// Has the request's write commit only while the caller has these roles. `None` stands for all repositories.
+    pub(super) fn permit(
+        &self,
+        head: &mut Head,
+        roles: Vec<(Option<RepositoryName>, Role)>,
+    ) -> Result<(), HttpError> {
+        let (Some(gate), Some(session)) = (&self.gate, head.session.clone()) else {
+            return Ok(());
+        };
+        let (access, credentials) = (gate.access.clone(), credentials(&head.parts)?);
+        head.caller.permit = Some(Permit::new(move || {
+            match access.recheck(&credentials, &session) {
+                Ok(now)
+                    if roles
+                        .iter()
+                        .all(|(repository, role)| has_role(&now, repository.as_ref(), *role)) =>
+                {
+                    Ok(())
+                }
+                Err(AccessError::Unavailable(reason)) => Err(RegistryError::Internal(reason)),
+                _ => Err(RegistryError::Denied(
+                    "the permission was revoked during the request".to_owned(),
+                )),
+            }
+        }));
         Ok(())
     }
 

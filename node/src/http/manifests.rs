@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use access::Role;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -154,8 +153,7 @@ impl Front {
         let bytes = self.collect_manifest(head, body).await?;
         // The client's time to send it is not the cluster's to store it.
         head.caller.deadline = Instant::now() + self.options.request_deadline;
-        self.admit_again(head, repository).await?;
-        if !head.may(Some(repository), Role::Push) {
+        if !self.admit_again(head, repository).await? {
             precondition = Precondition::CreateOnly(Box::new(precondition));
         }
         let time = head.parts.headers.get(mirror::TAG_TIME_HEADER);

@@ -349,7 +349,7 @@ impl Front {
     /// The uploads among the routes.
     async fn answer_upload(
         &self,
-        head: &Head,
+        head: &mut Head,
         route: Route,
         body: &mut Body,
     ) -> Result<Response, HttpError> {

@@ -38,6 +38,13 @@ pub(super) fn check_headers(headers: &http::HeaderMap, max_bytes: usize) -> Resu
     ))
 }
 
+pub(super) fn has_role(session: &Session, repository: Option<&RepositoryName>, role: Role) -> bool {
+    match repository {
+        Some(repository) => session.require(repository, role).is_ok(),
+        None => session.has_global(role),
+    }
+}
+
 /// The head of a request, and its caller.
 pub(super) struct Head {
     pub(super) parts: Parts,
@@ -76,10 +83,7 @@ impl Head {
     pub(super) fn may(&self, repository: Option<&RepositoryName>, role: Role) -> bool {
         self.session
             .as_ref()
-            .is_none_or(|session| match repository {
-                Some(repository) => session.require(repository, role).is_ok(),
-                None => session.has_global(role),
-            })
+            .is_none_or(|session| has_role(session, repository, role))
     }
 
     /// `Content-Length`, when the client says one.

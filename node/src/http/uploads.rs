@@ -27,7 +27,7 @@ pub(super) struct Start {
 impl Front {
     pub(super) async fn start_upload(
         &self,
-        head: &Head,
+        head: &mut Head,
         repository: &RepositoryName,
         start: Start,
         body: &mut Body,
@@ -38,6 +38,13 @@ impl Front {
             .as_ref()
             .filter(|mount| head.may(mount.from.as_ref(), Role::Pull))
         {
+            self.permit(
+                head,
+                vec![
+                    (Some(repository.clone()), Role::Create),
+                    (mount.from.clone(), Role::Pull),
+                ],
+            )?;
             let mounted = self.registry.mount_blob(
                 &head.caller,
                 mount.from.as_ref(),

@@ -162,7 +162,7 @@ fn check_entry(entry: &Bytes, bearer: Option<Bearer>) -> Result<(), Status> {
     }
     // An entry that cannot be decoded would stop every node when it is applied: it must not enter the log.
     let entry = codec::decode_entry(entry.clone()).map_err(|_| not_an_entry())?;
-    match entry.command {
+    match entry.command.inner() {
         Command::RegisterNode(registered) => speaks_for_itself(bearer, registered.node.0),
         _ => Ok(()),
     }

@@ -18,7 +18,7 @@ const REMOVED_PER_TICK: usize = 1000;
 const TAG_EVENTS_MAX: usize = 1000;
 
 pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
-    let command = &scope.entry.command;
+    let command = scope.entry.command.inner();
     let events = match (command, response) {
         (_, Response::Rejected(_)) => return Ok(()),
         (_, Response::ManifestsCollected(manifests)) => collected(scope, manifests)?,
@@ -291,6 +291,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::RecoverCluster(c) => about("cluster.recover", c.survivor, ""),
         // Audited by `record` and `of_content`.
         Command::Publish(_)
+        | Command::Authorized(..)
         | Command::ChangeResources(_)
         | Command::ExpireTags(_)
         | Command::CommitBlob(_)

@@ -189,6 +189,10 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::CountQuota(id) => quota::step(scope, id),
         Command::ExpireTags(command) => expire::expire(scope, command),
         Command::RecordEvent(_) => Ok(Response::Done),
+        Command::Authorized(revision, command) => {
+            resource::check_revision(scope, *revision)?;
+            run(scope, command)
+        }
     }
 }
 

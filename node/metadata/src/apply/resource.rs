@@ -82,10 +82,18 @@ fn changed(scope: &mut Scope<'_, '_>, is_bookkeeping: bool) -> Response {
     Response::Done
 }
 
+pub(super) fn check_revision(scope: &Scope<'_, '_>, expected: LogIndex) -> Result<(), Refusal> {
+    let current = crate::resource::revision(scope.state)?;
+    if current != expected {
+        return Err(Rejection::StaleResource { current }.into());
+    }
+    Ok(())
+}
+
 /// A node that has not applied `auth enable` yet admits writes without a principal. Log order stops them here.
 pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
     let is_client_write = matches!(
-        scope.entry.command,
+        scope.entry.command.inner(),
         Command::CommitBlob(_)
             | Command::MountBlob(_)
             | Command::UnlinkBlob(_)

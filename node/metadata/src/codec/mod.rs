@@ -20,8 +20,9 @@ use oci::{Digest, MediaType, RepositoryName, Tag};
 use prost::Message;
 use proto::log as pb;
 
+use crate::command::Command;
 use crate::entry::Entry;
-use crate::ids::{NodeId, RequestId, Timestamp};
+use crate::ids::{LogIndex, NodeId, RequestId, Timestamp};
 use crate::response::Outcome;
 use crate::view::ViewError;
 
@@ -67,6 +68,10 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
             sequence: request.sequence,
         }),
         command: Some(command::encode(&entry.command)),
+        authorized_at: match entry.command {
+            Command::Authorized(revision, _) => Some(revision.0),
+            _ => None,
+        },
     };
     message.encode_to_vec().into()
 }
@@ -77,6 +82,11 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
 /// Any [`CodecError`]; an unknown command is one.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
     let message = pb::Entry::decode(bytes)?;
+    let command = command::decode(
+        message
+            .command
+            .ok_or(CodecError::Missing { field: "command" })?,
+    )?;
     Ok(Entry {
         proposed_at: Timestamp(message.proposed_at_unix_ms),
         subject: message.subject,
@@ -85,11 +95,10 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
             boot: request.boot,
             sequence: request.sequence,
         }),
-        command: command::decode(
-            message
-                .command
-                .ok_or(CodecError::Missing { field: "command" })?,
-        )?,
+        command: match message.authorized_at {
+            Some(revision) => Command::Authorized(LogIndex(revision), Box::new(command)),
+            None => command,
+        },
     })
 }
 

@@ -17,6 +17,7 @@ pub(super) fn caller() -> Caller {
     Caller {
         host: String::new(),
         source_time: None,
+        permit: None,
         subject: "alice".into(),
         min_revision: None,
         wish: None,

@@ -66,6 +66,10 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         ("leave_bucket", Command::LeaveBucket(true)),
+        (
+            "authorized",
+            Command::Authorized(LogIndex(7), Box::new(Command::ResumeGc)),
+        ),
         ("count_quota", Command::CountQuota("7".to_owned())),
         (
             "expire_tags",

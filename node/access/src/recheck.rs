@@ -1,0 +1,48 @@
+//! Checks a login against the state again.
+
+use metadata::log;
+
+use crate::login::Login;
+use crate::sources::Sources;
+use crate::{Access, AccessError, Credentials, Session};
+
+impl Access {
+    /// The session that `credentials` gave, by this node's state now. Expiry does not count: an upload may outlast its token.
+    pub fn recheck(
+        &self,
+        credentials: &Credentials,
+        session: &Session,
+    ) -> Result<Session, AccessError> {
+        let revision = self.revision()?;
+        if let Some(login) = &session.identity.login {
+            if let Credentials::Bearer(token) = credentials {
+                // Its key may be revoked.
+                self.verify_token(token)?;
+            }
+            self.require_unrevoked(login, &self.sources())?;
+        }
+        self.session(session.identity.clone(), revision)
+    }
+
+    pub(crate) fn require_unrevoked(
+        &self,
+        login: &Login,
+        sources: &Sources,
+    ) -> Result<(), AccessError> {
+        if log::read(&*self.log, |view| login.is_locked(view))? {
+            return Err(AccessError::bad(format!(
+                "{} was removed, and is locked out until `clusterctl user unlock`",
+                login.subject
+            )));
+        }
+        if !log::read(&*self.log, |view| {
+            login.holds(view, sources.htpasswd.as_ref())
+        })? {
+            return Err(AccessError::bad(format!(
+                "the login of {} was revoked",
+                login.subject
+            )));
+        }
+        Ok(())
+    }
+}

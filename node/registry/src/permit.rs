@@ -1,0 +1,98 @@
+//! Authorizes a write where it commits, instead of after a barrier for each request (decision 26).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use metadata::command::Command;
+use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::log::LogError;
+use metadata::resource;
+use metadata::response::{Outcome, Rejection, Response};
+use replication::COMMIT_TIMEOUT;
+use tokio::sync::oneshot;
+
+use crate::{BodyError, Caller, Chunk, Registry, RegistryError, Result};
+
+/// Then a barrier decides, so that a stream of unrelated changes fails no write.
+const ATTEMPTS: usize = 2;
+
+/// Checks a caller's permissions against the state that this node has applied.
+#[derive(Clone)]
+pub struct Permit(Arc<dyn Fn() -> Result<()> + Send + Sync>);
+
+impl Permit {
+    /// The decision of `check` may depend on no part of the state but the resources.
+    pub fn new(check: impl Fn() -> Result<()> + Send + Sync + 'static) -> Permit {
+        Permit(Arc::new(check))
+    }
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Permit")
+    }
+}
+
+impl Registry {
+    pub(crate) async fn propose_for(&self, caller: &Caller, command: Command) -> Result<Outcome> {
+        let propose = |command| {
+            self.unless_quorum_lost(
+                self.log.propose(command, &caller.subject, caller.deadline),
+                LogError::OutcomeUnknown,
+            )
+        };
+        if let Some(Permit(check)) = &caller.permit
+            && self
+                .look(|view| feature_level::is_active(view, GUARDS_LEVEL))?
+                .value
+        {
+            for _ in 0..ATTEMPTS {
+                // Read first: a change during the check must reject the entry.
+                let revision = self.look(resource::revision)?.value;
+                check()?;
+                let outcome =
+                    propose(Command::Authorized(revision, Box::new(command.clone()))).await?;
+                if !matches!(
+                    outcome.response,
+                    Response::Rejected(Rejection::StaleResource { .. })
+                ) {
+                    return Ok(outcome);
+                }
+            }
+        }
+        if let Some(Permit(check)) = &caller.permit {
+            self.barrier(caller.deadline).await?;
+            check()?;
+        }
+        propose(command).await
+    }
+
+    /// For an upload that its owner commits, which knows nothing of the caller's permissions: the body breaks off at its end
+    /// unless they still hold. The channel tells why.
+    pub(crate) fn permit_at_end(
+        &self,
+        caller: &Caller,
+        mut chunk: Chunk,
+    ) -> (Chunk, oneshot::Receiver<RegistryError>) {
+        let ((refuse, refusal), log) = (oneshot::channel(), self.log.clone());
+        if let Some(Permit(check)) = caller.permit.clone() {
+            let end = async move {
+                let current = log
+                    .barrier(Instant::now() + COMMIT_TIMEOUT)
+                    .await
+                    .map_err(RegistryError::Unavailable);
+                current
+                    .and_then(|_| check())
+                    .map(|()| Bytes::new())
+                    .map_err(|error| {
+                        let _ = refuse.send(error);
+                        BodyError::from("not authorized")
+                    })
+            };
+            chunk.body = Box::pin(chunk.body.chain(stream::once(end)));
+        }
+        (chunk, refusal)
+    }
+}
