@@ -87,6 +87,7 @@ pub use open_blob::{BlobSource, OpenBlob, Piece, Segment};
 pub use options::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
 pub use pages::ListPage;
 pub use permit::Permit;
+pub use prefetch::{WarmProgress, WarmState};
 pub use read_counts::ReadCount;
 pub use read_level::{Bounds, Lag, ReadLevel, ReadOptions, ReadWish};
 pub use referrers::Referrer;
@@ -172,6 +173,7 @@ pub struct Registry {
     read_counts: ReadCounts,
     gc: Gc,
     heal: Heal,
+    warming: prefetch::Warming,
     started: Instant,
 }
 
@@ -209,6 +211,7 @@ impl Registry {
             read_counts: ReadCounts::default(),
             gc,
             heal,
+            warming: prefetch::Warming::default(),
             started: Instant::now(),
         });
         tend::start(&registry);

@@ -4,18 +4,20 @@
 //! disk. After a restart, and when this node does not remember far enough back, the chosen repositories are searched for tags
 //! that were set since. What is here already is skipped, so doing something twice does no harm.
 
+mod backfill;
+mod image;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use metadata::ids::LogIndex;
-use metadata::placement::Topology;
 use metadata::query;
 use metadata::set_tags::SetTag;
-use oci::{Digest, RepositoryName, Tag};
-use runtime::Backoff;
+use oci::{RepositoryName, Tag};
 use tokio::sync::Mutex;
 
+pub(crate) use self::image::Warming;
+pub use self::image::{WarmProgress, WarmState};
 use crate::error::not_stored;
 use crate::heal::every;
 use crate::{Registry, Result};
@@ -26,18 +28,13 @@ const ROUND: Duration = Duration::from_secs(1);
 const NOTE: &str = "prefetch";
 /// Names read at once.
 const PAGE: usize = 1_000;
-/// Blobs of one image that are fetched; further ones come when they are asked for.
-const IMAGE_BLOBS: usize = 10_000;
-/// How often a blob is tried, and how long it waits in between.
-const ATTEMPTS: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Starts to follow the log, unless nothing is chosen. Ends with `registry`.
 pub(crate) fn start(registry: &Arc<Registry>) {
     if registry.options.prefetch.repositories.is_empty() {
         return;
     }
+    backfill::start(registry);
     let followed = Arc::new(Mutex::new(None::<LogIndex>));
     every(registry, "prefetch", ROUND, move |registry| {
         let followed = followed.clone();
@@ -96,39 +93,13 @@ impl Registry {
         Ok(is_any)
     }
 
-    /// The same for all tags that were set behind an entry.
+    /// The same for the tags that were set after an entry.
     async fn search_tags(self: &Arc<Self>, since: LogIndex) -> Result<bool> {
-        let (mut is_any, mut after) = (false, None::<RepositoryName>);
-        loop {
-            let after_name = after.as_ref().map(RepositoryName::as_str);
-            let names = self.look(|view| query::repositories(view, after_name, PAGE))?;
-            for name in names.value.iter().filter(|name| self.is_chosen(name)) {
-                is_any |= self.search_repository(name, since).await?;
-            }
-            match names.value.last() {
-                Some(last) => after = Some(last.clone()),
-                None => return Ok(is_any),
-            }
+        let images = self.newest_images(since).await?;
+        for (_, image) in &images {
+            self.fetch_or_postpone(image.clone()).await;
         }
-    }
-
-    async fn search_repository(
-        self: &Arc<Self>,
-        name: &RepositoryName,
-        since: LogIndex,
-    ) -> Result<bool> {
-        let mut after = None;
-        loop {
-            let tags =
-                self.look(|view| query::tags_set_since(view, name, since, after.as_ref(), PAGE))?;
-            for (tag, _) in &tags.value {
-                self.prefetch_image(name, tag).await?;
-            }
-            match tags.value.last() {
-                Some((last, _)) => after = Some(last.clone()),
-                None => return Ok(after.is_some()),
-            }
-        }
+        Ok(!images.is_empty())
     }
 
     fn is_chosen(&self, name: &RepositoryName) -> bool {
@@ -136,55 +107,11 @@ impl Registry {
         chosen.iter().any(|pattern| pattern.matches(name))
     }
 
-    /// Fetches the blobs of the image to which a tag points now.
+    /// Fetches the image to which a tag points now.
     async fn prefetch_image(self: &Arc<Self>, name: &RepositoryName, tag: &Tag) -> Result<()> {
-        let seen = self.look(|view| {
-            let Some(tag) = query::tag(view, name, tag)? else {
-                return Ok(Vec::new());
-            };
-            let (topology, me) = (Topology::load(view)?, self.log.node_id());
-            let mut blobs = Vec::new();
-            for digest in query::blobs_of_image(view, name, &tag.digest, IMAGE_BLOBS)? {
-                let blob = query::blob(view, &digest)?;
-                // What may not be in this region is never kept here.
-                let blob = blob.filter(|blob| topology.may_store(&blob.rule_ids(), me));
-                blobs.extend(blob.map(|blob| (digest, blob.size_bytes)));
-            }
-            Ok(blobs)
-        });
-        let blobs = seen?.value;
-        let size_bytes: u64 = blobs.iter().map(|(_, size_bytes)| size_bytes).sum();
-        if !self.replication.cache().could_hold(size_bytes) {
-            tracing::info!(repository = %name, %tag, size_bytes, "an image is too large for the cache");
-            return Ok(());
+        if let Some(tagged) = self.look(|view| query::tag(view, name, tag))?.value {
+            self.fetch_or_postpone((name.clone(), tagged.digest)).await;
         }
-        futures::stream::iter(blobs)
-            .for_each_concurrent(self.options.prefetch.parallel, |(digest, size_bytes)| {
-                self.prefetch_blob(digest, size_bytes)
-            })
-            .await;
         Ok(())
-    }
-
-    async fn prefetch_blob(self: &Arc<Self>, digest: Digest, size_bytes: u64) {
-        let mut pauses = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-        for _ in 0..ATTEMPTS {
-            let blob = self.look(|view| query::blob(view, &digest));
-            let is_here = matches!(self.blobs.stat(&digest).await, Ok(Some(_)));
-            let Some(blob) = blob.ok().and_then(|seen| seen.value).filter(|_| !is_here) else {
-                return;
-            };
-            let copied = self
-                .replication
-                .copy_here(&digest, size_bytes, blob.holders);
-            match copied.await {
-                Ok(()) => return,
-                Err(error) => {
-                    tracing::debug!(%digest, %error, "failed to prefetch a blob in this attempt")
-                }
-            }
-            tokio::time::sleep(pauses.next_delay()).await;
-        }
-        tracing::info!(%digest, "failed to prefetch a blob; it will be fetched on demand");
     }
 }

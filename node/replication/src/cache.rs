@@ -146,6 +146,15 @@ impl Cache {
         size_bytes <= self.max_bytes
     }
 
+    /// Whether so many bytes fit without an eviction.
+    pub async fn has_room(&self, size_bytes: u64) -> bool {
+        let Some(order) = self.order.get() else {
+            return false;
+        };
+        self.fits(order, size_bytes, Place::Cache).await
+            && self.fits(order, size_bytes, Place::Disk).await
+    }
+
     /// How it does; `None` on a node that is no edge.
     pub fn status(&self) -> Option<CacheStatus> {
         let order = lock(self.order.get()?);
@@ -164,6 +173,11 @@ impl Cache {
     pub fn note_read(&self, digest: &Digest, is_here: bool) {
         let counter = if is_here { &self.hits } else { &self.misses };
         counter.fetch_add(1, Ordering::Relaxed);
+        self.touch(digest);
+    }
+
+    /// Makes a blob the last to be evicted.
+    pub fn touch(&self, digest: &Digest) {
         if let Some(order) = self.order.get() {
             lock(order).touch(digest);
         }
@@ -243,14 +257,21 @@ impl Cache {
         }
         let _turn = self.turn.lock().await;
         // What is too large with an empty cache, too, must not empty it.
-        let could_fit = self.blobs.usage().await.is_ok_and(|disk| {
+        if self.could_fit_on_disk(size_bytes).await {
+            self.evict_until_fits(order, size_bytes, Place::Disk).await;
+        }
+    }
+
+    /// Whether the disk would take so many bytes with an empty cache. True while that is not known.
+    pub async fn could_fit_on_disk(&self, size_bytes: u64) -> bool {
+        let Some(order) = self.order.get() else {
+            return true;
+        };
+        self.blobs.usage().await.is_ok_and(|disk| {
             let cached_bytes = lock(order).bytes();
             disk.free_bytes.saturating_add(cached_bytes)
                 >= size_bytes.saturating_add(disk.min_free_bytes)
-        });
-        if could_fit {
-            self.evict_until_fits(order, size_bytes, Place::Disk).await;
-        }
+        })
     }
 
     async fn evict_until_fits(&self, order: &Mutex<Order>, size_bytes: u64, place: Place) -> bool {

@@ -12,7 +12,7 @@ use storage::blob::MemoryBlobs;
 
 use super::fixture::*;
 use crate::gc::RepositoryPattern;
-use crate::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
+use crate::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions, WarmState};
 
 const LAST: NodeId = NodeId(3);
 
@@ -222,4 +222,77 @@ async fn a_witness_serves_and_keeps_nothing() {
     assert_eq!(cluster.blob_files(LAST), Vec::<std::path::PathBuf>::new());
     let staged = cluster.nodes[2].blobs.staged_names().await.unwrap();
     assert_eq!(staged, [""; 0]);
+}
+
+/// Pushes an image with one layer of this size, and returns the digests of both.
+async fn tagged(cluster: &Cluster, tag: &str, size: usize) -> (Digest, Digest) {
+    let (registry, layer) = (cluster.registry(1), pattern(size, size as u64));
+    push(registry, &repository(), &layer).await.unwrap();
+    let manifest = image(&layer, &[], "");
+    put(registry, &repository(), &by_tag(tag), &manifest)
+        .await
+        .unwrap();
+    (sha256(&manifest), sha256(&layer))
+}
+
+#[tokio::test]
+async fn a_new_edge_prefetches_the_newest_tags_that_fit() {
+    let mut cluster = cluster(BlobDuty::Cache, &[]);
+    let (_, old) = tagged(&cluster, "a", 400_001).await;
+    let newer = [
+        tagged(&cluster, "c", 400_002).await,
+        tagged(&cluster, "b", 400_003).await,
+    ];
+    cluster.options.prefetch.repositories = vec![RepositoryPattern::parse("*").unwrap()];
+    cluster.start(LAST, Arc::new(MemoryBlobs::new()));
+    for (_, layer) in newer {
+        eventually("it is here", || is_here(&cluster, &layer)).await;
+    }
+    assert!(!is_here(&cluster, &old).await);
+}
+
+#[tokio::test]
+async fn warming_outlasts_a_cut_link_and_names_what_cannot_succeed() {
+    let cluster = cluster(BlobDuty::Cache, &[]);
+    let warm = async |digest| {
+        cluster
+            .registry(3)
+            .warm(&caller(), &repository(), digest)
+            .await
+            .unwrap()
+    };
+    assert_eq!(
+        warm(tagged(&cluster, "large", 2 << 20).await.0).await.state,
+        WarmState::TooLarge
+    );
+    assert_eq!(warm(sha256(b"deleted")).await.state, WarmState::Incomplete);
+    let (image, layer) = tagged(&cluster, "v1", 50_000).await;
+    let (_, signature) = tagged(&cluster, oci::Tag::attached(&image, "sig").as_str(), 300).await;
+    for holder in [1, 2] {
+        cluster.network.cut(LAST, NodeId(holder));
+    }
+    eventually("it says why", || async {
+        warm(image).await.error.is_some()
+    })
+    .await;
+    assert!(
+        cluster.nodes[2]
+            .shutdown
+            .jobs()
+            .list()
+            .iter()
+            .any(|job| job.name.starts_with("warm:") && job.failures > 0)
+    );
+    cluster.network.heal(LAST, NodeId(2));
+    eventually("it is ready", || async {
+        warm(image).await.state == WarmState::Ready
+    })
+    .await;
+    assert!(is_here(&cluster, &layer).await && is_here(&cluster, &signature).await);
+    std::fs::remove_file(&cluster.blob_files(LAST)[0]).unwrap();
+    eventually("it is ready again", || async {
+        warm(image).await.state == WarmState::Ready
+    })
+    .await;
+    assert_eq!(cluster.blob_files(LAST).len(), 1);
 }

@@ -1,0 +1,93 @@
+//! Prefetches the tags that exist when an edge starts: the newest first, and only into free space.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use metadata::ids::LogIndex;
+use metadata::query;
+use oci::RepositoryName;
+
+use super::image::Image;
+use super::{PAGE, ROUND, WarmState};
+use crate::{Registry, Result};
+
+const TAGS_MAX: usize = 10_000;
+
+pub(super) fn start(registry: &Arc<Registry>) {
+    let edge = registry.clone();
+    registry
+        .shutdown
+        .background("prefetch existing tags", async move {
+            // Once new tags are followed, so that none falls in between.
+            while !edge.replication.cache().is_open().await
+                || !matches!(edge.noted_index().await, Ok(Some(_)))
+            {
+                tokio::time::sleep(ROUND).await;
+            }
+            if let Err(error) = edge.backfill().await {
+                tracing::warn!(%error, "failed to prefetch existing tags");
+            }
+        });
+}
+
+impl Registry {
+    async fn backfill(self: &Arc<Self>) -> Result<()> {
+        let mut fetched = Vec::new();
+        for (_, image) in self.newest_images(LogIndex(0)).await?.into_iter().rev() {
+            let progress = self.survey(&image).await?.progress;
+            if progress.state != WarmState::Fetching {
+                continue;
+            } else if !self
+                .replication
+                .cache()
+                .has_room(progress.size_bytes.saturating_sub(progress.received_bytes))
+                .await
+            {
+                break;
+            }
+            self.fetch_or_postpone(image.clone()).await;
+            fetched.push(image);
+        }
+        // They came newest first, which must not be the order of eviction.
+        for image in fetched.iter().rev() {
+            self.touch_cached(&self.survey(image).await?);
+        }
+        Ok(())
+    }
+
+    /// Of the chosen tags that were set after `since`, oldest first.
+    pub(super) async fn newest_images(
+        &self,
+        since: LogIndex,
+    ) -> Result<BTreeSet<(LogIndex, Image)>> {
+        let (mut newest, mut name) = (BTreeSet::new(), None::<RepositoryName>);
+        loop {
+            let names = self
+                .look(|view| {
+                    query::repositories(view, name.as_ref().map(RepositoryName::as_str), PAGE)
+                })?
+                .value;
+            for name in names.iter().filter(|name| self.is_chosen(name)) {
+                let mut after = None;
+                while let tags @ [.., (last, _)] = &self
+                    .look(|view| query::tags_set_since(view, name, since, after.as_ref(), PAGE))?
+                    .value[..]
+                {
+                    newest.extend(
+                        tags.iter()
+                            .map(|(_, tag)| (tag.index, (name.clone(), tag.digest))),
+                    );
+                    while newest.len() > TAGS_MAX {
+                        newest.pop_first();
+                    }
+                    after = Some(last.clone());
+                    tokio::task::yield_now().await;
+                }
+            }
+            name = names.last().cloned();
+            if name.is_none() {
+                return Ok(newest);
+            }
+        }
+    }
+}

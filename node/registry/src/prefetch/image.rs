@@ -1,0 +1,259 @@
+//! Brings one image into an edge's cache, with all its platforms, signatures and other referrers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use metadata::placement::Topology;
+use metadata::query::{self, Attachments};
+use oci::{Digest, RepositoryName};
+use replication::error::ReplicationError;
+use runtime::Job;
+
+use crate::{Caller, Registry, RegistryError, Result};
+
+const MANIFESTS_MAX: usize = 10_000;
+const PENDING_MAX: usize = 256;
+/// Each fetches `edge.prefetch_parallel` blobs.
+const WARMED_AT_ONCE: usize = 4;
+
+pub(super) type Image = (RepositoryName, Digest);
+
+/// Where an edge stands with an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WarmState {
+    /// Every blob is here.
+    Ready,
+    /// Some are on their way.
+    Fetching,
+    /// A placement rule keeps it out of this region.
+    Excluded,
+    /// It is larger than the cache, or than its disk.
+    TooLarge,
+    /// The cluster has lost one of its blobs, or it is gone or too complex to be listed.
+    Incomplete,
+}
+
+/// An image on one edge.
+#[derive(Clone, Debug)]
+pub struct WarmProgress {
+    /// Only `Fetching` changes by itself.
+    pub state: WarmState,
+    /// Of all its blobs.
+    pub size_bytes: u64,
+    /// Includes transfers under way.
+    pub received_bytes: u64,
+    /// Listed by an index, but not in the repository.
+    pub absent_manifests: usize,
+    /// Of the last attempt, which is repeated.
+    pub error: Option<String>,
+}
+
+/// The images that are fetched until that succeeds, each with its last error.
+pub(crate) struct Warming {
+    pending: Mutex<BTreeMap<Image, Option<String>>>,
+    turns: tokio::sync::Semaphore,
+}
+
+impl Default for Warming {
+    fn default() -> Warming {
+        Warming {
+            pending: Mutex::default(),
+            turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
+        }
+    }
+}
+
+impl Warming {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<Image, Option<String>>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error(transparent)]
+    Transfer(#[from] ReplicationError),
+}
+
+pub(super) struct Survey {
+    pub(super) progress: WarmProgress,
+    cached: Vec<Digest>,
+    missing: Vec<(Digest, query::BlobRecord)>,
+}
+
+impl Registry {
+    /// Has this edge fetch what it lacks of an image, and returns at once. May be repeated to watch the progress.
+    ///
+    /// # Errors
+    /// `Unavailable` until this node has the caller's revision; `Overloaded` with too many images pending.
+    pub async fn warm(
+        self: &Arc<Self>,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<WarmProgress> {
+        self.catch_up(caller).await?;
+        let image = (repository.clone(), digest);
+        let survey = self.survey(&image).await?;
+        self.touch_cached(&survey);
+        let mut progress = survey.progress;
+        if progress.state == WarmState::Fetching {
+            progress.error = self.keep_fetching(image)?;
+        }
+        Ok(progress)
+    }
+
+    pub(super) async fn fetch_or_postpone(self: &Arc<Self>, image: Image) {
+        if let Err(error) = self.fetch_image(&image).await
+            && self.keep_fetching(image).is_err()
+        {
+            tracing::warn!(%error, "failed to prefetch an image; it will be fetched on demand");
+        }
+    }
+
+    /// As a job, so that a lasting failure shows in the cluster's health. Returns its last error.
+    fn keep_fetching(self: &Arc<Self>, image: Image) -> Result<Option<String>> {
+        let mut pending = self.warming.pending();
+        if let Some(error) = pending.get(&image) {
+            return Ok(error.clone());
+        } else if pending.len() == PENDING_MAX {
+            return Err(RegistryError::Overloaded);
+        }
+        pending.insert(image.clone(), None);
+        let name = format!("warm:{}@{:.19}", image.0, image.1.to_string());
+        let (mut job, registry) = (
+            Job::new(&self.shutdown, name, "fetch an image", Duration::ZERO),
+            self.clone(),
+        );
+        self.shutdown.background("warm an image", async move {
+            let attempt = || async {
+                let _turn = registry.warming.turns.acquire().await;
+                registry.fetch_image(&image).await
+            };
+            while let Some(Err(error)) = job.run(attempt()).await {
+                registry
+                    .warming
+                    .pending()
+                    .insert(image.clone(), Some(error.to_string()));
+            }
+            registry.warming.pending().remove(&image);
+        });
+        Ok(None)
+    }
+
+    async fn fetch_image(self: &Arc<Self>, image: &Image) -> std::result::Result<(), FetchError> {
+        let survey = self.survey(image).await?;
+        let progress = &survey.progress;
+        if progress.state == WarmState::TooLarge {
+            tracing::info!(repository = %image.0, digest = %image.1, progress.size_bytes, "an image is too large for the cache");
+        }
+        if !matches!(progress.state, WarmState::Fetching | WarmState::Incomplete) {
+            return Ok(());
+        }
+        // Or its new layers could evict its old ones.
+        self.touch_cached(&survey);
+        let copies = stream::iter(survey.missing).map(|(digest, blob)| async move {
+            // A client may have brought it since.
+            if blob.holders.is_empty() || self.is_cached(digest, blob.size_bytes).await {
+                return Ok(());
+            }
+            self.replication
+                .copy_here(&digest, blob.size_bytes, blob.holders)
+                .await
+        });
+        Ok(futures::TryStreamExt::try_collect(
+            copies.buffer_unordered(self.options.prefetch.parallel),
+        )
+        .await?)
+    }
+
+    /// Also drops the record of a file that is gone or truncated, so that it can be fetched again.
+    async fn is_cached(self: &Arc<Self>, digest: Digest, size_bytes: u64) -> bool {
+        if matches!(self.blobs.open(&digest).await, Ok(Some(reader)) if reader.size_bytes() == size_bytes)
+        {
+            return true;
+        }
+        if matches!(self.blobs.stat(&digest).await, Ok(Some(_)))
+            && let Some(inspection) = self.suspect_copy(digest)
+        {
+            drop(inspection.await);
+        }
+        false
+    }
+
+    pub(super) fn touch_cached(&self, survey: &Survey) {
+        survey
+            .cached
+            .iter()
+            .for_each(|blob| self.replication.cache().touch(blob));
+    }
+
+    pub(super) async fn survey(self: &Arc<Self>, (name, root): &Image) -> Result<Survey> {
+        let (closure, topology) = self
+            .look(|view| {
+                Ok((
+                    query::closure(view, name, [*root], Attachments::ALL, MANIFESTS_MAX)?,
+                    Topology::load(view)?,
+                ))
+            })?
+            .value;
+        let digests = BTreeSet::from_iter(
+            closure
+                .manifests
+                .iter()
+                .flat_map(|(_, _, named)| named.blobs.clone()),
+        );
+        let mut is_complete = closure.manifests.len() < MANIFESTS_MAX
+            && (closure.absent.is_empty() || !digests.is_empty());
+        let (mut cached, mut missing, mut size_bytes, mut received_bytes) =
+            (Vec::new(), Vec::new(), 0, 0);
+        let (cache, mut staged_bytes) = (self.replication.cache(), 0);
+        for digest in digests {
+            let Some(blob) = self.look(|view| query::blob(view, &digest))?.value else {
+                is_complete = false;
+                continue;
+            };
+            size_bytes += blob.size_bytes;
+            if self.is_cached(digest, blob.size_bytes).await {
+                received_bytes += blob.size_bytes;
+                cached.push(digest);
+            } else {
+                staged_bytes += self.replication.received_bytes(&digest).unwrap_or(0);
+                is_complete &= !blob.holders.is_empty();
+                missing.push((digest, blob));
+            }
+        }
+        let state = if missing
+            .iter()
+            .any(|(_, blob)| !topology.may_store(&blob.rule_ids(), self.log.node_id()))
+        {
+            WarmState::Excluded
+        } else if is_complete && missing.is_empty() {
+            WarmState::Ready
+        } else if !cache.could_hold(size_bytes)
+            || !cache.could_fit_on_disk(size_bytes - staged_bytes).await
+        {
+            WarmState::TooLarge
+        } else if is_complete {
+            WarmState::Fetching
+        } else {
+            WarmState::Incomplete
+        };
+        let progress = WarmProgress {
+            state,
+            size_bytes,
+            received_bytes: received_bytes + staged_bytes,
+            absent_manifests: closure.absent.len(),
+            error: None,
+        };
+        Ok(Survey {
+            progress,
+            cached,
+            missing,
+        })
+    }
+}
