@@ -20,6 +20,7 @@ const JSON: &[&str] = &[
     "admin.v1.CreateTokenReply",
     "admin.v1.DeleteRepositoryReply",
     "admin.v1.DeletedManifest",
+    "admin.v1.EdgeCache",
     "admin.v1.EventFeed",
     "admin.v1.GcCandidate",
     "admin.v1.GcLimits",

@@ -33,7 +33,7 @@ use access::Access;
 use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
-    audit, autopilot, backup, bucket, certs, check, events, gc, health, help, init, leader,
+    audit, autopilot, backup, bucket, certs, check, edge, events, gc, health, help, init, leader,
     manifest, member, placement, policy, rebalance, recover, repair, repo, scrub, skipped,
     snapshot, status, sync, tag, upstream, webhook,
 };
@@ -76,6 +76,9 @@ enum Command {
     /// Let the cluster choose its voters and replace dead nodes.
     #[command(subcommand)]
     Autopilot(autopilot::Command),
+    /// List edges, and bring images to them before a rollout.
+    #[command(subcommand)]
+    Edge(edge::Command),
     /// Transfer leadership.
     #[command(subcommand)]
     Leader(leader::Command),
@@ -198,6 +201,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,
         Command::Autopilot(command) => autopilot::run(&nodes()?, output, command).await,
+        Command::Edge(command) => edge::run(&nodes()?, output, command).await,
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,
         Command::User(command) => user::run(&nodes()?, output, command).await,

@@ -69,3 +69,10 @@ schema! {
     /// What `clusterctl` speaks.
     admin, "argosy.admin.v1.rs"
 }
+
+impl admin::EdgeCache {
+    /// `None` before the first read.
+    pub fn hit_percent(&self) -> Option<u64> {
+        (self.hits * 100).checked_div(self.hits + self.misses)
+    }
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use proto::admin::{GcRound, HealthVerdict, Member, StatusReply};
+use proto::admin::{EdgeCache, GcRound, HealthVerdict, Member, StatusReply};
 use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
@@ -104,6 +104,8 @@ pub struct NodeReport {
     pub copies: u64,
     /// Copies that it is making.
     pub repairs_running: u64,
+    /// Absent if it has none.
+    pub cache: Option<EdgeCache>,
 }
 
 /// One node's map service. Clones share everything.
@@ -211,5 +213,6 @@ fn report(status: &StatusReply, committed: u64) -> NodeReport {
         disk_free_bytes: disk.free_bytes,
         copies: status.local_blobs,
         repairs_running: status.repairs_running,
+        cache: status.cache,
     }
 }

@@ -54,6 +54,16 @@ impl Registry {
         self.replication.transfers()
     }
 
+    /// Since this node started.
+    pub fn fetched_bytes(&self) -> replication::FetchedBytes {
+        self.replication.fetched_bytes()
+    }
+
+    /// The time since a quorum last confirmed this node's state.
+    pub fn state_age(&self) -> Option<std::time::Duration> {
+        Some(self.confirmed.last()?.elapsed())
+    }
+
     /// Reads since this node started, at `Linearizable`, `Bounded` and `Local`.
     pub fn read_counts(&self) -> [ReadCount; 3] {
         std::array::from_fn(|at| self.read_count(LEVELS[at]))

@@ -145,6 +145,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
         findings: Some(findings),
+        cache: super::edge::cache(&parts.registry),
         voter_sets: voter_sets.collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,

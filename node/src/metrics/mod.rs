@@ -287,6 +287,20 @@ fn reads(page: &mut Page, registry: &Registry) {
 fn cache(page: &mut Page, registry: &Registry) {
     let help = "Blob fetches started from other nodes; concurrent readers share one.";
     page.counter("argosy_replication_transfers", help, registry.transfers());
+    let (fetched, help) = (
+        registry.fetched_bytes(),
+        "Blob bytes fetched from this region (near) and from elsewhere (far).",
+    );
+    let sources = [
+        (["near".to_owned()], fetched.near),
+        (["far".to_owned()], fetched.far),
+    ];
+    page.counters(
+        "argosy_replication_fetched_bytes_total",
+        help,
+        ["source"],
+        sources,
+    );
     let Some(cache) = registry.cache_status() else {
         return;
     };

@@ -1,0 +1,327 @@
+//! `clusterctl edge`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use futures::future::join_all;
+use proto::admin::edge_client::EdgeClient;
+use proto::admin::warm_reply::State;
+use proto::admin::{EdgeCache, Member, WarmImage, WarmReply};
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::{self, CommandError, Endpoints, request};
+use crate::output::{self, Format, printable, size};
+use crate::overview::{self, Row};
+use crate::values;
+
+const EDGE_DUTY: &str = "cache";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Show each edge's lag, cache, hit rate and fetched bytes.
+    List,
+    /// Have edges fetch an image with all its platforms and signatures. Exits with 1 if an edge cannot.
+    Warm(Warm),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Warm {
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+    #[arg(value_parser = image)]
+    image: WarmImage,
+    /// Only the edges of these regions.
+    #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
+    regions: Vec<String>,
+    /// Return when every edge has the image.
+    #[arg(long)]
+    wait: bool,
+    /// Accept an index of which the cluster has only some platforms, as in the cache of an upstream.
+    #[arg(long)]
+    allow_partial: bool,
+    /// Stop waiting after this long. The edges continue.
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = timeout_ms)]
+    timeout: u64,
+}
+
+fn image(text: &str) -> Result<WarmImage, &'static str> {
+    let (tagged, digest) = text
+        .split_once('@')
+        .map_or((text, None), |(tagged, digest)| (tagged, Some(digest)));
+    let (repository, tag) = tagged.split_once(':').unwrap_or((tagged, ""));
+    let reference = digest.unwrap_or(tag);
+    if reference.is_empty() || tag.contains('/') {
+        return Err("expected REPOSITORY:TAG or REPOSITORY@DIGEST, without the registry's host");
+    }
+    Ok(WarmImage {
+        repository: repository.to_owned(),
+        reference: reference.to_owned(),
+        revision: 0,
+    })
+}
+
+/// The other commands take their --timeout in seconds.
+fn timeout_ms(text: &str) -> Result<u64, input::DurationError> {
+    text.parse::<u32>()
+        .map(|seconds| u64::from(seconds) * 1000)
+        .or_else(|_| values::duration_ms(text))
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::List => list(endpoints, format).await,
+        Command::Warm(arguments) => warm(endpoints, format, arguments).await,
+    }
+}
+
+async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let (_, mut rows) = overview::look(endpoints).await?;
+    let committed = rows
+        .iter()
+        .flat_map(|row| &row.reply)
+        .map(|reply| reply.committed_index)
+        .max();
+    rows.retain(|row| row.member.duty == EDGE_DUTY);
+    let lag = |row: &Row| Some(committed?.saturating_sub(row.reply.as_ref()?.applied_index));
+    let cache = |row: &Row| row.reply.as_ref()?.cache;
+    let state = |row: &Row| match &row.reply {
+        None => "unreachable",
+        Some(reply) if reply.ready => "ready",
+        Some(reply) if overview::has_quorum(reply) => "not ready",
+        Some(_) => "cut off",
+    };
+    let cells = |row: &Row| {
+        let of_cache = |show: fn(EdgeCache) -> Option<String>| cache(row).and_then(show);
+        [
+            Some(row.member.id.to_string()),
+            Some(row.member.region.clone()).filter(|region| !region.is_empty()),
+            Some(state(row).to_owned()),
+            lag(row).map(|entries| entries.to_string()),
+            of_cache(|cache| cache.state_age_ms.map(output::duration)),
+            of_cache(|cache| {
+                Some(format!(
+                    "{} of {}",
+                    size(cache.bytes),
+                    size(cache.max_bytes)
+                ))
+            }),
+            of_cache(|cache| Some(format!("{}%", cache.hit_percent()?))),
+            of_cache(|cache| Some(size(cache.fetched_far_bytes))),
+            of_cache(|cache| Some(size(cache.fetched_near_bytes))),
+        ]
+        .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+    };
+    let columns = [
+        "NODE",
+        "REGION",
+        "STATE",
+        "LAG",
+        "STATE AGE",
+        "CACHE",
+        "HIT RATE",
+        "FETCHED FAR",
+        "FETCHED NEAR",
+    ];
+    output::list(
+        format,
+        &rows,
+        columns,
+        cells,
+        |row| json!({ "id": row.member.id, "region": row.member.region, "state": state(row), "lag_entries": lag(row), "cache": cache(row) }),
+    );
+    Ok(())
+}
+
+/// An edge and its last response.
+struct Warmed<'a> {
+    edge: &'a Member,
+    is_reachable: bool,
+    reply: WarmReply,
+}
+
+impl<'a> Warmed<'a> {
+    async fn ask(endpoints: &Endpoints, edge: &'a Member, image: &WarmImage) -> Warmed<'a> {
+        let call = async {
+            Ok(EdgeClient::new(endpoints.of(edge).channel().await?)
+                .warm(image.clone())
+                .await?
+                .into_inner())
+        };
+        let outcome = timeout(CALL_TIMEOUT, Box::pin(call))
+            .await
+            .unwrap_or_else(|_| Err(CommandError::Unavailable("no response".to_owned())));
+        let is_reachable = !outcome.as_ref().is_err_and(CommandError::may_pass);
+        let state = if is_reachable {
+            State::Failed
+        } else {
+            State::Fetching
+        };
+        let reply = outcome.unwrap_or_else(|error| WarmReply {
+            state: state.into(),
+            detail: error.to_string(),
+            ..WarmReply::default()
+        });
+        Warmed {
+            edge,
+            is_reachable,
+            reply,
+        }
+    }
+
+    fn state(&self) -> String {
+        if self.is_reachable {
+            self.reply.state().as_str_name().to_lowercase()
+        } else {
+            "unavailable".to_owned()
+        }
+    }
+
+    fn cells(&self) -> [String; 5] {
+        let WarmReply {
+            received_bytes,
+            size_bytes,
+            ..
+        } = self.reply;
+        let bytes = if size_bytes > 0 {
+            format!("{} of {}", size(received_bytes), size(size_bytes))
+        } else {
+            "-".to_owned()
+        };
+        [
+            self.edge.id.to_string(),
+            self.edge.region.clone(),
+            self.state(),
+            bytes,
+            self.reply.detail.clone(),
+        ]
+    }
+
+    fn json(&self) -> serde_json::Value {
+        json!({
+            "id": self.edge.id, "region": self.edge.region, "state": self.state(), "size_bytes": self.reply.size_bytes,
+            "received_bytes": self.reply.received_bytes, "detail": self.reply.detail,
+        })
+    }
+}
+
+async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Member>, CommandError> {
+    let mut edges = client::status(endpoints).await?.members;
+    edges.retain(|edge| {
+        edge.duty == EDGE_DUTY && (regions.is_empty() || regions.contains(&edge.region))
+    });
+    edges.sort_by_key(|edge| edge.id);
+    match regions
+        .iter()
+        .find(|region| edges.iter().all(|edge| edge.region != **region))
+    {
+        Some(region) => Err(CommandError::Refused(format!(
+            "the region {region:?} has no edge; see `{}`",
+            endpoints.command("edge list")
+        ))),
+        None if edges.is_empty() => {
+            Err(CommandError::Refused("the cluster has no edge".to_owned()))
+        }
+        None => Ok(edges),
+    }
+}
+
+async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<(), CommandError> {
+    let (started, mut reported) = (Instant::now(), Instant::now());
+    let resolve = async || {
+        Ok(EdgeClient::new(endpoints.channel().await?)
+            .resolve(request(arguments.image.clone()))
+            .await?
+            .into_inner())
+    };
+    let image = client::insist_through_election(endpoints, resolve).await?;
+    let edges = edges_in(endpoints, &arguments.regions).await?;
+    let is_fetching = |one: &&Warmed<'_>| one.reply.state() == State::Fetching;
+    // Edges that are ready are asked again, so that they still are at the end.
+    let all = loop {
+        let all = join_all(
+            edges
+                .iter()
+                .map(|edge| Warmed::ask(endpoints, edge, &image)),
+        )
+        .await;
+        let waiting = Vec::from_iter(all.iter().filter(is_fetching).map(Warmed::cells));
+        if waiting.is_empty()
+            || !arguments.wait
+            || started.elapsed() >= Duration::from_millis(arguments.timeout)
+        {
+            break all;
+        } else if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            for [id, _, state, bytes, detail] in waiting {
+                eprintln!(
+                    "clusterctl: node {id}: {state} {bytes} {}",
+                    printable(&detail)
+                );
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    if format == Format::Json {
+        let edges = Vec::from_iter(all.iter().map(Warmed::json));
+        println!(
+            "{:#}",
+            json!({ "repository": image.repository, "digest": image.reference, "edges": edges })
+        );
+    } else {
+        println!("{}@{}", image.repository, image.reference);
+        output::list(
+            format,
+            &all,
+            ["NODE", "REGION", "STATE", "RECEIVED", "DETAIL"],
+            Warmed::cells,
+            Warmed::json,
+        );
+    }
+    // An excluded edge is as it should be, unless its region was asked for or no other edge is left.
+    let may_exclude =
+        arguments.regions.is_empty() && all.iter().any(|one| one.reply.state() != State::Excluded);
+    let is_failure = |one: &&Warmed<'_>| match one.reply.state() {
+        State::Ready => false,
+        State::Partial => !arguments.allow_partial,
+        State::Fetching => arguments.wait || !one.is_reachable,
+        State::Excluded => !may_exclude,
+        State::Failed => true,
+    };
+    match all.iter().filter(is_failure).count() {
+        0 => Ok(()),
+        failed => Err(CommandError::Refused(format!(
+            "the image did not reach {failed} of {} edges",
+            all.len()
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_named_as_a_deployment_names_it() {
+        for (text, reference) in [
+            ("a/b:v1", "v1"),
+            ("a/b@sha256:00", "sha256:00"),
+            ("a/b:v1@sha256:00", "sha256:00"),
+        ] {
+            let parsed = image(text).unwrap();
+            assert_eq!(
+                (&*parsed.repository, &*parsed.reference),
+                ("a/b", reference)
+            );
+        }
+        for text in ["a/b", "a/b:", "host:5000/a/b:v1"] {
+            assert!(image(text).is_err(), "{text}");
+        }
+    }
+}

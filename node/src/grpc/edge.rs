@@ -1,0 +1,109 @@
+//! The gRPC adapter for edges.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metadata::ids::LogIndex;
+use oci::{Digest, ParseError, Reference, RepositoryName};
+use proto::admin::edge_server::{Edge, EdgeServer};
+use proto::admin::warm_reply::State;
+use proto::admin::{EdgeCache, WarmImage, WarmReply};
+use registry::{Caller, Freshness, Registry, RegistryError, WarmState};
+use tonic::{Request, Response, Status};
+
+use super::access::Reply;
+use super::heal::milliseconds;
+use super::status::of_admin;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct EdgeService(Arc<Registry>);
+
+pub(super) fn service(registry: Arc<Registry>) -> EdgeServer<EdgeService> {
+    EdgeServer::new(EdgeService(registry))
+}
+
+pub(super) fn cache(registry: &Registry) -> Option<EdgeCache> {
+    let (cache, fetched) = (registry.cache_status()?, registry.fetched_bytes());
+    Some(EdgeCache {
+        blobs: cache.blobs,
+        bytes: cache.bytes,
+        max_bytes: cache.max_bytes,
+        hits: cache.hits,
+        misses: cache.misses,
+        fetched_far_bytes: fetched.far,
+        fetched_near_bytes: fetched.near,
+        state_age_ms: registry.state_age().map(milliseconds),
+    })
+}
+
+fn invalid(error: ParseError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn failed(error: RegistryError) -> Status {
+    of_admin(error.into())
+}
+
+#[tonic::async_trait]
+impl Edge for EdgeService {
+    async fn resolve(&self, request: Request<WarmImage>) -> Reply<WarmImage> {
+        let (image, caller) = (
+            request.into_inner(),
+            Caller::until(Instant::now() + TIMEOUT),
+        );
+        let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
+        let reference = Reference::parse(&image.reference).map_err(invalid)?;
+        self.0
+            .refresh(&caller, Freshness::Current)
+            .await
+            .map_err(failed)?;
+        let found = self
+            .0
+            .manifest_info(&caller, &name, &reference)
+            .await
+            .map_err(failed)?;
+        Ok(Response::new(WarmImage {
+            reference: found.value.digest.to_string(),
+            revision: found.revision.0,
+            ..image
+        }))
+    }
+
+    async fn warm(&self, request: Request<WarmImage>) -> Reply<WarmReply> {
+        let image = request.into_inner();
+        let caller = Caller {
+            min_revision: Some(LogIndex(image.revision)),
+            ..Caller::until(Instant::now() + TIMEOUT)
+        };
+        let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
+        let digest = Digest::parse(&image.reference).map_err(invalid)?;
+        let progress = self.0.warm(&caller, &name, digest).await.map_err(failed)?;
+        let (state, detail) = match (progress.state, progress.absent_manifests) {
+            (WarmState::Ready, 0) => (State::Ready, String::new()),
+            (WarmState::Ready, absent) => (
+                State::Partial,
+                format!("the cluster lacks {absent} of its platforms"),
+            ),
+            (WarmState::Fetching, _) => (State::Fetching, progress.error.unwrap_or_default()),
+            (WarmState::Excluded, _) => (
+                State::Excluded,
+                "a placement rule keeps it out of this region".to_owned(),
+            ),
+            (WarmState::TooLarge, _) => (
+                State::Failed,
+                "it is larger than storage.cache_max_bytes, or than the free disk".to_owned(),
+            ),
+            (WarmState::Incomplete, _) => (
+                State::Failed,
+                "it was deleted, has lost blobs, or has too many manifests".to_owned(),
+            ),
+        };
+        Ok(Response::new(WarmReply {
+            state: state.into(),
+            size_bytes: progress.size_bytes,
+            received_bytes: progress.received_bytes,
+            detail,
+        }))
+    }
+}
