@@ -32,7 +32,7 @@ pub(crate) enum Command {
     },
     /// Compare source and destination, with all manifests, referrers and blobs. Exits with 1 if they differ.
     ///
-    /// It copies nothing. Tags that only the destination has do not count.
+    /// It copies nothing. Tags that only the destination has do not count, unless the rule would prune them.
     Verify {
         /// Rule name.
         name: String,
@@ -55,7 +55,7 @@ pub(crate) enum Command {
 pub(crate) struct Add {
     /// Rule name.
     name: String,
-    /// Pull from this registry, on `sync run` or with --every.
+    /// Pull from this registry, on `sync run`, with --every or with --follow.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Push to this registry: what exists now, and then each change.
@@ -84,6 +84,15 @@ pub(crate) struct Add {
     /// With --to: do not push on changes.
     #[arg(long, conflicts_with = "from")]
     no_events: bool,
+    /// With --from an Argosy registry: pull what exists now, and then each change.
+    #[arg(long, conflicts_with = "to")]
+    follow: bool,
+    /// With --from: delete what this rule has copied once the source has deleted it. It stays restorable.
+    #[arg(long, conflicts_with = "to")]
+    prune: bool,
+    /// Bytes a second for all blobs of the rule, such as 5MB.
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes_per_second)]
+    max_rate: Option<u64>,
     /// Leave tags that exist at the destination.
     #[arg(long)]
     no_overwrite: bool,
@@ -161,9 +170,19 @@ pub(crate) async fn run(
 }
 
 async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
+    // A node of version 0.2.0 would store the rule without these.
+    if (add.follow || add.prune || add.max_rate.is_some())
+        && crate::client::status(endpoints).await?.feature_level < 4
+    {
+        return Err(CommandError::Refused(
+            "--follow, --prune and --max-rate need feature level 4; upgrade every node".to_owned(),
+        ));
+    }
     let rule = SyncRule {
         is_push: add.to.is_some(),
-        on_events: add.to.is_some() && !add.no_events,
+        on_events: add.follow || (add.to.is_some() && !add.no_events),
+        prune: add.prune,
+        max_bytes_per_second: add.max_rate.unwrap_or(0),
         endpoint: Some(
             add.connection
                 .endpoint(add.from.or(add.to).unwrap_or_default())?,
@@ -233,7 +252,7 @@ async fn wait(
                     .find(|rule| rule.name == name.to_lowercase())
                     .and_then(|rule| rule.progress);
                 let progress = progress
-                    .ok_or_else(|| CommandError::Refused(format!("the sync {name} was removed")))?;
+                    .ok_or_else(|| CommandError::Refused(format!("the sync {name} was removed, or paused because its source was restored or replaced; see `sync status`")))?;
                 if progress.finished >= run {
                     break progress.last.unwrap_or_default();
                 } else if !progress.error.is_empty() && progress.error != reported {
@@ -265,8 +284,13 @@ async fn wait(
 }
 
 fn counts(run: &SyncRun) -> String {
+    let pruned = if run.pruned_tags > 0 {
+        format!(", {} pruned", run.pruned_tags)
+    } else {
+        String::new()
+    };
     format!(
-        "tags: {} copied ({}), {} unchanged, {} failed",
+        "tags: {} copied ({}), {} unchanged, {} failed{pruned}",
         run.copied_tags,
         output::size(run.copied_bytes),
         run.unchanged_tags,
@@ -321,9 +345,14 @@ fn row(one: &SyncStatus) -> [String; 6] {
     [
         one.name.clone(),
         format!(
-            "{} {}",
+            "{} {}{}{}",
             if rule.is_push { "to" } else { "from" },
-            rule.endpoint.unwrap_or_default().url
+            rule.endpoint.unwrap_or_default().url,
+            if rule.prune { ", pruning" } else { "" },
+            match rule.max_bytes_per_second {
+                0 => String::new(),
+                rate => format!(", up to {}/s", output::size(rate)),
+            }
         ),
         rule.repositories.join(","),
         triggers
@@ -333,7 +362,8 @@ fn row(one: &SyncStatus) -> [String; 6] {
             .unwrap_or_else(|| "manual".to_owned()),
         match &progress.current {
             _ if one.progress.is_none() => {
-                "paused since a restore or recovery; `sync run` resumes it".to_owned()
+                "paused since a restore or recovery of either side; `sync run` resumes it"
+                    .to_owned()
             }
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),
             Some(run) => format!("at {}; {}", run.repository, counts(run)),

@@ -72,6 +72,7 @@ impl Admin {
             Ok(EventFeed {
                 events: selected.events,
                 next: selected.cursor,
+                omits_tags: selected.omits_tags,
                 latest: chain.last,
                 cluster_id: query::cluster(view)?
                     .map(|cluster| cluster.cluster_id)

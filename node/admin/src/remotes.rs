@@ -45,11 +45,22 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
     let before = resource::get::<Progress>(view, name)?
         .map(|stored| stored.body)
         .unwrap_or_default();
+    // A restored source often needs a new URL or password, and must still be noticed.
+    let has_source = !rule.is_push && !before.source_cluster_id.is_empty();
     Ok(SyncProgress {
         requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
-        event_cursor: event::chain(view)?.last,
+        event_cursor: if has_source {
+            before.event_cursor
+        } else {
+            event::chain(view)?.last
+        },
         current: None,
         error: String::new(),
+        source_cluster_id: if has_source {
+            before.source_cluster_id.clone()
+        } else {
+            String::new()
+        },
         ..before
     })
 }
@@ -285,12 +296,24 @@ impl Remotes {
         );
         let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
         normalize_endpoint(endpoint)?;
+        let login = RemoteSecret {
+            password: request.password.clone(),
+            proxy: request.proxy.clone(),
+            url: endpoint.url.clone(),
+        };
         let secret = self.secret(
             &sync::secret_name(name),
             endpoint,
             request.password,
             request.proxy,
         )?;
+        if let Some(source) = rule
+            .endpoint
+            .as_ref()
+            .filter(|_| sync::follows_source(&rule))
+        {
+            self.cache.connector().check_feed(source, &login).await?;
+        }
         for prefix in [&mut rule.strip_prefix, &mut rule.add_prefix] {
             *prefix = prefix.trim_matches('/').to_owned();
         }

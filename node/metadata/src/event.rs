@@ -27,6 +27,9 @@ pub const DEFAULT_RETENTION: EventRetention = EventRetention {
 
 const MAX_EVENTS: u64 = 100_000_000;
 const SCANNED_MAX: usize = 5000;
+pub(crate) const TAG_EVENTS_MAX: usize = 1000;
+/// Precedes the name of a sync rule in the principal of its events.
+pub const SYNC_SUBJECT_PREFIX: &str = "sync:";
 
 impl Kind for EventRetention {
     type Body = EventRetention;
@@ -80,6 +83,8 @@ pub struct Selection {
     pub events: Vec<Event>,
     /// The sequence of the last event that was looked at.
     pub cursor: u64,
+    /// An import or release among those may have changed more tags than it has events for.
+    pub omits_tags: bool,
 }
 
 /// Up to `limit` wanted events after the sequence `cursor`, out of a bounded number.
@@ -89,7 +94,7 @@ pub fn after(
     limit: usize,
     is_wanted: impl Fn(&Event) -> bool,
 ) -> Result<Selection, ViewError> {
-    let (mut events, mut scanned) = (Vec::new(), 0);
+    let (mut events, mut scanned, mut published) = (Vec::new(), 0, Vec::new());
     scan::visit(
         view,
         &key::table(Table::Event),
@@ -100,11 +105,23 @@ pub fn after(
             }
             let event = <Event as Record>::decode(key, value)?;
             (cursor, scanned) = (event.sequence, scanned + 1);
+            if event.action == "content.publish" {
+                published.push((event.sequence, event.revision));
+            }
             events.extend(Some(event).filter(&is_wanted));
             Ok(ControlFlow::Continue(()))
         },
     )?;
-    Ok(Selection { events, cursor })
+    let mut omits_tags = false;
+    for (sequence, revision) in published {
+        omits_tags |= get(view, sequence.saturating_sub(TAG_EVENTS_MAX as u64))?
+            .is_some_and(|first| first.revision == revision);
+    }
+    Ok(Selection {
+        events,
+        cursor,
+        omits_tags,
+    })
 }
 
 /// Returns once this node has an event after the sequence `cursor`, or at `deadline`.

@@ -12,7 +12,7 @@ pub const TAG_TIME_HEADER: &str = "argosy-tag-time";
 /// Who sets the tags of the first start, in their histories and in the audit log.
 pub(crate) const IMPORT_SUBJECT: &str = "import";
 /// Precedes the name of a sync rule in the same places.
-pub const SYNC_SUBJECT_PREFIX: &str = "sync:";
+pub const SYNC_SUBJECT_PREFIX: &str = metadata::event::SYNC_SUBJECT_PREFIX;
 
 /// The last change of a tag. Its source time is zero if the tag was copied without one, or set back to an earlier digest.
 pub fn last_change(

@@ -2,16 +2,17 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
+use runtime::Pacer;
 
 use crate::error::optional;
 use crate::remote::Throttle;
-use crate::store::{Destination, Document, Source};
+use crate::store::{Destination, Document, Source, paced};
 use crate::{MirrorError, Result};
 
 const BLOBS_AT_ONCE: usize = 4;
@@ -27,6 +28,7 @@ pub(crate) struct Copier<'a> {
     /// Where a blob of this source is, so that another repository can mount it.
     placed: Cache<Digest, RepositoryName>,
     bytes: AtomicU64,
+    pub(crate) pacer: Arc<Pacer>,
     /// The first of each topic.
     warnings: Mutex<HashMap<String, String>>,
 }
@@ -69,6 +71,7 @@ impl<'a> Copier<'a> {
             only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
             bytes: AtomicU64::new(0),
+            pacer: Arc::new(Pacer::new(0)),
             warnings: Mutex::default(),
         }
     }
@@ -428,7 +431,7 @@ impl<'a> Copier<'a> {
                 Ok(_) if self.only_compares => {
                     return Err(lacking(format_args!("the blob {}", blob.digest)));
                 }
-                bytes => bytes?,
+                bytes => paced(bytes?, self.pacer.clone()),
             };
             // The remote registry cannot repeat an upload by itself, since its bytes are a stream.
             match self.destination.put_blob(&pair.to, blob, bytes).await {

@@ -1,11 +1,14 @@
 //! The two ends of a copy.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use oci::{Algorithm, Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
+use runtime::Pacer;
 
 use crate::error::optional;
 use crate::{MirrorError, Result};
@@ -165,6 +168,18 @@ pub trait Destination: Source {
         document: &Document,
         tag: Option<&Tag>,
     ) -> Result<()>;
+}
+
+pub(crate) fn paced(bytes: ByteStream, pacer: Arc<Pacer>) -> ByteStream {
+    let wait = move |piece: Result<Bytes>| {
+        let pacer = pacer.clone();
+        async move {
+            let piece = piece?;
+            pacer.take(piece.len() as u64).await;
+            Ok(piece)
+        }
+    };
+    bytes.then(wait).boxed()
 }
 
 /// The part of `chunk`, which starts at `offset`, that lies in `wanted`.

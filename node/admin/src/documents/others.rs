@@ -181,7 +181,12 @@ impl Described for Rules {
             strip_prefix: fields.text("strip_prefix")?.trim_matches('/').to_owned(),
             add_prefix: fields.text("prefix")?.trim_matches('/').to_owned(),
             interval_ms: fields.duration("every")?.unwrap_or(0),
-            on_events: fields.flag("events")?.unwrap_or(is_push),
+            on_events: fields
+                .flag("follow")?
+                .or(fields.flag("events")?)
+                .unwrap_or(is_push),
+            prune: fields.flag("prune")?.unwrap_or(false),
+            max_bytes_per_second: fields.size("max_rate")?.unwrap_or(0),
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), rule))
@@ -191,6 +196,7 @@ impl Described for Rules {
         let entry = json!({
             "name": name, "repositories": rule.repositories, "tags": rule.tags, "strip_prefix": rule.strip_prefix, "prefix": rule.add_prefix,
             "every": (rule.interval_ms > 0).then(|| show_duration(rule.interval_ms)), "events": rule.on_events, "overwrite": !rule.no_overwrite,
+            "prune": rule.prune.then_some(true), "max_rate": (rule.max_bytes_per_second > 0).then(|| show_size(rule.max_bytes_per_second)),
         });
         with_endpoint(
             entry,

@@ -5,7 +5,7 @@ use proto::record::KeptEvent;
 
 use super::{ApplyError, Scope, resource};
 use crate::command::{Command, DeleteResource, Publish, PutResource, SetNodeState};
-use crate::event::{self, Event, EventChain, EventRetention, kept};
+use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept};
 use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use crate::ids::LogTime;
 use crate::key::{self, Table};
@@ -15,7 +15,6 @@ use crate::response::{CollectedManifest, Response};
 
 /// How many events one tick may remove. Other entries remove at most one more than they add.
 const REMOVED_PER_TICK: usize = 1000;
-const TAG_EVENTS_MAX: usize = 1000;
 
 pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
     let command = scope.entry.command.inner();
@@ -34,7 +33,12 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
         }
         (Command::ExpireTags(c), _) => {
             let deleted = |tag| Event {
-                detail: "by retention".to_owned(),
+                detail: if scope.entry.subject.starts_with(event::SYNC_SUBJECT_PREFIX) {
+                    "pruned"
+                } else {
+                    "by retention"
+                }
+                .to_owned(),
                 ..content("tag.delete", &c.repository, None, tag)
             };
             c.tags.chunks(1).map(deleted).collect()

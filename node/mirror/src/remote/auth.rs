@@ -191,7 +191,7 @@ impl Authenticator {
         ))
     }
 
-    async fn credentials(&self) -> Result<Option<Credentials>> {
+    pub(super) async fn credentials(&self) -> Result<Option<Credentials>> {
         Ok(match &self.login {
             Login::Anonymous => None,
             Login::Password(credentials) => Some(credentials.clone()),

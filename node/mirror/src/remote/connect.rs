@@ -54,6 +54,15 @@ impl Connector {
         }
     }
 
+    /// Refuses a source that responds, but not with an event feed. One that is unreachable may have it.
+    pub async fn check_feed(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
+        let remote = self.connect(endpoint, secret)?;
+        match tokio::time::timeout(CONNECT_TIMEOUT, remote.feed_position()).await {
+            Ok(Err(error)) if !error.is_retryable() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     fn stored(&self, secret_name: &str) -> Option<RemoteSecret> {
         // Without a login or proxy there is no secret, and perhaps no key to read one.
         let value = self.vault.get(secret_name).ok()?.value?;

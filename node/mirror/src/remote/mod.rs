@@ -3,6 +3,7 @@
 mod auth;
 mod blobs;
 mod connect;
+pub(crate) mod feed;
 mod helper;
 mod http;
 mod push;
@@ -76,6 +77,8 @@ pub(crate) struct Remote {
     reads: Arc<Semaphore>,
     /// False where a client waits, which is better served with the 429.
     waits_for_rate_limits: bool,
+    /// Has an Argosy source include every acknowledged change, whatever its read level.
+    pub(crate) is_linearizable: bool,
 }
 
 /// A page of tags or of the catalog.
@@ -101,6 +104,7 @@ impl Remote {
             others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
             is_pinged: Arc::default(),
             waits_for_rate_limits: false,
+            is_linearizable: false,
             client,
             base,
             manifest_max_bytes,
@@ -123,7 +127,12 @@ impl Remote {
     }
 
     fn small(&self, method: Method, url: Url) -> RequestBuilder {
-        self.client.request(method, url).timeout(SMALL_TIMEOUT)
+        let request = self.client.request(method, url).timeout(SMALL_TIMEOUT);
+        if self.is_linearizable {
+            request.header("argosy-read", "linearizable")
+        } else {
+            request
+        }
     }
 
     async fn manifest_response(

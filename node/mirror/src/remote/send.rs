@@ -138,7 +138,7 @@ impl Remote {
     }
 
     /// Fails on 429.
-    async fn execute(&self, request: Request) -> Result<Response> {
+    pub(super) async fn execute(&self, request: Request) -> Result<Response> {
         let (method, limit) = (
             request.method().clone(),
             request.timeout().map_or(IDLE_TIMEOUT, |_| Duration::MAX),

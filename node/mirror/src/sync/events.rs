@@ -1,15 +1,15 @@
-//! Pushes what the event table says has changed.
+//! Copies what events say has changed.
 
 use metadata::event::{self, Event};
-use metadata::query;
 use oci::{Digest, Reference, Tag};
 
 use super::FAILURES_LISTED;
+use super::prune::DELETES;
 use super::worker::{Worker, failure};
-use crate::copy::Copier;
-use crate::{MirrorError, Result};
+use crate::copy::{Copier, Pair};
+use crate::{MirrorError, Result, optional};
 
-const BATCH_EVENTS: usize = 50;
+pub(super) const BATCH_EVENTS: usize = 50;
 const ACTIONS: [&str; 4] = [
     "manifest.push",
     "manifest.restore",
@@ -23,18 +23,15 @@ impl Worker {
         copier: impl Fn() -> Copier<'a>,
         cursor: u64,
     ) -> Result<()> {
-        let is_wanted = |event: &Event| {
-            ACTIONS.contains(&event.action.as_str())
-                && event::repository(event).is_some_and(|name| self.wants(name.as_str()))
-        };
+        let is_wanted = |event: &Event| self.concerns(event, &ACTIONS);
         let (chain, batch) = self.local.look(|view| {
             Ok((
                 event::chain(view)?,
                 event::after(view, cursor, BATCH_EVENTS, is_wanted)?,
             ))
         })?;
-        if cursor < chain.removed || cursor > chain.last {
-            // Retention or a restore took the events; a full run makes up for them.
+        if cursor < chain.removed || cursor > chain.last || batch.omits_tags {
+            // Events are missing, after retention, a restore or a large import; a full run makes up for them.
             return self
                 .update(|progress| {
                     (progress.requested, progress.event_cursor) =
@@ -44,12 +41,31 @@ impl Worker {
         } else if batch.cursor == cursor {
             return Ok(());
         }
-        let (copier, mut failures) = (copier(), Vec::new());
-        for event in &batch.events {
-            failures.extend(self.handle(&copier, event).await?);
+        self.handle_all(&copier(), &batch.events, batch.cursor)
+            .await
+    }
+
+    fn concerns(&self, event: &Event, actions: &[&str]) -> bool {
+        actions.contains(&event.action.as_str())
+            && event::repository(event).is_some_and(|name| self.wants(name.as_str()))
+    }
+
+    /// An event only says where to look, so their order does not matter.
+    pub(super) async fn handle_all(
+        &self,
+        copier: &Copier<'_>,
+        events: &[Event],
+        cursor: u64,
+    ) -> Result<()> {
+        let mut failures = Vec::new();
+        for event in events {
+            if self.concerns(event, &ACTIONS) || (self.rule.prune && self.concerns(event, &DELETES))
+            {
+                failures.extend(self.handle(copier, event).await?);
+            }
         }
         self.update(|progress| {
-            progress.event_cursor = batch.cursor;
+            progress.event_cursor = cursor;
             progress.error.clear();
             for failure in &failures {
                 if progress.event_failures.len() < FAILURES_LISTED
@@ -71,6 +87,26 @@ impl Worker {
             Ok(pair) => pair,
             Err(error) => return Ok(vec![failure(name.as_str(), &error)]),
         };
+        if DELETES.contains(&event.action.as_str()) {
+            let deleted = self
+                .attempt(copier, &pair, || {
+                    self.follow_delete(copier, pair.to.clone(), event)
+                })
+                .await?;
+            return Ok(Vec::from_iter(
+                deleted.err().map(|error| failure(name.as_str(), &error)),
+            ));
+        }
+        self.follow_push(copier, pair, event).await
+    }
+
+    async fn follow_push(
+        &self,
+        copier: &Copier<'_>,
+        pair: Pair,
+        event: &Event,
+    ) -> Result<Vec<String>> {
+        let name = pair.from.clone();
         // Each with the manifest that must be there for it to be wanted.
         let mut references: Vec<(Reference, Option<Digest>)> = Vec::new();
         for tag in event.tags.iter().flat_map(|tag| Tag::parse(tag)) {
@@ -80,11 +116,25 @@ impl Worker {
                 None => {}
             }
         }
-        if let Ok(digest) = Digest::parse(&event.digest) {
-            let subject = self
-                .local
-                .look(|view| query::manifest(view, &name, &digest))?
-                .and_then(|manifest| manifest.subject);
+        if let Ok(digest) = Digest::parse(&event.digest)
+            && event.action.starts_with("manifest.")
+        {
+            let read = || async {
+                copier
+                    .source
+                    .manifest(&name, &Reference::Digest(digest))
+                    .await?
+                    .parse()
+            };
+            let subject = match optional(self.attempt(copier, &pair, read).await?) {
+                Err(error) if event.tags.is_empty() => {
+                    return Ok(vec![failure(&format!("{name}@{digest}"), &error)]);
+                }
+                manifest => manifest
+                    .ok()
+                    .flatten()
+                    .and_then(|manifest| Some(manifest.subject()?.digest)),
+            };
             references.extend(subject.map(|subject| (Reference::Digest(digest), Some(subject))));
         }
         let mut failures = Vec::new();
@@ -102,7 +152,7 @@ impl Worker {
             }
             if let Err(error) = self.copy(copier, &pair, &reference).await?
                 // Otherwise it was deleted since.
-                && copier.source.resolve(&name, &reference).await.is_ok()
+                && !matches!(copier.source.manifest(&name, &reference).await, Err(MirrorError::NotFound(_)))
             {
                 tracing::warn!(rule = self.name, repository = %name, %reference, %error, "failed to sync an image");
                 let separator = if reference.tag().is_some() { ':' } else { '@' };

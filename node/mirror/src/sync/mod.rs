@@ -1,12 +1,15 @@
 //! Sync rules: the leader copies tags from or to another registry. Progress is replicated, so the next leader resumes.
 
 mod events;
+mod follow;
+mod prune;
 mod run;
 mod worker;
 
 use std::sync::Arc;
 
 use access::Name;
+use metadata::feature_level::GUARDS_LEVEL;
 use metadata::log::MetadataLog;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
@@ -20,6 +23,8 @@ use crate::cache::Cache;
 use crate::local::Local;
 
 const PATTERNS_MAX: usize = 1000;
+/// Bytes a second. Below it, connections time out between two pieces.
+const RATE_MIN: u64 = 10_000;
 /// Of a run, and of pushes on events.
 const FAILURES_LISTED: usize = 100;
 
@@ -31,6 +36,14 @@ pub struct Progress;
 impl Kind for Rules {
     type Body = SyncRule;
     const NAME: &'static str = "sync";
+
+    fn feature_level(rule: &SyncRule) -> u32 {
+        if follows_source(rule) || rule.prune || rule.max_bytes_per_second > 0 {
+            GUARDS_LEVEL
+        } else {
+            Self::FEATURE_LEVEL
+        }
+    }
 
     fn validate(name: &str, rule: &SyncRule) -> Result<(), Invalid> {
         Name::account(name)?;
@@ -60,8 +73,10 @@ impl Kind for Rules {
             .find(|text| !is_prefix(text))
         {
             format!("invalid prefix {text:?}: use the first parts of a repository name")
-        } else if rule.on_events && !rule.is_push {
-            "only a rule that pushes can follow events".to_owned()
+        } else if rule.prune && rule.is_push {
+            "only a rule that pulls can prune".to_owned()
+        } else if (1..RATE_MIN).contains(&rule.max_bytes_per_second) {
+            "the rate must be at least 10kB a second; give it a unit, such as 5MB".to_owned()
         } else if (1..1000).contains(&rule.interval_ms) {
             "the interval must be at least 1s".to_owned()
         } else {
@@ -94,6 +109,11 @@ impl Kind for Progress {
     fn redact(body: SyncProgress) -> SyncProgress {
         body
     }
+}
+
+/// Whether the rule reads the event feed of its source.
+pub fn follows_source(rule: &SyncRule) -> bool {
+    rule.on_events && !rule.is_push
 }
 
 /// The name of a rule's secret in the vault.

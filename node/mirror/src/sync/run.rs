@@ -17,7 +17,7 @@ use crate::{MirrorError, Result};
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Notes a failure that another attempt would not change, and returns any other.
-fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Option<T>> {
+pub(super) fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if !error.is_retryable() => {
             fail(run, what, &error);
@@ -27,7 +27,7 @@ fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Opti
     }
 }
 
-fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
+pub(super) fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
     let failure = failure(what, error);
     // A resumed run lists its names again.
     if !run.failures.contains(&failure) {
@@ -122,6 +122,9 @@ impl Worker {
             )? {
                 self.repository(copier, &name, run, &mut saved).await?;
             }
+        }
+        if self.rule.prune {
+            self.prune(copier, run).await?;
         }
         Ok(())
     }

@@ -9,9 +9,9 @@ use metadata::log;
 use metadata::resource::{self, Stored};
 use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
-use runtime::{Clock, Job, JobProgress, Shutdown};
+use runtime::{Clock, Job, JobProgress, Pacer, Shutdown};
 
-use super::{Progress, Rules, SUBJECT_PREFIX, secret_name};
+use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
 use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
@@ -33,6 +33,7 @@ pub(super) struct Worker {
     pub(super) rule: SyncRule,
     pub(super) revision: LogIndex,
     job: JobProgress,
+    pacer: Arc<Pacer>,
 }
 
 /// As runs and events list it.
@@ -41,12 +42,28 @@ pub(super) fn failure(what: &str, error: &MirrorError) -> String {
     line[..line.floor_char_boundary(FAILURE_MAX_BYTES)].to_owned()
 }
 
+/// Whether a full run is to be requested.
+pub(super) fn is_due(rule: &SyncRule, progress: &SyncProgress, now_ms: u64) -> bool {
+    let last = progress.last.clone().unwrap_or_default();
+    let idle_ms = now_ms.abs_diff(last.finished_unix_ms);
+    // No event tells that the source has stopped refusing an image, as it does after a scan or a signature.
+    let retries =
+        follows_source(rule) && (last.failed_tags > 0 || !progress.event_failures.is_empty());
+    let retry_ms = last
+        .finished_unix_ms
+        .saturating_sub(last.started_unix_ms)
+        .saturating_mul(10)
+        .clamp(60_000, 3_600_000);
+    (1..=idle_ms).contains(&rule.interval_ms) || (retries && idle_ms >= retry_ms)
+}
+
 impl Worker {
     pub(super) fn new(local: &Local, cache: Arc<Cache>, rule: Stored<SyncRule>) -> Worker {
         Worker {
             local: local.acting_as(format!("{SUBJECT_PREFIX}{}", rule.name)),
             cache,
             name: rule.name,
+            pacer: Arc::new(Pacer::new(rule.body.max_bytes_per_second)),
             rule: rule.body,
             revision: rule.revision,
             job: JobProgress::default(),
@@ -79,16 +96,17 @@ impl Worker {
             none => none.insert(self.connect()?),
         };
         let copier = || self.copier(remote);
-        let last_ms = progress
-            .last
-            .as_ref()
-            .map_or(0, |last| last.finished_unix_ms);
         if progress.requested > progress.finished {
+            if (follows_source(&self.rule) || self.rule.prune)
+                && !self.check_source(remote, &progress).await?
+            {
+                return Ok(());
+            }
             self.run(&copier(), progress).await
-        } else if self.rule.interval_ms > 0
-            && Clock::system().unix_ms().abs_diff(last_ms) >= self.rule.interval_ms
-        {
+        } else if is_due(&self.rule, &progress, Clock::system().unix_ms()) {
             self.update(|progress| progress.requested += 1).await
+        } else if follows_source(&self.rule) {
+            self.follow_source(remote, &progress).await
         } else if self.rule.on_events {
             self.follow(copier, progress.event_cursor).await
         } else {
@@ -98,23 +116,26 @@ impl Worker {
 
     pub(super) fn connect(&self) -> Result<Remote> {
         let endpoint = self.rule.endpoint.clone().unwrap_or_default();
-        let remote = self
+        let mut remote = self
             .cache
             .connector()
             .connect_stored(&endpoint, &secret_name(&self.name))?;
+        remote.is_linearizable = follows_source(&self.rule) || self.rule.prune;
         Ok(remote.waiting_for_rate_limits())
     }
 
     pub(super) fn copier<'a>(&'a self, remote: &'a Remote) -> Copier<'a> {
-        if self.rule.is_push {
+        let mut copier = if self.rule.is_push {
             Copier::new(&self.local, remote)
         } else {
             Copier::new(remote, &self.local)
-        }
+        };
+        copier.pacer = self.pacer.clone();
+        copier
     }
 
     /// `None` while the rule is paused, and once it was replaced or removed: this task is cancelled only a moment later.
-    fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
+    pub(super) fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
         self.local.look(|view| {
             let rule = resource::get::<Rules>(view, &self.name)?;
             let is_current = rule.is_some_and(|rule| rule.revision == self.revision);
@@ -184,14 +205,27 @@ impl Worker {
         pair: &Pair,
         reference: &Reference,
     ) -> Result<Result<Copied>> {
-        let mut attempt = 1;
-        loop {
-            let outcome = match reference {
+        let copy = || async {
+            match reference {
                 Reference::Tag(tag) => copier.tag(pair, tag).await,
                 Reference::Digest(digest) => {
                     copier.untagged(pair, *digest).await.map(|()| Copied::Moved)
                 }
-            };
+            }
+        };
+        self.attempt(copier, pair, copy).await
+    }
+
+    /// Repeats a step a few times. The errors are those of [`Worker::copy`].
+    pub(super) async fn attempt<T, F: Future<Output = Result<T>>>(
+        &self,
+        copier: &Copier<'_>,
+        pair: &Pair,
+        step: impl Fn() -> F,
+    ) -> Result<Result<T>> {
+        let mut attempt = 1;
+        loop {
+            let outcome = step().await;
             match outcome {
                 Err(error @ MirrorError::RateLimited(_)) => return Err(error),
                 Err(error) if error.is_retryable() => {
@@ -218,5 +252,28 @@ impl Worker {
             tokio::time::sleep(RETRY_FIRST * attempt).await;
             attempt += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_following_rule_repeats_its_run_only_for_skipped_images() {
+        let (mut rule, mut progress) = (
+            SyncRule {
+                on_events: true,
+                ..SyncRule::default()
+            },
+            SyncProgress::default(),
+        );
+        assert!(!is_due(&rule, &progress, u64::MAX));
+        progress.event_failures.push("a:v1: refused".to_owned());
+        assert!(!is_due(&rule, &progress, 59_999) && is_due(&rule, &progress, 60_000));
+        rule.is_push = true;
+        assert!(!is_due(&rule, &progress, 60_000));
+        rule.interval_ms = 60_000;
+        assert!(is_due(&rule, &progress, 60_000));
     }
 }

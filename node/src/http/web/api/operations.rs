@@ -174,7 +174,7 @@ async fn list_events(
         .await?;
     let Some(seconds) = wanted
         .wait
-        .filter(|_| feed.events.is_empty() && feed.next == feed.latest)
+        .filter(|_| feed.events.is_empty() && feed.next == feed.latest && !feed.omits_tags)
     else {
         return Ok(Json(feed));
     };

@@ -1,0 +1,100 @@
+//! The event feed of another Argosy cluster.
+
+use std::time::Duration;
+
+use input::Limits;
+use metadata::event::Event;
+use reqwest::{Method, StatusCode};
+use serde::Deserialize;
+
+use super::{Remote, http};
+use crate::{MirrorError, Result};
+
+const PAGE: Limits = Limits {
+    bytes: 8 << 20,
+    values: 200_000,
+    ..Limits::SMALL
+};
+
+#[derive(Deserialize)]
+pub(crate) struct Feed {
+    events: Vec<Change>,
+    pub(crate) next: u64,
+    pub(crate) latest: u64,
+    pub(crate) cluster_id: String,
+    /// Version 0.2.0 lacks it, and so cannot be followed without loss.
+    pub(crate) omits_tags: bool,
+}
+
+#[derive(Deserialize)]
+struct Change {
+    action: String,
+    target: String,
+    digest: String,
+    tags: Vec<String>,
+}
+
+impl Feed {
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
+        let event = |Change {
+                         action,
+                         target,
+                         digest,
+                         tags,
+                     }| Event {
+            action,
+            target,
+            digest,
+            tags,
+            ..Event::default()
+        };
+        self.events.drain(..).map(event).collect()
+    }
+}
+
+impl Remote {
+    /// The events after `since`; `None` if the source has no such position.
+    pub(crate) async fn feed(
+        &self,
+        since: u64,
+        limit: usize,
+        wait: Duration,
+    ) -> Result<Option<Feed>> {
+        let mut url = self.base.clone();
+        url.set_path("/api/v1/events");
+        url.set_query(Some(&format!(
+            "since={since}&limit={limit}&wait={}",
+            wait.as_secs()
+        )));
+        let mut request = self.small(Method::GET, url);
+        if let Some(login) = self.authenticator.credentials().await? {
+            request = request.basic_auth(login.username, Some(login.secret));
+        }
+        let response = self.execute(request.build()?).await?;
+        match response.status() {
+            StatusCode::GONE | StatusCode::BAD_REQUEST => return Ok(None),
+            StatusCode::NOT_FOUND => return Err(self.no_feed()),
+            _ => {}
+        }
+        let body = http::read(http::success(response, "the event feed").await?, PAGE.bytes).await?;
+        let feed = PAGE
+            .json::<Feed>(&body)
+            .ok()
+            .filter(|feed| (1..=128).contains(&feed.cluster_id.len()));
+        feed.map(Some).ok_or_else(|| self.no_feed())
+    }
+
+    /// For its cluster ID and its latest sequence.
+    pub(crate) async fn feed_position(&self) -> Result<Feed> {
+        self.feed(0, 1, Duration::ZERO)
+            .await?
+            .ok_or_else(|| self.no_feed())
+    }
+
+    fn no_feed(&self) -> MirrorError {
+        MirrorError::Invalid(format!(
+            "{} has no event feed at /api/v1/events; only Argosy 0.3.0 or later can be followed, so use --every for other registries",
+            self.base.authority()
+        ))
+    }
+}

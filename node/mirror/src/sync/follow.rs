@@ -1,0 +1,113 @@
+//! A pull rule that follows the event feed of an Argosy source.
+
+use std::time::Duration;
+
+use metadata::resource;
+use proto::resource::SyncProgress;
+use runtime::Clock;
+
+use super::Progress;
+use super::events::BATCH_EVENTS;
+use super::worker::{Worker, is_due};
+use crate::Result;
+use crate::remote::Remote;
+
+/// Below the timeout of a request, and that of common proxies.
+const LONG_POLL: Duration = Duration::from_secs(20);
+const RUN_POLL: Duration = Duration::from_millis(250);
+
+impl Worker {
+    pub(super) async fn follow_source(
+        &self,
+        remote: &Remote,
+        progress: &SyncProgress,
+    ) -> Result<()> {
+        // After a failure, the next success is to show at once.
+        let wait = if progress.error.is_empty() {
+            LONG_POLL
+        } else {
+            Duration::ZERO
+        };
+        let feed = tokio::select! {
+            feed = remote.feed(progress.event_cursor, BATCH_EVENTS, wait) => feed?,
+            wanted = self.until_run_is_wanted() => return wanted,
+        };
+        match feed.filter(|feed| feed.cluster_id == progress.source_cluster_id && !feed.omits_tags)
+        {
+            // A full run makes up for the missing events.
+            None => self.update(|progress| progress.requested += 1).await,
+            Some(feed) if feed.next == progress.event_cursor && progress.error.is_empty() => Ok(()),
+            Some(mut feed) => {
+                self.handle_all(&self.copier(remote), &feed.take_events(), feed.next)
+                    .await
+            }
+        }
+    }
+
+    async fn until_run_is_wanted(&self) -> Result<()> {
+        let is_idle = |progress: &SyncProgress| {
+            progress.requested <= progress.finished
+                && !is_due(&self.rule, progress, Clock::system().unix_ms())
+        };
+        while self.progress()?.is_some_and(|stored| is_idle(&stored.body)) {
+            tokio::time::sleep(RUN_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Before a full run: finds the position from which events follow it. False if the rule is paused instead.
+    pub(super) async fn check_source(
+        &self,
+        remote: &Remote,
+        progress: &SyncProgress,
+    ) -> Result<bool> {
+        let is_new = progress.source_cluster_id.is_empty();
+        let source = match remote.feed_position().await {
+            // Any registry can be pruned from.
+            Err(_) if is_new && !self.rule.on_events => return Ok(true),
+            source => source?,
+        };
+        if !is_new
+            && (source.cluster_id != progress.source_cluster_id
+                || source.latest < progress.event_cursor)
+        {
+            // This site may have the only copy of what the source has lost.
+            tracing::warn!(
+                rule = self.name,
+                "the source was restored or replaced; the rule is paused until `sync run`"
+            );
+            if let Some(stored) = self.progress()? {
+                drop(
+                    self.local
+                        .propose(resource::delete::<Progress>(
+                            &self.name,
+                            Some(stored.revision),
+                        ))
+                        .await?,
+                );
+            }
+            return Ok(false);
+        }
+        // A resumed run does not repeat what has changed behind it.
+        let covers_all = progress.current.is_none();
+        if is_new
+            || !self.rule.on_events
+            || (covers_all && self.lacks_events(remote, progress.event_cursor).await?)
+        {
+            self.update(|progress| {
+                (progress.source_cluster_id, progress.event_cursor) =
+                    (source.cluster_id.clone(), source.latest)
+            })
+            .await?;
+        }
+        Ok(true)
+    }
+
+    /// Otherwise the cursor stays: only events tell of deleted manifests without a tag.
+    async fn lacks_events(&self, remote: &Remote, cursor: u64) -> Result<bool> {
+        Ok(remote
+            .feed(cursor, BATCH_EVENTS, Duration::ZERO)
+            .await?
+            .is_none_or(|feed| feed.omits_tags))
+    }
+}

@@ -1,0 +1,235 @@
+//! Deletes what a pull rule has copied once the source has deleted it. Such deletes can be restored like any other.
+
+use std::collections::HashSet;
+
+use metadata::command::{Command, DeleteManifest, DeleteTag, ExpireTags, Precondition};
+use metadata::event::Event;
+use metadata::query::{self, browse};
+use metadata::response::Rejection;
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::resource::SyncRun;
+
+use super::run::{fail, tolerate};
+use super::worker::Worker;
+use crate::copy::Copier;
+use crate::{Destination as _, MirrorError, Result, Source as _, optional};
+
+pub(super) const DELETES: [&str; 3] = ["tag.delete", "manifest.delete", "manifest.collect"];
+
+impl Worker {
+    /// The last part of a full run.
+    pub(super) async fn prune(&self, copier: &Copier<'_>, run: &mut SyncRun) -> Result<()> {
+        for name in self.local.repositories().await? {
+            let unlisted = self.unlisted_tags(copier, &name).await;
+            for tag in tolerate(run, name.as_str(), unlisted)?.unwrap_or_default() {
+                if run.copied_tags + run.unchanged_tags == 0 && !copier.only_compares {
+                    let reason = "the source has no tag of this rule, as if it had lost its data; delete the tags here if that is intended";
+                    fail(
+                        run,
+                        "nothing was pruned",
+                        &MirrorError::Invalid(reason.to_owned()),
+                    );
+                    return Ok(());
+                }
+                let pruned = self.prune_tag(copier, &name, &tag).await;
+                run.pruned_tags +=
+                    u64::from(tolerate(run, &format!("{name}:{tag}"), pruned)? == Some(true));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn follow_delete(
+        &self,
+        copier: &Copier<'_>,
+        name: RepositoryName,
+        event: &Event,
+    ) -> Result<()> {
+        let digest = Digest::parse(&event.digest).ok();
+        let tags = match &digest {
+            Some(digest) => self
+                .local
+                .look(|view| browse::tags_of(view, &name, digest, usize::MAX))?,
+            None => event.tags.iter().flat_map(|tag| Tag::parse(tag)).collect(),
+        };
+        for tag in &tags {
+            self.prune_tag(copier, &name, tag).await?;
+        }
+        let Some(digest) = digest else { return Ok(()) };
+        let is_unused = || {
+            self.local.look(|view| {
+                Ok(query::manifest(view, &name, &digest)?.is_some()
+                    && browse::tags_of(view, &name, &digest, 1)?.is_empty()
+                    && query::referencing(view, &name, &digest, 1)?.is_empty())
+            })
+        };
+        let subject = self
+            .local
+            .look(|view| query::manifest(view, &name, &digest))?
+            .and_then(|manifest| manifest.subject);
+        if is_unused()?
+            && !self.is_kept_here(copier, &name, subject).await?
+            && self
+                .is_gone(copier, &name, Reference::Digest(digest))
+                .await?
+            && is_unused()?
+        {
+            self.delete(Command::DeleteManifest(DeleteManifest {
+                repository: name,
+                digest,
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// The source's repositories that the rule copies to this one: with the stripped prefix, and without.
+    fn sources_of(&self, name: &RepositoryName) -> Vec<RepositoryName> {
+        let rest = name
+            .as_str()
+            .strip_prefix(&format!("{}/", self.rule.add_prefix))
+            .unwrap_or(name.as_str());
+        let names = [
+            rest.to_owned(),
+            format!("{}/{rest}", self.rule.strip_prefix),
+        ]
+        .into_iter()
+        .flat_map(|text| RepositoryName::parse(&text));
+        names
+            .filter(|from| {
+                self.wants(from.as_str()) && self.pair(from).is_ok_and(|pair| pair.to == *name)
+            })
+            .collect()
+    }
+
+    fn owns(&self, name: &RepositoryName, tag: &Tag) -> Result<bool> {
+        Ok((self.wants_tag(tag.as_str()) || tag.attachment().is_some())
+            && self.local.has_copied(name, tag)?)
+    }
+
+    async fn unlisted_tags(&self, copier: &Copier<'_>, name: &RepositoryName) -> Result<Vec<Tag>> {
+        let (sources, mut owned, mut listed) = (self.sources_of(name), Vec::new(), HashSet::new());
+        if sources.is_empty() {
+            return Ok(owned);
+        }
+        for tag in optional(self.local.tags(name).await)?.unwrap_or_default() {
+            owned.extend(self.owns(name, &tag)?.then_some(tag));
+            tokio::task::coop::consume_budget().await;
+        }
+        for from in sources.iter().filter(|_| !owned.is_empty()) {
+            listed.extend(optional(copier.source.names(Some(from)).await)?.unwrap_or_default());
+        }
+        owned.retain(|tag| !listed.contains(tag.as_str()));
+        // Signatures go only after their image.
+        owned.sort_by_key(|tag| tag.attachment().is_some());
+        Ok(owned)
+    }
+
+    /// By GET: a list may be incomplete, and a HEAD of a refused image may be 404.
+    async fn is_gone(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+        reference: Reference,
+    ) -> Result<bool> {
+        for from in self.sources_of(name) {
+            if optional(copier.source.manifest(&from, &reference).await)?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// An image that only this site still has keeps its signatures.
+    async fn is_kept_here(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+        subject: Option<Digest>,
+    ) -> Result<bool> {
+        let Some(subject) = subject else {
+            return Ok(false);
+        };
+        Ok(self
+            .local
+            .look(|view| query::manifest(view, name, &subject))?
+            .is_some()
+            && self.is_image_gone(copier, name, subject).await?)
+    }
+
+    /// One whose pull the source refuses is still there.
+    async fn is_image_gone(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+        digest: Digest,
+    ) -> Result<bool> {
+        match self.is_gone(copier, name, Reference::Digest(digest)).await {
+            Err(MirrorError::Denied(_)) => Ok(false),
+            outcome => outcome,
+        }
+    }
+
+    /// Whether the tag was deleted. Its image stays while the source still serves that by digest.
+    async fn prune_tag(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<bool> {
+        let (Some(current), planned_at) = self
+            .local
+            .look(|view| Ok((query::tag(view, name, tag)?, view.applied())))?
+        else {
+            return Ok(false);
+        };
+        if !self.owns(name, tag)?
+            || self
+                .is_kept_here(
+                    copier,
+                    name,
+                    tag.attachment()
+                        .map(|(subject, _)| subject)
+                        .filter(|subject| *subject != current.digest),
+                )
+                .await?
+            || !self
+                .is_gone(copier, name, Reference::Tag(tag.clone()))
+                .await?
+        {
+            return Ok(false);
+        } else if copier.only_compares {
+            return Err(MirrorError::Invalid("the source has deleted it".to_owned()));
+        }
+        let (repository, tag) = (name.clone(), tag.clone());
+        let command = if self.is_image_gone(copier, name, current.digest).await? {
+            Command::ExpireTags(ExpireTags {
+                repository,
+                tags: vec![tag],
+                planned_at,
+            })
+        } else {
+            Command::DeleteTag(DeleteTag {
+                repository,
+                tag,
+                precondition: Precondition::Matches(vec![current.digest]),
+            })
+        };
+        self.delete(command).await
+    }
+
+    /// False if somebody has changed it meanwhile.
+    async fn delete(&self, command: Command) -> Result<bool> {
+        match self.local.propose(command).await? {
+            Ok(_) => Ok(true),
+            Err(
+                Rejection::TagUnknown
+                | Rejection::ManifestUnknown
+                | Rejection::PreconditionFailed { .. },
+            ) => Ok(false),
+            Err(rejection) => Err(MirrorError::Denied(format!(
+                "it cannot be pruned: {rejection}"
+            ))),
+        }
+    }
+}
