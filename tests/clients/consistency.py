@@ -23,7 +23,7 @@ IMPATIENT = "[limits]\nrequest_deadline_ms = 4000\n\n[replication]\ncopies_timeo
 # A node is asked everything at once, so that it answers everything in the same situation.
 THREADS = 100
 LAG = re.compile(r"ms=(\d+|unknown); entries=(\d+|unknown)")
-LEVELS = ("linearizable", "bounded", "local")
+LEVELS = ("linearizable", "bounded", "local", "tags")
 
 
 class Bounded(Cluster):
@@ -190,7 +190,10 @@ class Asked:
         found = LAG.fullmatch(answer.header("Argosy-Lag") or "")
         # An election may last for longer than a blob waits.
         is_any = situation == "leader dies" and self.operation.endswith(("blob", "meanwhile")) and answer.status in (200, 206)
-        if bool(found) != (self.level != "linearizable" or not has_quorum) and not is_any:
+        if self.level == "tags" and has_quorum:
+            is_content = "manifest" in self.operation and "by tag" not in self.operation or "blob" in self.operation
+            is_any = situation == "leader dies" or (is_content and answer.status != 404)
+        if bool(found) != (self.level in ("bounded", "local") or not has_quorum) and not is_any:
             return f"{what}: Argosy-Lag is {answer.header('Argosy-Lag')!r}"
         if not found:
             return None
@@ -251,7 +254,7 @@ def counted(cluster):
         counts = dict(re.findall(r"^(argosy_registry_reads\S+) (\d+)$", page, re.MULTILINE))
         for level in LEVELS:
             reads, asked = (int(counts[f'argosy_registry_reads{kind}{{level="{level}"}}']) for kind in ("", "_asked"))
-            check(reads > 20 and asked < reads and (asked > 0) == (level != "linearizable"), f"node {node.id}: {counts}")
+            check(reads > 20 and asked < reads and (asked > 0) == (level in ("bounded", "local")), f"node {node.id}: {counts}")
 
 
 def behind(cluster, table):

@@ -175,6 +175,15 @@ impl History {
         self.write_line(line);
     }
 
+    /// For a read that admits to its staleness: it is judged as if it had been sent that much earlier.
+    pub(crate) fn backdate(&self, id: usize, lag_ms: u64) {
+        let operation = &mut self
+            .operations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)[id];
+        operation.called_at_ns = operation.called_at_ns.saturating_sub(lag_ms * 1_000_000);
+    }
+
     fn write_line(&self, line: String) {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let lines = file.as_ref().map(|(lines, _)| lines.clone());

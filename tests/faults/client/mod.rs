@@ -23,6 +23,8 @@ use push::{Image, Stage};
 
 /// Answers after a disk was in trouble that are still explained by it.
 const TROUBLE_TIME: Duration = Duration::from_secs(45);
+/// No less than `registry.offline_reads_ms`, for which blobs are served at every level.
+const STALE_MAX_MS: u64 = 31_000;
 /// Longer than a disk is in trouble, however slow it is.
 const LONGEST_TROUBLE: Duration = Duration::from_secs(3600);
 
@@ -204,7 +206,12 @@ impl<'a> Client<'a> {
         request: &Request<'_>,
     ) -> (Outcome, Option<Answer>) {
         let id = self.world.history.call(self.number, node.0, action.clone());
-        let answer = http::send(node.1, request);
+        let is_read = matches!(action, Action::Pull(_) | Action::GetTag { .. });
+        let answer = if is_read && id.is_multiple_of(3) && self.number < verify::VERIFIER {
+            self.read_at_tags(id, node, request)
+        } else {
+            http::send(node.1, request)
+        };
         let outcome = match &answer {
             Ok(answer) => self.judge(&action, answer, request.method, node.0),
             Err(Failure::NotSent) => Outcome::NotDone,
@@ -224,6 +231,33 @@ impl<'a> Client<'a> {
             .history
             .returned(id, outcome.clone(), revision, text);
         (outcome, answer.ok())
+    }
+
+    /// Only a 200 may be stale, and only by as much as it says.
+    fn read_at_tags(
+        &self,
+        id: usize,
+        node: (u64, SocketAddr),
+        request: &Request<'_>,
+    ) -> Result<Answer, Failure> {
+        let headers = format!(
+            "{}Argosy-Read: tags; max-ms={STALE_MAX_MS}\r\n",
+            request.headers
+        );
+        let answer = http::send(
+            node.1,
+            &Request {
+                headers,
+                ..*request
+            },
+        )?;
+        if let Some(lag) = answer.header("argosy-lag").filter(|_| answer.status == 200) {
+            match lag.split(['=', ';']).nth(1).and_then(|ms| ms.parse().ok()) {
+                Some(lag_ms @ ..=STALE_MAX_MS) => self.world.history.backdate(id, lag_ms),
+                _ => self.unexpected(&answer, node.0, &format!("a read with the lag {lag}")),
+            }
+        }
+        Ok(answer)
     }
 
     fn judge(&self, action: &Action, answer: &Answer, method: &str, node: u64) -> Outcome {

@@ -18,6 +18,7 @@ mod lagging;
 mod lists;
 mod manifests;
 mod owners;
+mod permits;
 mod read_levels;
 mod recovery;
 mod referrers;

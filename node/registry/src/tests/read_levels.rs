@@ -330,3 +330,42 @@ async fn a_node_that_is_no_member_or_has_no_state_answers_nothing_alone() {
         }
     }
 }
+
+#[tokio::test]
+async fn at_tags_only_present_digests_skip_the_quorum() {
+    let node = Behind::new(ReadOptions {
+        level: ReadLevel::Tags,
+        bounds: Bounds {
+            age: PATIENCE * 9,
+            entries: 1_000,
+        },
+        ..ReadOptions::default()
+    });
+    let by_digest = async |caller: &Caller, body: &[u8]| {
+        let reference = oci::Reference::Digest(sha256(body));
+        node.cluster
+            .registry(2)
+            .manifest(caller, &repository(), &reference)
+            .await
+            .map(|_| caller.seen.lag())
+    };
+    let old = node.push(1).await;
+    assert_eq!(
+        by_digest(&caller(), &old).await.unwrap(),
+        None,
+        "nothing has confirmed its state yet"
+    );
+    node.log.freeze();
+    let new = node.push(2).await;
+    assert!(by_digest(&caller(), &old).await.unwrap().is_some());
+    assert_eq!(node.tag(&caller(), "v1").await.unwrap(), new);
+    node.log.freeze();
+    let newest = node.push(3).await;
+    assert_eq!(by_digest(&caller(), &newest).await.unwrap(), None);
+    node.lose_quorum();
+    assert_eq!(node.tag(&caller(), "v1").await.unwrap(), newest);
+    assert!(matches!(
+        by_digest(&caller(), b"unknown").await,
+        Err(RegistryError::Unavailable(_))
+    ));
+}
