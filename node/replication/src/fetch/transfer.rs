@@ -15,7 +15,7 @@ use storage::blob::{CHUNK_BYTES, StagedBlob};
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Failure, State};
 use crate::{Replication, state};
@@ -26,6 +26,7 @@ const HELD_BACK_BYTES: u64 = CHUNK_BYTES as u64;
 /// Delays between rounds over all holders.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(2);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How often a transfer that nobody reads, but whose copy is wanted, looks whether it still is.
 const LOOK_AROUND: Duration = Duration::from_secs(5);
@@ -60,6 +61,8 @@ pub(super) struct Transfer {
     /// Nodes that answered; the bytes are theirs.
     sources: Vec<NodeId>,
     failed_neighbours: Vec<NodeId>,
+    /// A holder was unreachable in this round.
+    is_cut_off: bool,
     connected: bool,
     received_bytes: u64,
 }
@@ -82,6 +85,7 @@ impl Transfer {
             purpose,
             sources: Vec::new(),
             failed_neighbours: Vec::new(),
+            is_cut_off: false,
             connected: false,
             received_bytes: 0,
         }
@@ -155,21 +159,26 @@ impl Transfer {
         };
         let mut backoff = Backoff::new(FIRST_DELAY, LONGEST_DELAY);
         let mut rounds = 0;
-        while !self.is_complete() {
-            if rounds == options.fetch_rounds {
-                return Err(Failure::NoSource);
-            }
+        // An error in mid-response fails the pull of most clients, so a transfer that has begun waits out a short outage.
+        let mut resumes_until = Instant::now();
+        loop {
             let before = self.received_bytes;
             self.receive_round(staged).await?;
             if self.received_bytes > before {
                 rounds = 0;
                 backoff.reset();
+                resumes_until = Instant::now() + RESUME_TIMEOUT;
             } else {
                 rounds += 1;
             }
-            if !self.is_complete() && rounds < options.fetch_rounds {
-                sleep(backoff.next_delay()).await;
+            if self.is_complete() {
+                break;
             }
+            let may_return = std::mem::take(&mut self.is_cut_off) && Instant::now() < resumes_until;
+            if rounds >= options.fetch_rounds && !may_return {
+                return Err(Failure::NoSource);
+            }
+            sleep(backoff.next_delay()).await;
         }
         self.verify(staged).await
     }

@@ -39,7 +39,7 @@ async fn a_damaged_chunk_is_not_served_ahead() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_of_what_may_come_from_the_bucket_waits_for_the_digest() {
-    let (cluster, _, digest) = distant().await;
+    let (cluster, body, digest) = distant().await;
     cluster.network.falsify_fetches(TWO, true);
     let holders = vec![TWO, NodeId::BUCKET];
     let reader = cluster
@@ -48,6 +48,15 @@ async fn a_range_of_what_may_come_from_the_bucket_waits_for_the_digest() {
         .await
         .unwrap();
     assert!(reader.read_range(0..100, 100).await.is_err());
+    let diskless = cluster
+        .replication
+        .pass_on(digest, SIZE as u64, vec![TWO, NodeId::BUCKET]);
+    assert!(diskless.read_range(0..100, 100).await.is_err());
+    cluster.network.falsify_fetches(TWO, false);
+    assert_eq!(
+        diskless.read_range(50..100, 50).await.unwrap(),
+        body[50..100]
+    );
     stop(cluster).await;
 }
 
@@ -65,5 +74,17 @@ async fn a_range_without_memory_waits_for_the_transfer() {
         (&bytes[..], cluster.network.fetches(TWO)),
         (&body[SIZE / 2..][..100], 1)
     );
+    stop(cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_waits_out_a_short_outage() {
+    let (cluster, body, digest) = distant().await;
+    let reader = open(&cluster, &digest, SIZE).await.unwrap();
+    reader.read_at(0, 1).await.unwrap();
+    cluster.network.cut(ONE, TWO);
+    sleep(std::time::Duration::from_secs(30)).await;
+    cluster.network.heal(ONE, TWO);
+    assert!(read_all(&reader).await.is_ok_and(|read| read == body));
     stop(cluster).await;
 }

@@ -70,6 +70,8 @@ impl Transfer {
                 Ok(false)
             }
             Err(Interruption::Peer(error)) => {
+                self.is_cut_off |=
+                    matches!(error, PeerError::Unreachable { .. } | PeerError::Timeout(_));
                 let (offset_bytes, source) = (
                     self.received_bytes,
                     if on_miss == OnMiss::Report {
