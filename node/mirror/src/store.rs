@@ -191,3 +191,24 @@ pub(crate) fn part(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
     };
     chunk.slice(index(wanted.start)..index(wanted.end.max(wanted.start)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn blobs_share_one_rate() {
+        let (pacer, started) = (Arc::new(Pacer::new(1000)), tokio::time::Instant::now());
+        let blob = || {
+            paced(
+                futures::stream::repeat(Ok(Bytes::from(vec![0; 1000])))
+                    .take(5)
+                    .boxed(),
+                pacer.clone(),
+            )
+            .count()
+        };
+        assert_eq!(tokio::join!(blob(), blob()), (5, 5));
+        assert_eq!(started.elapsed().as_secs(), 9, "on the test's clock");
+    }
+}
