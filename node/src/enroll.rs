@@ -177,6 +177,7 @@ async fn ask(
     endpoints: &watch::Sender<Vec<String>>,
 ) -> Result<(NodeId, bool), String> {
     let preferred = (!config.raw.cluster.members.is_empty()).then_some(config.raw.node.id);
+    let dialer = &seeds::dialer(secret).map_err(|error| error.to_string())?;
     let call = async |address: String| {
         let request = AssignIdRequest {
             grpc_address: config.grpc_advertise.clone(),
@@ -184,7 +185,7 @@ async fn ask(
         };
         let reply = async {
             Ok::<_, String>(
-                seeds::connect(&address, secret)
+                seeds::connect(&address, dialer)
                     .await?
                     .assign_id(request)
                     .await,

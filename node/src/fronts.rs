@@ -96,6 +96,7 @@ pub(crate) fn services(
         http_address: config.http_advertise.clone(),
         grpc_address: config.grpc_advertise.clone(),
         checks: parts.checks(),
+        autopilot: parts.autopilot.clone(),
         shared_settings: crate::config::shared::encode(&config.raw),
         stop,
     };

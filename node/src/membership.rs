@@ -128,10 +128,11 @@ impl Membership {
         };
         let (mut addresses, mut failures) = (seeds::read(&self.config)?, Vec::new());
         addresses.extend(peers);
+        let dialer = seeds::dialer(&secret).map_err(|error| error.to_string())?;
         for address in addresses {
             match async {
                 Ok::<_, String>(
-                    seeds::connect(&address, &secret)
+                    seeds::connect(&address, &dialer)
                         .await?
                         .admit(request.clone())
                         .await,

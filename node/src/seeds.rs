@@ -67,16 +67,16 @@ pub(crate) fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
 }
 
 /// As an operator: peers refuse the certificate of a removed node.
+pub(crate) fn dialer(secret: &ClusterSecret) -> Result<Dialer, trust::TrustError> {
+    Ok(Dialer::new(&Credentials::issue(secret, Bearer::Operator)?))
+}
+
 pub(crate) async fn connect(
     address: &str,
-    secret: &ClusterSecret,
+    dialer: &Dialer,
 ) -> Result<EnrollmentClient<Channel>, String> {
-    let credentials =
-        Credentials::issue(secret, Bearer::Operator).map_err(|error| error.to_string())?;
     let failed = |error: tonic::transport::Error| trust::no_connection(&error);
-    let endpoint = Dialer::new(&credentials)
-        .endpoint(address, ANY_NODE)
-        .map_err(failed)?;
+    let endpoint = dialer.endpoint(address, ANY_NODE).map_err(failed)?;
     Ok(EnrollmentClient::new(
         endpoint
             .connect_timeout(CONNECT_TIMEOUT)

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::AdminParts;
 use super::access::Reply;
 use super::audit::Auditor;
-use super::autopilot::forward;
+use super::forward::forward;
 use super::status::{of_autopilot, of_log};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +50,6 @@ impl Enrollment for EnrollmentService {
         let wanted = request.get_ref();
         let assigned = self
             .0
-            .checks
             .autopilot
             .assign_id(&wanted.grpc_address, wanted.preferred.map(NodeId));
         Ok(Response::new(wire::AssignIdReply {
@@ -67,7 +66,7 @@ impl Enrollment for EnrollmentService {
             grpc_address,
             cluster_id,
         } = request.into_inner();
-        let admitted = self.0.checks.autopilot.admit(
+        let admitted = self.0.autopilot.admit(
             Member {
                 node: NodeId(node_id),
                 grpc_address,

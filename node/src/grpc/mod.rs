@@ -14,6 +14,7 @@ mod enrollment;
 mod events;
 mod explain;
 mod follow;
+mod forward;
 mod gc;
 mod greeting;
 mod guard;
@@ -114,6 +115,7 @@ pub struct AdminParts {
     pub grpc_address: String,
     /// For its readiness and its findings.
     pub(crate) checks: crate::checks::Checks,
+    pub(crate) autopilot: Arc<::autopilot::Autopilot>,
     /// What join tokens pass on.
     pub(crate) shared_settings: String,
     /// Ends long reads when the node stops.
