@@ -46,6 +46,7 @@ impl Front {
         };
         let one = |name| all(name).next().unwrap_or_default().to_owned();
         let mut requested = Scope::parse_all(all("scope")).map_err(bad_request)?;
+        let named = requested.clone();
         // Docker asks for the name that it knows, and for no other when challenged.
         if let Some(cache) = self.mirror.get() {
             let names: Vec<_> = requested
@@ -75,7 +76,18 @@ impl Front {
         let session = self
             .authenticate(gate, head, &credentials, &need, Freshness::Blob)
             .await?;
-        let issued = gate.access.issue_token(&session, &requested);
+        let mut issued = gate.access.issue_token(&session, &requested);
+        // A grant that is newer than this node's state would be missing for the token's whole life.
+        if issued
+            .as_ref()
+            .is_ok_and(|issued| !issued.scopes.starts_with(&named))
+            && self.catch_up(head, Freshness::Configured).await
+        {
+            issued = gate
+                .access
+                .recheck(&credentials, &session)
+                .and_then(|session| gate.access.issue_token(&session, &requested));
+        }
         head.session = Some(session);
         Ok(response(&issued.map_err(|error| {
             self.refusal(error, &head.parts, &need)

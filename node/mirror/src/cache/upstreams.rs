@@ -213,6 +213,12 @@ impl Cache {
         if target.is_default {
             // A repository that was just pushed through another node must not be fetched from outside.
             self.local.registry.refresh(caller, freshness).await?;
+            if !self
+                .local
+                .look(|view| query::repository_exists(view, name))?
+            {
+                self.local.registry.refresh_for_absence(caller).await?;
+            }
         }
         let is_local = self.local.look(|view| {
             Ok((target.is_default && query::repository_exists(view, name)?)
