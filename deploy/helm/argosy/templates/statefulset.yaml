@@ -70,6 +70,10 @@ spec:
             - name: ARGOSY__{{ $key | replace "." "__" | upper }}
               value: {{ quote $value }}
             {{- end }}
+            {{- if eq (dig "registry" "read_level" "" .Values.config) "tags" }}
+            - name: ARGOSY__REGISTRY__READ_LEVEL
+              value: tags
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
