@@ -3,6 +3,8 @@
 //! A node asks the leader and other voters at once ([`crate::standing`]), and lets the leader confirm its quorum with a
 //! heartbeat only when their answers prove nothing: during an election, or when it reaches too few of them.
 
+mod batch;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,6 +28,7 @@ use crate::standing::{Answers, Standing};
 
 /// Most callers that one question is for; more wait for the next.
 const CALLERS: usize = 4096;
+const ROUNDS_AT_ONCE: u32 = 8;
 
 /// How long the leader asks only the voters that responded first, before it asks all again.
 const NEAREST_FOR: Duration = Duration::from_secs(1);
@@ -44,9 +47,11 @@ impl Reads {
     /// One question may take `timeout`. Must be called within a tokio runtime.
     pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, timeout: Duration) -> Reads {
         let (callers, waiting) = mpsc::channel(CALLERS);
-        let rounds = Rounds::new(cluster, log, timeout);
+        let askers =
+            (0..ROUNDS_AT_ONCE).map(|_| Rounds::new(cluster.clone(), log.clone(), timeout));
+        let ask = |mut rounds: Rounds| async move { (rounds.ask().await, rounds) };
         // A task of its own: a caller may give up while others still wait for the same answer.
-        tokio::spawn(rounds.run(waiting));
+        tokio::spawn(batch::run(waiting, askers.collect(), ask));
         Reads { callers }
     }
 
@@ -83,26 +88,6 @@ impl Rounds {
             timeout,
             calls: Mutex::default(),
             nearest: None,
-        }
-    }
-
-    /// Ends when nobody can ask any more.
-    async fn run(mut self, mut waiting: mpsc::Receiver<Caller>) {
-        let mut round = Vec::new();
-        while let Some(first) = waiting.recv().await {
-            round.push(first);
-            // Callers that are ready to ask join this round. Those that come after it was asked need the next answer.
-            tokio::task::yield_now().await;
-            while round.len() < CALLERS
-                && let Ok(caller) = waiting.try_recv()
-            {
-                round.push(caller);
-            }
-            let answer = self.ask().await;
-            for caller in round.drain(..) {
-                // Gone when its deadline passed.
-                let _ = caller.send(answer);
-            }
         }
     }
 

@@ -182,7 +182,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         };
         let InFlight { sent, at, .. } = self.in_flight.pop_front()?;
         let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
-        self.shortest_round_trip = Some(shortest.min(at.elapsed()));
+        // The floor notices a link that has become long.
+        self.shortest_round_trip = Some(shortest.min(at.elapsed()).max(at.elapsed() / 32));
         let response = self.connection.conclude(&sent, response);
         Some(response.map(|response| response.into_stream_result(sent.previous, sent.matched)))
     }
