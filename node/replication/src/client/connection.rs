@@ -93,6 +93,14 @@ impl Connection {
         }
     }
 
+    /// Saves the first pull two handshakes on each connection.
+    pub(super) fn preconnect(&self) {
+        for channel in [&self.eager, &self.short] {
+            let mut client = transport::client(Striped::never(channel.clone()));
+            tokio::spawn(async move { drop(client.ping(proto::blob::PingRequest {}).await) });
+        }
+    }
+
     /// For small calls.
     pub(super) fn control(&self) -> Client {
         transport::client(Striped::never(self.control.clone()))

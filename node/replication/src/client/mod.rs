@@ -192,6 +192,9 @@ impl GrpcPeers {
         let mut client = connection.control();
         match timeout(PING_TIMEOUT, client.ping(wire::PingRequest {})).await {
             Ok(Ok(reply)) => {
+                if connection.round_trip_us().is_none() {
+                    connection.preconnect();
+                }
                 connection.answered(started.elapsed());
                 let reply = reply.into_inner();
                 connection.set_serves_clients(reply.serves_clients);
