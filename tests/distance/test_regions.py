@@ -11,7 +11,7 @@ from harness.cluster import wait_for
 from harness.engine import isolated_machine
 from harness.http_raw import build_head, with_query
 from harness.logins import add_user, bearer, caller, ping
-from harness.probes import admin, attempt, samples
+from harness.probes import admin, attempt, readyz, samples
 from harness.regions import fetched, regions
 from harness.registry import expect, in_parallel, sha256
 from harness.remotes import tap
@@ -178,3 +178,16 @@ def test_a_lagging_edge_catches_up_before_it_refuses():
             pool.submit(admin, hub, "grant", "add", "user:ci", "pull", NAME)
             wait_for(lambda: caller(login, hub).tags(NAME).status == 200, "the grant is committed", 20)
             expect(caller(bearer(login, edge, f"repository:{NAME}:pull"), edge).tags(NAME), 200)
+
+
+@pytest.mark.full
+def test_an_edge_that_cannot_dial_out_is_cut_off():
+    with regions(["hub"], ["far"]) as cluster:
+        hub, edge = cluster.nodes
+        hub.registry().image(NAME, "v1")
+        cluster.network.cut_way(edge, hub)
+        wait_for(lambda: admin(hub, "edge", "list")[0]["state"] == "cut off", "it shows", 30)
+        assert (attempt(hub, "health").returncode, readyz(edge), readyz(edge, "?for=pull")) == (1, 503, 200)
+        assert expect(edge.registry().manifest(NAME, "v1"), 200).header("Argosy-Lag")
+        cluster.network.heal()
+        edge.wait_ready()

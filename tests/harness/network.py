@@ -39,6 +39,13 @@ class Network:
         """Nothing passes between these two nodes."""
         self.call(self._cut_link({one.id, other.id}))
 
+    def cut_way(self, source, target):
+        """`source` cannot connect to `target`, which still connects to it."""
+        self.cut_links.add((source.id, target.id))
+        for writer, pair in list(self.open.items()):
+            if pair == (source.id, target.id):
+                self.loop.call_soon_threadsafe(writer.transport.abort)
+
     def heal(self):
         self.cut_off.clear()
         self.cut_links.clear()
@@ -93,7 +100,7 @@ class Network:
         try:
             # The handshake of a connection has to travel, too.
             await asyncio.sleep(2 * self.delay(pair))
-            if not self.cut_off & set(pair) and frozenset(pair) not in self.cut_links:
+            if not self.cut_off & set(pair) and not {frozenset(pair), pair} & self.cut_links:
                 far_reader, far_writer = await asyncio.open_connection(*target)
                 writers.append(far_writer)
                 self.open[far_writer] = pair

@@ -24,6 +24,7 @@ use crate::log_store::LogAdapter;
 use crate::network::peers::Lane;
 use crate::network::standing_call::StandingCall;
 use crate::options::Member;
+use crate::quorum::QuorumContact;
 use crate::standing::{Answers, Standing};
 
 /// Most callers that one question is for; more wait for the next.
@@ -44,12 +45,20 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// One question may take `timeout`. Must be called within a tokio runtime.
-    pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, timeout: Duration) -> Reads {
+    /// One question may take an election timeout. Must be called within a tokio runtime.
+    pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, quorum: Arc<QuorumContact>) -> Reads {
         let (callers, waiting) = mpsc::channel(CALLERS);
+        let timeout = quorum.election_timeout;
         let askers =
             (0..ROUNDS_AT_ONCE).map(|_| Rounds::new(cluster.clone(), log.clone(), timeout));
-        let ask = |mut rounds: Rounds| async move { (rounds.ask().await, rounds) };
+        let ask = move |mut rounds: Rounds| {
+            let quorum = quorum.clone();
+            async move {
+                let index = rounds.ask().await;
+                quorum.note_read(index.is_ok());
+                (index, rounds)
+            }
+        };
         // A task of its own: a caller may give up while others still wait for the same answer.
         tokio::spawn(batch::run(waiting, askers.collect(), ask));
         Reads { callers }

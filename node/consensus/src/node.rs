@@ -135,7 +135,7 @@ impl RaftNode {
             peers,
         });
         Ok(Arc::new(RaftNode {
-            reads: Reads::new(cluster.clone(), log.clone(), options.election_timeout_max),
+            reads: Reads::new(cluster.clone(), log.clone(), quorum.clone()),
             in_flight: Semaphore::new(kibibytes(options.proposals_in_flight_bytes) as usize),
             options,
             cluster,

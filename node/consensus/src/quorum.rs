@@ -15,11 +15,13 @@ use crate::types::{Metrics, Raft, TypeConfig};
 
 /// The last evidence of a quorum.
 pub(crate) struct QuorumContact {
-    election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     started: Instant,
     last: Mutex<Option<Instant>>,
     /// When a peer last reported a quorum.
     reported: Mutex<Option<Instant>>,
+    /// The first and the latest of consecutive read rounds that failed although the leader was heard.
+    failed_reads: Mutex<Option<(Instant, Instant)>>,
     /// Raft's network needs this contact before Raft exists.
     metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
 }
@@ -31,6 +33,7 @@ impl QuorumContact {
             started: Instant::now(),
             last: Mutex::default(),
             reported: Mutex::default(),
+            failed_reads: Mutex::default(),
             metrics: OnceLock::new(),
         }
     }
@@ -97,7 +100,37 @@ impl QuorumContact {
             && (is_recent || self.started.elapsed() < self.limit(QuorumLoss::Noticed))
     }
 
+    pub(crate) fn note_read(&self, has_succeeded: bool) {
+        let (is_suspect, now) = (
+            !has_succeeded && self.acknowledged().is_none() && self.is_heard(),
+            Instant::now(),
+        );
+        let first = self.failed_reads().map_or(now, |(first, _)| first);
+        *self
+            .failed_reads
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = is_suspect.then_some((first, now));
+    }
+
+    fn failed_reads(&self) -> Option<(Instant, Instant)> {
+        let failed = *self
+            .failed_reads
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        failed.filter(|(_, latest)| latest.elapsed() < self.limit(QuorumLoss::Lasting))
+    }
+
+    /// The leader reaches this node, but this node does not reach the leader, as behind a firewall.
+    fn is_one_way(&self) -> bool {
+        self.failed_reads()
+            .is_some_and(|(first, latest)| latest - first >= self.limit(QuorumLoss::Lasting))
+    }
+
     pub(crate) fn has_quorum(&self) -> bool {
+        self.is_heard() && !self.is_one_way()
+    }
+
+    fn is_heard(&self) -> bool {
         let limit = self.limit(QuorumLoss::Noticed);
         self.last().is_some_and(|last| last.elapsed() < limit)
     }
@@ -106,7 +139,8 @@ impl QuorumContact {
     pub(crate) async fn lost(&self, loss: QuorumLoss) {
         loop {
             let due = self.last().unwrap_or(self.started) + self.limit(loss);
-            if due <= Instant::now() {
+            // Writes keep trying: a congested link also fails read rounds.
+            if due <= Instant::now() || (loss == QuorumLoss::Noticed && self.is_one_way()) {
                 return;
             }
             tokio::time::sleep_until(due.into()).await;
