@@ -119,6 +119,7 @@ def test_a_missing_base_gives_a_receipt_for_what_is_there(source, far, export, n
 
 def test_collected_blobs_give_a_receipt_for_exactly_those(source, key, export, name):
     quick = "[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 200\ngrace_ms = 500\nquarantine_ms = 200\nundelete_ms = 500\n"
+    quick += "verify_interval_ms = 200\n"
     with site(1, quick) as far:
         app, registry = f"{name}/app", source.registry
         old, child, _ = registry.image(app, "old"), registry.image(app), registry.image(app, "kept")
