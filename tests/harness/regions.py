@@ -11,8 +11,8 @@ FAR_APART = "[raft]\nheartbeat_ms = 300\nelection_min_ms = 3000\nelection_max_ms
 FAR_APART += '[registry]\nread_level = "tags"\n'
 
 
-def form(cluster: Cluster, voters: list[str], edges: list[str]) -> None:
-    """Starts the voters and then the edges, in these regions."""
+def form(cluster: Cluster, voters: list[str], edges: list[str], spares: int = 0) -> None:
+    """Starts the voters and then the edges, in these regions. The last `spares` edges are not added."""
     for node, region in zip(cluster.nodes, voters + edges, strict=True):
         node.environment |= {
             "ARGOSY__CLUSTER__WAIT_FOR_INIT": "true",
@@ -25,9 +25,11 @@ def form(cluster: Cluster, voters: list[str], edges: list[str]) -> None:
     first = cluster.nodes[0]
     admin(first, "init", *[f"--member={node.id}={node.grpc}" for node in cluster.nodes[: len(voters)]])
     first.wait_ready()
-    for edge in cluster.nodes[len(voters) :]:
+    members = cluster.nodes[: len(cluster.nodes) - spares]
+    for edge in members[len(voters) :]:
         admin(first, "member", "add", f"{edge.id}={edge.grpc}")
-    cluster.wait_ready()
+    for node in members:
+        node.wait_ready()
 
 
 class Regions(Cluster):
@@ -47,9 +49,9 @@ class Regions(Cluster):
 
 
 @contextlib.contextmanager
-def regions(voters: list[str], edges: list[str], settings: str = "") -> Iterator[Regions]:
+def regions(voters: list[str], edges: list[str], settings: str = "", spares: int = 0) -> Iterator[Regions]:
     with contextlib.closing(Network()) as network, Regions(voters + edges, settings, network) as cluster:
-        form(cluster, voters, edges)
+        form(cluster, voters, edges, spares)
         yield cluster
 
 

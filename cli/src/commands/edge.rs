@@ -1,5 +1,6 @@
 //! `clusterctl edge`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,7 +11,7 @@ use proto::admin::{EdgeCache, Member, WarmImage, WarmReply};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::{self, CommandError, Endpoints, request};
+use crate::client::{self, CommandError, Endpoints, request_until};
 use crate::output::{self, Format, printable, size};
 use crate::overview::{self, Row};
 use crate::values;
@@ -39,7 +40,7 @@ pub(crate) struct Warm {
     /// Return when every edge has the image.
     #[arg(long)]
     wait: bool,
-    /// Accept an index of which the cluster has only some platforms, as in the cache of an upstream.
+    /// Accept an index of which the cluster has only some platforms.
     #[arg(long)]
     allow_partial: bool,
     /// Stop waiting after this long. The edges continue.
@@ -59,7 +60,7 @@ fn image(text: &str) -> Result<WarmImage, &'static str> {
     Ok(WarmImage {
         repository: repository.to_owned(),
         reference: reference.to_owned(),
-        revision: 0,
+        ..WarmImage::default()
     })
 }
 
@@ -147,10 +148,10 @@ struct Warmed<'a> {
 }
 
 impl<'a> Warmed<'a> {
-    async fn ask(endpoints: &Endpoints, edge: &'a Member, image: &WarmImage) -> Warmed<'a> {
+    async fn ask(endpoints: &Endpoints, edge: &'a Member, image: WarmImage) -> Warmed<'a> {
         let call = async {
             Ok(EdgeClient::new(endpoints.of(edge).channel().await?)
-                .warm(image.clone())
+                .warm(image)
                 .await?
                 .into_inner())
         };
@@ -234,23 +235,38 @@ async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Membe
 
 async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<(), CommandError> {
     let (started, mut reported) = (Instant::now(), Instant::now());
+    let edges = edges_in(endpoints, &arguments.regions).await?;
     let resolve = async || {
         Ok(EdgeClient::new(endpoints.channel().await?)
-            .resolve(request(arguments.image.clone()))
+            .resolve(request_until(
+                arguments.image.clone(),
+                (started + Duration::from_millis(arguments.timeout).max(CALL_TIMEOUT)).into(),
+            ))
             .await?
             .into_inner())
     };
     let image = client::insist_through_election(endpoints, resolve).await?;
-    let edges = edges_in(endpoints, &arguments.regions).await?;
+
     let is_fetching = |one: &&Warmed<'_>| one.reply.state() == State::Fetching;
+    let mut verified = BTreeSet::new();
     // Edges that are ready are asked again, so that they still are at the end.
     let all = loop {
-        let all = join_all(
-            edges
-                .iter()
-                .map(|edge| Warmed::ask(endpoints, edge, &image)),
-        )
+        let all = join_all(edges.iter().map(|edge| {
+            Warmed::ask(
+                endpoints,
+                edge,
+                WarmImage {
+                    verify: !verified.contains(&edge.id),
+                    ..image.clone()
+                },
+            )
+        }))
         .await;
+        verified.extend(
+            all.iter()
+                .filter(|one| one.is_reachable)
+                .map(|one| one.edge.id),
+        );
         let waiting = Vec::from_iter(all.iter().filter(is_fetching).map(Warmed::cells));
         if waiting.is_empty()
             || !arguments.wait

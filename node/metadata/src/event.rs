@@ -69,6 +69,32 @@ pub fn get(view: &dyn MetadataView, sequence: u64) -> Result<Option<Event>, View
     scan::load(view, &key::event(sequence))
 }
 
+/// The sequence after which the events of entries after `revision` begin, as far as retention has kept them.
+pub fn cursor_at(view: &dyn MetadataView, revision: LogIndex) -> Result<u64, ViewError> {
+    let chain = chain(view)?;
+    let (mut low, mut high) = (chain.removed, chain.last);
+    while low < high {
+        let middle = low + (high - low).div_ceil(2);
+        if get(view, middle)?.is_some_and(|event| event.revision <= revision.0) {
+            low = middle;
+        } else {
+            high = middle - 1;
+        }
+    }
+    Ok(low)
+}
+
+/// Who proposed an entry, if it has an event that is still kept.
+pub fn principal_at(
+    view: &dyn MetadataView,
+    revision: LogIndex,
+) -> Result<Option<String>, ViewError> {
+    let event = get(view, cursor_at(view, revision)?)?;
+    Ok(event
+        .filter(|event| event.revision == revision.0)
+        .map(|event| event.principal))
+}
+
 /// The repository that an event is about; `None` for administration.
 pub fn repository(event: &Event) -> Option<RepositoryName> {
     let (object, _) = event.action.split_once('.')?;

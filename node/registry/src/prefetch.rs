@@ -5,6 +5,7 @@
 //! that were set since. What is here already is skipped, so doing something twice does no harm.
 
 mod backfill;
+mod events;
 mod image;
 
 use std::sync::Arc;
@@ -63,6 +64,7 @@ impl Registry {
             Some(tags) => self.prefetch_tags(&tags).await?,
             None => self.search_tags(since).await?,
         };
+        let is_any_new = self.follow_events(since, applied).await? || is_any_new;
         // A note is a synced write. Without a new tag the older one says as much.
         if is_any_new || followed.is_none() {
             let note = applied.0.to_be_bytes().to_vec();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::ids::LogIndex;
+use mirror::cache::Cache;
 use oci::{Digest, ParseError, Reference, RepositoryName};
 use proto::admin::edge_server::{Edge, EdgeServer};
 use proto::admin::warm_reply::State;
@@ -17,10 +18,16 @@ use super::status::of_admin;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct EdgeService(Arc<Registry>);
+pub(super) struct EdgeService {
+    registry: Arc<Registry>,
+    upstreams: Arc<Cache>,
+}
 
-pub(super) fn service(registry: Arc<Registry>) -> EdgeServer<EdgeService> {
-    EdgeServer::new(EdgeService(registry))
+pub(super) fn service(registry: Arc<Registry>, upstreams: Arc<Cache>) -> EdgeServer<EdgeService> {
+    EdgeServer::new(EdgeService {
+        registry,
+        upstreams,
+    })
 }
 
 pub(super) fn cache(registry: &Registry) -> Option<EdgeCache> {
@@ -54,12 +61,17 @@ impl Edge for EdgeService {
         );
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
         let reference = Reference::parse(&image.reference).map_err(invalid)?;
-        self.0
+        self.registry
             .refresh(&caller, Freshness::Current)
             .await
             .map_err(failed)?;
+        let fetched = Box::pin(self.upstreams.fetch_image(&name, &reference)).await;
+        let reference = fetched
+            .map_err(|error| of_admin(error.into()))?
+            .map_or(reference, Reference::Digest);
+        let caller = Caller::until(Instant::now() + TIMEOUT);
         let found = self
-            .0
+            .registry
             .manifest_info(&caller, &name, &reference)
             .await
             .map_err(failed)?;
@@ -78,7 +90,17 @@ impl Edge for EdgeService {
         };
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
         let digest = Digest::parse(&image.reference).map_err(invalid)?;
-        let progress = self.0.warm(&caller, &name, digest).await.map_err(failed)?;
+        if image.verify {
+            self.registry
+                .verify_cached(&caller, &name, digest)
+                .await
+                .map_err(failed)?;
+        }
+        let progress = self
+            .registry
+            .warm(&caller, &name, digest)
+            .await
+            .map_err(failed)?;
         let (state, detail) = match (progress.state, progress.absent_manifests) {
             (WarmState::Ready, 0) => (State::Ready, String::new()),
             (WarmState::Ready, absent) => (

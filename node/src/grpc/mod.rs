@@ -149,7 +149,10 @@ pub fn serve(
         .add_service(stripes.service())
         .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(bucket)
-        .add_service(edge::service(services.admin.parts.registry.clone()))
+        .add_service(edge::service(
+            services.admin.parts.registry.clone(),
+            services.cache.clone(),
+        ))
         .add_service(autopilot::service(services.admin.parts.clone()))
         .add_service(enrollment::service(services.admin.parts.clone()))
         .add_service(access::service(administration.clone(), services.raft))

@@ -18,7 +18,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Twelve stripes for one link, which fill 1 Gbit/s at 200 ms.
+    /// Twelve stripes for one link.
     pub const DEFAULT_BYTES: u64 = 96 << 20;
 
     /// 0 turns striping off.

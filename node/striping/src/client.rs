@@ -24,7 +24,7 @@ use crate::{Direction, broken};
 const LARGE_BYTES: u64 = 1 << 20;
 /// Below it, one window carries more than 1 Gbit/s.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
-/// Round trips without new stripes after the peer has refused one.
+/// Samples without new stripes after the peer has refused one.
 const REFUSAL_PAUSE: u32 = 8;
 
 /// A channel whose calls use stripes where that helps.

@@ -21,7 +21,75 @@ pub struct View<'a> {
     target: &'a Target,
 }
 
+fn check_size(name: &RepositoryName, walk: &Walk) -> Result<()> {
+    if walk.size() > MANIFESTS_MAX {
+        return Err(MirrorError::Invalid(format!(
+            "{name} has more than {MANIFESTS_MAX} manifests in one image"
+        )));
+    }
+    Ok(())
+}
+
 impl Cache {
+    /// Stores the image that a pull would get now, with its platforms and attachments. `None`: the repository is local.
+    pub async fn fetch_image(
+        self: &Arc<Self>,
+        name: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<Digest>> {
+        let Some(target) = &self.cached_target(name)? else {
+            return Ok(None);
+        };
+        let view = self.view(target);
+        let root = view.manifest(name, reference).await?.digest;
+        let mut walk = Walk::new([root]);
+        while let Some(step) = walk.step() {
+            check_size(name, &walk)?;
+            let Step::Read(digest) = step else { continue };
+            let by_digest = Reference::Digest(digest);
+            let Some(document) = optional(view.manifest(name, &by_digest).await)? else {
+                continue;
+            };
+            self.store_if_new(
+                target,
+                if digest == root {
+                    reference
+                } else {
+                    &by_digest
+                },
+                &document,
+            )
+            .await?;
+            let children = document
+                .parse()?
+                .manifests()
+                .map(|child| child.digest)
+                .collect();
+            walk.follow(
+                digest,
+                Links {
+                    children,
+                    ..Links::default()
+                },
+            );
+        }
+        self.fetch_attachments(name, &Reference::Digest(root))
+            .await?;
+        Ok(Some(root))
+    }
+
+    async fn store_if_new(
+        self: &Arc<Self>,
+        target: &Target,
+        reference: &Reference,
+        document: &Document,
+    ) -> Result<()> {
+        if optional(self.local.resolve(&target.local, reference).await)? == Some(document.digest) {
+            return Ok(());
+        }
+        self.store(target, reference, document).await
+    }
+
     /// Stores what the upstream has attached to a cached image, which no plain pull fetches.
     pub async fn fetch_attachments(
         self: &Arc<Self>,
@@ -37,19 +105,13 @@ impl Cache {
         );
         let store = async |reference: Reference| {
             let document = optional(view.manifest(name, &reference).await)?;
-            if let Some(document) = &document
-                && optional(self.local.resolve(name, &reference).await)? != Some(document.digest)
-            {
-                self.store(target, &reference, document).await?;
+            if let Some(document) = &document {
+                self.store_if_new(target, &reference, document).await?;
             }
             Ok::<_, MirrorError>(document.is_some())
         };
         while let Some(step) = walk.step() {
-            if walk.size() > MANIFESTS_MAX {
-                return Err(MirrorError::Invalid(format!(
-                    "{name} has more than {MANIFESTS_MAX} manifests in one image"
-                )));
-            }
+            check_size(name, &walk)?;
             let Step::Read(digest) = step else { continue };
             let Some(document) =
                 optional(self.local.manifest(name, &Reference::Digest(digest)).await)?

@@ -36,6 +36,10 @@ impl Registry {
         }))
     }
 
+    pub(crate) fn is_inspected(&self, digest: &Digest) -> bool {
+        self.heal.memory().inspected.contains(digest)
+    }
+
     async fn inspect(&self, digest: &Digest) {
         let Ok(_turn) = self.heal.inspections.acquire().await else {
             return;

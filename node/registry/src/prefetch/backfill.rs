@@ -1,9 +1,10 @@
-//! Prefetches the tags that exist when an edge starts: the newest first, and only into free space.
+//! Prefetches the tags that exist at a start, an import or a change of placement rules: the newest first, and only into free space.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use metadata::ids::LogIndex;
+use metadata::placement::Topology;
 use metadata::query;
 use oci::RepositoryName;
 
@@ -24,14 +25,21 @@ pub(super) fn start(registry: &Arc<Registry>) {
             {
                 tokio::time::sleep(ROUND).await;
             }
-            if let Err(error) = edge.backfill().await {
-                tracing::warn!(%error, "failed to prefetch existing tags");
+            loop {
+                if let Err(error) = edge.backfill().await {
+                    tracing::warn!(%error, "failed to prefetch existing tags");
+                }
+                edge.warming.rescan.notified().await;
             }
         });
 }
 
 impl Registry {
     async fn backfill(self: &Arc<Self>) -> Result<()> {
+        // Until then blobs are judged by the rules before.
+        while self.look(Topology::load)?.value.rules.recount.is_some() {
+            tokio::time::sleep(ROUND).await;
+        }
         let mut fetched = Vec::new();
         for (_, image) in self.newest_images(LogIndex(0)).await?.into_iter().rev() {
             let progress = self.survey(&image).await?.progress;

@@ -17,6 +17,8 @@ const MANIFESTS_MAX: usize = 10_000;
 const PENDING_MAX: usize = 256;
 /// Each fetches `edge.prefetch_parallel` blobs.
 const WARMED_AT_ONCE: usize = 4;
+/// Longer verifications continue in the background.
+const VERIFY_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) type Image = (RepositoryName, Digest);
 
@@ -25,7 +27,7 @@ pub(super) type Image = (RepositoryName, Digest);
 pub enum WarmState {
     /// Every blob is here.
     Ready,
-    /// Some are on their way.
+    /// Some are on their way, or being verified.
     Fetching,
     /// A placement rule keeps it out of this region.
     Excluded,
@@ -54,6 +56,7 @@ pub struct WarmProgress {
 pub(crate) struct Warming {
     pending: Mutex<BTreeMap<Image, Option<String>>>,
     turns: tokio::sync::Semaphore,
+    pub(super) rescan: tokio::sync::Notify,
 }
 
 impl Default for Warming {
@@ -61,6 +64,7 @@ impl Default for Warming {
         Warming {
             pending: Mutex::default(),
             turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
+            rescan: tokio::sync::Notify::new(),
         }
     }
 }
@@ -82,6 +86,7 @@ pub(super) enum FetchError {
 pub(super) struct Survey {
     pub(super) progress: WarmProgress,
     cached: Vec<Digest>,
+    is_verifying: bool,
     missing: Vec<(Digest, query::BlobRecord)>,
 }
 
@@ -105,6 +110,27 @@ impl Registry {
             progress.error = self.keep_fetching(image)?;
         }
         Ok(progress)
+    }
+
+    /// Starts to verify the cached blobs of an image. [`Registry::warm`] waits for that, and replaces corrupt ones.
+    ///
+    /// # Errors
+    /// `Unavailable` until this node has the caller's revision.
+    pub async fn verify_cached(
+        self: &Arc<Self>,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<()> {
+        self.catch_up(caller).await?;
+        let cached = self.survey(&(repository.clone(), digest)).await?.cached;
+        let checks = futures::future::join_all(
+            cached
+                .into_iter()
+                .filter_map(|blob| self.suspect_copy(blob)),
+        );
+        drop(tokio::time::timeout(VERIFY_WAIT, checks).await);
+        Ok(())
     }
 
     pub(super) async fn fetch_or_postpone(self: &Arc<Self>, image: Image) {
@@ -146,7 +172,11 @@ impl Registry {
     }
 
     async fn fetch_image(self: &Arc<Self>, image: &Image) -> std::result::Result<(), FetchError> {
-        let survey = self.survey(image).await?;
+        let mut survey = self.survey(image).await?;
+        while survey.is_verifying {
+            tokio::time::sleep(super::ROUND).await;
+            survey = self.survey(image).await?;
+        }
         let progress = &survey.progress;
         if progress.state == WarmState::TooLarge {
             tracing::info!(repository = %image.0, digest = %image.1, progress.size_bytes, "an image is too large for the cache");
@@ -165,10 +195,14 @@ impl Registry {
                 .copy_here(&digest, blob.size_bytes, blob.holders)
                 .await
         });
-        Ok(futures::TryStreamExt::try_collect(
-            copies.buffer_unordered(self.options.prefetch.parallel),
-        )
-        .await?)
+        // One failing blob must not keep the others away.
+        let outcomes: Vec<_> = copies
+            .buffer_unordered(self.options.prefetch.parallel)
+            .collect()
+            .await;
+        Ok(outcomes
+            .into_iter()
+            .collect::<std::result::Result<(), _>>()?)
     }
 
     /// Also drops the record of a file that is gone or truncated, so that it can be fetched again.
@@ -212,6 +246,8 @@ impl Registry {
         let (mut cached, mut missing, mut size_bytes, mut received_bytes) =
             (Vec::new(), Vec::new(), 0, 0);
         let (cache, mut staged_bytes) = (self.replication.cache(), 0);
+        // First: a verification that ends meanwhile may have dropped a blob.
+        let is_verifying = digests.iter().any(|blob| self.is_inspected(blob));
         for digest in digests {
             let Some(blob) = self.look(|view| query::blob(view, &digest))?.value else {
                 is_complete = false;
@@ -232,7 +268,7 @@ impl Registry {
             .any(|(_, blob)| !topology.may_store(&blob.rule_ids(), self.log.node_id()))
         {
             WarmState::Excluded
-        } else if is_complete && missing.is_empty() {
+        } else if is_complete && missing.is_empty() && !is_verifying {
             WarmState::Ready
         } else if !cache.could_hold(size_bytes)
             || !cache.could_fit_on_disk(size_bytes - staged_bytes).await
@@ -253,6 +289,7 @@ impl Registry {
         Ok(Survey {
             progress,
             cached,
+            is_verifying,
             missing,
         })
     }

@@ -296,3 +296,24 @@ async fn warming_outlasts_a_cut_link_and_names_what_cannot_succeed() {
     .await;
     assert_eq!(cluster.blob_files(LAST).len(), 1);
 }
+
+#[tokio::test]
+async fn warming_replaces_a_corrupt_blob() {
+    let cluster = cluster(BlobDuty::Cache, &[]);
+    let (edge, (image, layer)) = (cluster.registry(3), tagged(&cluster, "v1", 50_000).await);
+    let is_ready = || async {
+        edge.warm(&caller(), &repository(), image)
+            .await
+            .unwrap()
+            .state
+            == WarmState::Ready
+    };
+    eventually("it is ready", is_ready).await;
+    let path = &cluster.blob_files(LAST)[0];
+    std::fs::write(path, vec![0; 50_000]).unwrap();
+    edge.verify_cached(&caller(), &repository(), image)
+        .await
+        .unwrap();
+    eventually("it is ready again", is_ready).await;
+    assert_eq!(sha256(&std::fs::read(path).unwrap()), layer);
+}

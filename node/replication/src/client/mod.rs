@@ -71,7 +71,7 @@ impl Directory {
     }
 }
 
-/// The other nodes over gRPC. Connections are made when they are first used, apart for bulk data and
+/// The other nodes over gRPC. Connections are separate for bulk data and
 /// for small calls, so that these need not wait behind megabytes. None is a connection of consensus.
 pub struct GrpcPeers {
     stripes: Budget,
