@@ -7,15 +7,6 @@ pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
     parse_size::parse_size(text).map_err(|_| "expected a size such as 4GB or 700MiB".to_owned())
 }
 
-/// A rate such as `5MB` or `5MB/s`. Links are sold in bits, so `5Mb` is refused.
-pub(crate) fn bytes_per_second(text: &str) -> Result<u64, &'static str> {
-    let size = text.trim_end_matches("/s");
-    size_bytes(size)
-        .ok()
-        .filter(|_| !size.ends_with('b'))
-        .ok_or("expected bytes a second, such as 5MB for 40 Mbit/s")
-}
-
 /// A positive duration such as `12h` or `30d`, in milliseconds.
 pub(crate) fn duration_ms(text: &str) -> Result<u64, DurationError> {
     let ms = u64::try_from(input::duration(text)?.as_millis()).ok();

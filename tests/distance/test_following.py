@@ -153,3 +153,59 @@ def test_tags_without_events_arrive(hub, shop, tmp_path):
     (tmp_path / "index.json").write_text(json.dumps(index))
     admin(hub, "import", tmp_path)
     has(shop, "last")
+
+
+def test_a_new_grant_brings_what_the_login_could_not_see(hub, shop):
+    source = caller(add_user(hub, "root", "admin"), hub)
+    add_user(hub, "shop", "pull", "team/*")
+    admin(hub, "auth", "enable")
+    image = artifacts.image(source, NAME, "v1")
+    artifacts.attach(source, NAME, image, "text/withdrawn")
+    login = ["--username", "shop", "--password-stdin"]
+    run(*shop.command("sync", "add", "hub", "--from", hub.url, *RULE, "--follow", *login), stdin=PASSWORD)
+    has(shop, "v1")
+    artifacts.attach(shop.registry, COPY, image, "text/own")
+    admin(hub, "grant", "remove", "user:shop", "pull", "team/*")
+    source.image(NAME, "v2")
+    delete(source, source.referrer_list(NAME, image["digest"])[0]["digest"])
+    wait_for(lambda: run(*shop.command("health"), check=False).returncode == 1, "health fails", 20)
+    has(shop, "v1")
+    admin(hub, "grant", "add", "user:shop", "pull", "team/*")
+    has(shop, "v1", "v2")
+    wait_for(lambda: len(shop.registry.referrer_list(COPY, image["digest"])) == 1, "a referrer is pruned", 20)
+    assert shop.registry.referrer_list(COPY, image["digest"])[0]["artifactType"] == "text/own"
+
+
+def test_a_blob_resumes_after_an_outage_and_shows_meanwhile(hub, shop):
+    def cut(exchange):
+        if len(exchange.body) == 4 << 20:
+            exchange.body = exchange.body[: 3 << 20]
+            proxy.fail(503, lambda _: sum(one.status == 503 for one in proxy.seen) < 5)
+
+    with tap(hub.url) as proxy:
+        proxy.after = cut
+        shop.admin("sync", "add", "hub", "--from", proxy.url, *RULE, "--follow")
+        wait_for(lambda: progress(shop)["finished"], "the first run", 20)
+        artifacts.image(hub.registry(), NAME, "v1", 4 << 20)
+        wait_for(lambda: f"copying {NAME}" in run(*shop.command("sync", "status")), "it shows", 20)
+        has(shop, "v1")
+        assert sum(len(one.body) for one in proxy.seen) < 5 << 20
+
+
+def test_a_rule_does_not_follow_its_own_copies(hub):
+    hub.registry().image(NAME, "v1")
+    admin(hub, "sync", "add", "loop", "--from", hub.url, "--repos", "*", "--prefix", "copy", "--follow")
+    wait_for(lambda: "without end" in str(admin(hub, "sync", "status")), "it is refused", 20)
+    assert hub.registry().request("GET", "/v2/_catalog").json()["repositories"] == [NAME]
+
+
+def test_a_pruning_rule_can_move_to_another_registry(hub, shop, tmp_path):
+    hub.registry().image(NAME, "v1")
+    shop.admin("sync", "add", "hub", "--from", hub.url, *RULE)
+    shop.admin("sync", "run", "hub")
+    with distribution(tmp_path) as url:
+        client(url).image(NAME, "v2")
+        shop.admin("sync", "add", "hub", "--from", url, *RULE, "--replace", "--every", "1h")
+        wait_for(lambda: progress(shop) is None, "the rule pauses", 20)
+        shop.admin("sync", "run", "hub")
+        has(shop, "v2")

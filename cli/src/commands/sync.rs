@@ -91,7 +91,7 @@ pub(crate) struct Add {
     #[arg(long, conflicts_with = "to")]
     prune: bool,
     /// Bytes a second for all blobs of the rule, such as 5MB.
-    #[arg(long, value_name = "SIZE", value_parser = values::bytes_per_second)]
+    #[arg(long, value_name = "SIZE", value_parser = input::bytes_per_second)]
     max_rate: Option<u64>,
     /// Leave tags that exist at the destination.
     #[arg(long)]
@@ -368,6 +368,9 @@ fn row(one: &SyncStatus) -> [String; 6] {
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),
             Some(run) => format!("at {}; {}", run.repository, counts(run)),
             None if progress.requested > progress.finished => "starting".to_owned(),
+            None if !progress.event_repository.is_empty() => {
+                format!("copying {}", progress.event_repository)
+            }
             None if !progress.event_failures.is_empty() => {
                 format!("failing: {}", progress.event_failures[0])
             }

@@ -1,11 +1,14 @@
 //! The event feed: the event table from a position on, oldest first.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use access::Role;
 use metadata::event::{self, Event};
+use metadata::pattern::RepositoryPattern;
 use metadata::query;
 use metadata::resource::Invalid;
+use oci::{Algorithm, Digest};
 use proto::admin::EventFeed;
 
 use crate::{Admin, AdminError, EventFilter, Principal, Result};
@@ -13,6 +16,15 @@ use crate::{Admin, AdminError, EventFilter, Principal, Result};
 /// Below the idle timeout of common proxies.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const PAGE_MAX: usize = 1000;
+
+fn scope(patterns: &[RepositoryPattern]) -> String {
+    let sorted = BTreeSet::from_iter(patterns.iter().map(RepositoryPattern::as_str));
+    Digest::of(
+        Algorithm::Sha256,
+        Vec::from_iter(sorted).join(",").as_bytes(),
+    )
+    .to_string()
+}
 
 impl Admin {
     /// Up to `limit` events after the sequence `since`; 0 starts at the oldest, and `None` now. Administrators see all of
@@ -24,7 +36,11 @@ impl Admin {
         since: Option<u64>,
         limit: usize,
     ) -> Result<EventFeed> {
-        principal.require_catalog()?;
+        let scope = principal
+            .require_catalog()?
+            .as_deref()
+            .map(scope)
+            .unwrap_or_default();
         let is_admin = principal.authorize().is_ok();
         let may_see = |event: &Event| {
             // The layers of a deleted image can be pulled by whoever learns their digests.
@@ -74,6 +90,7 @@ impl Admin {
                 next: selected.cursor,
                 omits_tags: selected.omits_tags,
                 latest: chain.last,
+                scope,
                 cluster_id: query::cluster(view)?
                     .map(|cluster| cluster.cluster_id)
                     .unwrap_or_default(),

@@ -55,6 +55,7 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
             event::chain(view)?.last
         },
         current: None,
+        event_repository: String::new(),
         error: String::new(),
         source_cluster_id: if has_source {
             before.source_cluster_id.clone()

@@ -9,8 +9,10 @@ mod duration;
 mod limits;
 mod measure;
 mod print;
+mod rate;
 mod toml;
 
 pub use duration::{DurationError, duration, period};
 pub use limits::{InputError, Limits};
 pub use print::{printable, printable_lines, without_password};
+pub use rate::bytes_per_second;

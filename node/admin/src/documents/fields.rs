@@ -81,6 +81,12 @@ impl Fields {
         })
     }
 
+    pub(super) fn rate(&mut self, key: &str) -> Parsed<Option<u64>> {
+        self.parsed(key, "bytes a second, such as 5MB", |text| {
+            input::bytes_per_second(text).ok()
+        })
+    }
+
     pub(super) fn duration(&mut self, key: &str) -> Parsed<Option<u64>> {
         self.millis(key, input::duration)
     }

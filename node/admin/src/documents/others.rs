@@ -186,7 +186,7 @@ impl Described for Rules {
                 .or(fields.flag("events")?)
                 .unwrap_or(is_push),
             prune: fields.flag("prune")?.unwrap_or(false),
-            max_bytes_per_second: fields.size("max_rate")?.unwrap_or(0),
+            max_bytes_per_second: fields.rate("max_rate")?.unwrap_or(0),
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), rule))

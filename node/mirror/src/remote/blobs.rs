@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use oci::{ContentRange, Digest, RepositoryName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
 use crate::store::ByteStream;
@@ -16,6 +16,8 @@ use crate::{MirrorError, Result};
 
 /// Without a new byte in between.
 const RESUMES_MAX: u32 = 3;
+/// The same for background copies, where no client waits and starting over may cost hours.
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 fn length(response: &Response) -> Option<u64> {
@@ -85,12 +87,24 @@ impl Download {
         Ok(None)
     }
 
+    /// Less is fetched again, so that an outage shows at once.
+    fn has_much_to_lose(&self) -> bool {
+        self.wanted.start >= 1 << 20
+    }
+
     fn stream(self) -> ByteStream {
         let next = async |mut download: Download| {
-            let mut resumes = 0;
+            let (mut resumes, started) = (0, Instant::now());
             loop {
                 match download.read().await {
-                    Err(MirrorError::Unavailable(_)) if resumes < RESUMES_MAX => resumes += 1,
+                    Err(MirrorError::Unavailable(_))
+                        if resumes < RESUMES_MAX
+                            || (download.remote.waits_for_rate_limits
+                                && download.has_much_to_lose()
+                                && started.elapsed() < OUTAGE_MAX) =>
+                    {
+                        resumes += 1
+                    }
                     read => return Ok(read?.map(|chunk| (chunk, download))),
                 }
                 tokio::time::sleep(RESUME_DELAY * resumes).await;

@@ -24,6 +24,7 @@ pub(crate) struct Feed {
     pub(crate) cluster_id: String,
     /// Version 0.2.0 lacks it, and so cannot be followed without loss.
     pub(crate) omits_tags: bool,
+    pub(crate) scope: String,
 }
 
 #[derive(Deserialize)]
@@ -80,7 +81,7 @@ impl Remote {
         let feed = PAGE
             .json::<Feed>(&body)
             .ok()
-            .filter(|feed| (1..=128).contains(&feed.cluster_id.len()));
+            .filter(|feed| (1..=128).contains(&feed.cluster_id.len()) && feed.scope.len() <= 128);
         feed.map(Some).ok_or_else(|| self.no_feed())
     }
 

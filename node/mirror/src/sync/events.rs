@@ -1,5 +1,7 @@
 //! Copies what events say has changed.
 
+use std::time::Duration;
+
 use metadata::event::{self, Event};
 use oci::{Digest, Reference, Tag};
 
@@ -10,6 +12,8 @@ use crate::copy::{Copier, Pair};
 use crate::{MirrorError, Result, optional};
 
 pub(super) const BATCH_EVENTS: usize = 50;
+/// Shorter copies are not worth a log entry.
+const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const ACTIONS: [&str; 4] = [
     "manifest.push",
     "manifest.restore",
@@ -61,12 +65,27 @@ impl Worker {
         for event in events {
             if self.concerns(event, &ACTIONS) || (self.rule.prune && self.concerns(event, &DELETES))
             {
-                failures.extend(self.handle(copier, event).await?);
+                let mut handling = Box::pin(self.handle(copier, event));
+                failures.extend(
+                    match tokio::time::timeout(SHOWN_AFTER, &mut handling).await {
+                        Ok(handled) => handled?,
+                        Err(_) => {
+                            tokio::join!(
+                                handling,
+                                self.update(
+                                    |progress| progress.event_repository = event.target.clone()
+                                )
+                            )
+                            .0?
+                        }
+                    },
+                );
             }
         }
         self.update(|progress| {
             progress.event_cursor = cursor;
             progress.error.clear();
+            progress.event_repository.clear();
             for failure in &failures {
                 if progress.event_failures.len() < FAILURES_LISTED
                     && !progress.event_failures.contains(failure)

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use metadata::resource;
+use metadata::{query, resource};
 use proto::resource::SyncProgress;
 use runtime::Clock;
 
 use super::Progress;
 use super::events::BATCH_EVENTS;
 use super::worker::{Worker, is_due};
-use crate::Result;
 use crate::remote::Remote;
+use crate::{MirrorError, Result};
 
 /// Below the timeout of a request, and that of common proxies.
 const LONG_POLL: Duration = Duration::from_secs(20);
@@ -32,8 +32,11 @@ impl Worker {
             feed = remote.feed(progress.event_cursor, BATCH_EVENTS, wait) => feed?,
             wanted = self.until_run_is_wanted() => return wanted,
         };
-        match feed.filter(|feed| feed.cluster_id == progress.source_cluster_id && !feed.omits_tags)
-        {
+        match feed.filter(|feed| {
+            feed.cluster_id == progress.source_cluster_id
+                && feed.scope == progress.source_scope
+                && !feed.omits_tags
+        }) {
             // A full run makes up for the missing events.
             None => self.update(|progress| progress.requested += 1).await,
             Some(feed) if feed.next == progress.event_cursor && progress.error.is_empty() => Ok(()),
@@ -65,42 +68,58 @@ impl Worker {
         let source = match remote.feed_position().await {
             // Any registry can be pruned from.
             Err(_) if is_new && !self.rule.on_events => return Ok(true),
+            // It was Argosy, and now is another registry.
+            Err(MirrorError::Invalid(_)) if !self.rule.on_events => return self.pause().await,
             source => source?,
         };
         if !is_new
             && (source.cluster_id != progress.source_cluster_id
                 || source.latest < progress.event_cursor)
         {
-            // This site may have the only copy of what the source has lost.
-            tracing::warn!(
-                rule = self.name,
-                "the source was restored or replaced; the rule is paused until `sync run`"
-            );
-            if let Some(stored) = self.progress()? {
-                drop(
-                    self.local
-                        .propose(resource::delete::<Progress>(
-                            &self.name,
-                            Some(stored.revision),
-                        ))
-                        .await?,
-                );
-            }
-            return Ok(false);
+            return self.pause().await;
         }
         // A resumed run does not repeat what has changed behind it.
         let covers_all = progress.current.is_none();
-        if is_new
+        let skips_events = is_new
             || !self.rule.on_events
-            || (covers_all && self.lacks_events(remote, progress.event_cursor).await?)
-        {
+            || (covers_all && self.lacks_events(remote, progress.event_cursor).await?);
+        if skips_events || (covers_all && source.scope != progress.source_scope) {
             self.update(|progress| {
-                (progress.source_cluster_id, progress.event_cursor) =
-                    (source.cluster_id.clone(), source.latest)
+                progress.source_scope = source.scope.clone();
+                if skips_events {
+                    (progress.source_cluster_id, progress.event_cursor) =
+                        (source.cluster_id.clone(), source.latest);
+                }
             })
             .await?;
         }
         Ok(true)
+    }
+
+    /// This site may have the only copy of what the source has lost.
+    async fn pause(&self) -> Result<bool> {
+        tracing::warn!(
+            rule = self.name,
+            "the source was restored or replaced; the rule is paused until `sync run`"
+        );
+        if let Some(stored) = self.progress()? {
+            drop(
+                self.local
+                    .propose(resource::delete::<Progress>(
+                        &self.name,
+                        Some(stored.revision),
+                    ))
+                    .await?,
+            );
+        }
+        Ok(false)
+    }
+
+    pub(super) fn reads_own_cluster(&self) -> Result<bool> {
+        let own = self.local.look(query::cluster)?;
+        Ok(own
+            .zip(self.progress()?)
+            .is_some_and(|(own, progress)| own.cluster_id == progress.body.source_cluster_id))
     }
 
     /// Otherwise the cursor stays: only events tell of deleted manifests without a tag.

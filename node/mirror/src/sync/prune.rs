@@ -1,9 +1,9 @@
 //! Deletes what a pull rule has copied once the source has deleted it. Such deletes can be restored like any other.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use metadata::command::{Command, DeleteManifest, DeleteTag, ExpireTags, Precondition};
-use metadata::event::Event;
+use metadata::event::{self, Event};
 use metadata::query::{self, browse};
 use metadata::response::Rejection;
 use oci::{Digest, Reference, RepositoryName, Tag};
@@ -15,6 +15,10 @@ use crate::copy::Copier;
 use crate::{Destination as _, MirrorError, Result, Source as _, optional};
 
 pub(super) const DELETES: [&str; 3] = ["tag.delete", "manifest.delete", "manifest.collect"];
+
+fn only_here() -> MirrorError {
+    MirrorError::Invalid("the source no longer has it, so a run would prune it".to_owned())
+}
 
 impl Worker {
     /// The last part of a full run.
@@ -34,6 +38,11 @@ impl Worker {
                 let pruned = self.prune_tag(copier, &name, &tag).await;
                 run.pruned_tags +=
                     u64::from(tolerate(run, &format!("{name}:{tag}"), pruned)? == Some(true));
+            }
+            let withdrawn = self.unlisted_referrers(copier, &name).await;
+            for digest in tolerate(run, name.as_str(), withdrawn)?.unwrap_or_default() {
+                let pruned = self.prune_manifest(copier, name.clone(), digest).await;
+                tolerate(run, &format!("{name}@{digest}"), pruned)?;
             }
         }
         Ok(())
@@ -56,6 +65,49 @@ impl Worker {
             self.prune_tag(copier, &name, tag).await?;
         }
         let Some(digest) = digest else { return Ok(()) };
+        self.prune_manifest(copier, name, digest).await
+    }
+
+    /// Those that this rule is known to have stored. The events of their deletes may have been missed.
+    async fn unlisted_referrers(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+    ) -> Result<Vec<Digest>> {
+        let (sources, mut unlisted) = (self.sources_of(name), Vec::new());
+        if sources.is_empty() {
+            return Ok(unlisted);
+        }
+        let (name, rule) = (name.clone(), Some(self.local.subject.clone()));
+        let owned = self.local.scan(move |view| {
+            let mut owned = BTreeMap::<_, Vec<_>>::new();
+            for digest in query::manifest_digests(view, &name, None)? {
+                if let Some(manifest) = query::manifest(view, &name, &digest)?
+                    && let Some(subject) = manifest.subject
+                    && event::principal_at(view, manifest.pushed_at)? == rule
+                {
+                    owned.entry(subject).or_default().push(digest);
+                }
+            }
+            Ok(owned)
+        });
+        for (subject, mut referrers) in owned.await? {
+            for from in &sources {
+                let listed =
+                    optional(copier.source.referrers(from, &subject).await)?.unwrap_or_default();
+                referrers.retain(|digest| !listed.contains(digest));
+            }
+            unlisted.extend(referrers);
+        }
+        Ok(unlisted)
+    }
+
+    async fn prune_manifest(
+        &self,
+        copier: &Copier<'_>,
+        name: RepositoryName,
+        digest: Digest,
+    ) -> Result<()> {
         let is_unused = || {
             self.local.look(|view| {
                 Ok(query::manifest(view, &name, &digest)?.is_some()
@@ -63,17 +115,26 @@ impl Worker {
                     && query::referencing(view, &name, &digest, 1)?.is_empty())
             })
         };
-        let subject = self
+        let Some(manifest) = self
             .local
             .look(|view| query::manifest(view, &name, &digest))?
-            .and_then(|manifest| manifest.subject);
-        if is_unused()?
-            && !self.is_kept_here(copier, &name, subject).await?
+        else {
+            return Ok(());
+        };
+        let writer = self
+            .local
+            .look(|view| event::principal_at(view, manifest.pushed_at))?;
+        if writer.is_none_or(|writer| writer == self.local.subject)
+            && is_unused()?
+            && !self.is_kept_here(copier, &name, manifest.subject).await?
             && self
                 .is_gone(copier, &name, Reference::Digest(digest))
                 .await?
             && is_unused()?
         {
+            if copier.only_compares {
+                return Err(only_here());
+            }
             self.delete(Command::DeleteManifest(DeleteManifest {
                 repository: name,
                 digest,
@@ -199,7 +260,7 @@ impl Worker {
         {
             return Ok(false);
         } else if copier.only_compares {
-            return Err(MirrorError::Invalid("the source has deleted it".to_owned()));
+            return Err(only_here());
         }
         let (repository, tag) = (name.clone(), tag.clone());
         let command = if self.is_image_gone(copier, name, current.digest).await? {

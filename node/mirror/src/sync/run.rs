@@ -67,6 +67,7 @@ impl Worker {
                 (run.number, None, Some(run.clone()));
             progress.error.clear();
             progress.event_failures.clear();
+            progress.event_repository.clear();
             if run.failed_tags == 0 {
                 (progress.dismissed, progress.dismissed_unnamed) = (Vec::new(), 0);
             }

@@ -189,6 +189,11 @@ impl Worker {
         if !self.rule.is_push {
             self.cache.require_pushable(&to)?;
         }
+        if to != *from && self.wants(to.as_str()) && self.reads_own_cluster()? {
+            return Err(MirrorError::Invalid(format!(
+                "the source is this cluster, and the rule would copy {to} again without end"
+            )));
+        }
         Ok(Pair {
             from: from.clone(),
             to,
@@ -213,7 +218,9 @@ impl Worker {
                 }
             }
         };
-        self.attempt(copier, pair, copy).await
+        self.attempt(copier, pair, copy)
+            .await
+            .inspect(|_| self.job.succeeded())
     }
 
     /// Repeats a step a few times. The errors are those of [`Worker::copy`].
@@ -244,10 +251,7 @@ impl Worker {
                         return Ok(Err(error));
                     }
                 }
-                outcome => {
-                    self.job.succeeded();
-                    return Ok(outcome);
-                }
+                outcome => return Ok(outcome),
             }
             tokio::time::sleep(RETRY_FIRST * attempt).await;
             attempt += 1;

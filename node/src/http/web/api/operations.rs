@@ -182,11 +182,11 @@ async fn list_events(
     call.services.stop.run_until_cancelled(wait).await;
     // The wait must not outlast a revocation.
     call.identify(&parts, false, true).await?;
-    Ok(Json(
-        admin
-            .feed(&call.who, &filter, Some(feed.next), limit.min(PAGE))
-            .await?,
-    ))
+    let next = admin
+        .feed(&call.who, &filter, Some(feed.next), limit.min(PAGE))
+        .await?;
+    // A response covers its events under one scope.
+    Ok(Json(if next.scope == feed.scope { next } else { feed }))
 }
 
 /// Search the audit log.
