@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import threading
 
 import pytest
 
@@ -180,14 +181,18 @@ def test_a_blob_resumes_after_an_outage_and_shows_meanwhile(hub, shop):
     def cut(exchange):
         if len(exchange.body) == 4 << 20:
             exchange.body = exchange.body[: 3 << 20]
-            proxy.fail(503, lambda _: sum(one.status == 503 for one in proxy.seen) < 5)
+            proxy.fail(503)
 
     with tap(hub.url) as proxy:
         proxy.after = cut
         shop.admin("sync", "add", "hub", "--from", proxy.url, *RULE, "--follow")
         wait_for(lambda: progress(shop)["finished"], "the first run", 20)
         artifacts.image(hub.registry(), NAME, "v1", 4 << 20)
+        wait_for(lambda: "503" in progress(shop)["error"], "the outage shows", 20)
+        gate = threading.Event()
+        proxy.after, proxy.before = lambda exchange: setattr(exchange, "gate", gate), None
         wait_for(lambda: f"copying {NAME}" in run(*shop.command("sync", "status")), "it shows", 20)
+        gate.set()
         has(shop, "v1")
         assert sum(len(one.body) for one in proxy.seen) < 5 << 20
 

@@ -39,7 +39,7 @@ def test_a_late_signature_and_a_lifted_rule_are_prefetched(tmp_path):
 def test_an_upstream_tag_is_warmed_as_it_is_now():
     with regions(["hub"], ["far"]) as cluster, Cluster(1) as outside:
         hub, edge = cluster.nodes
-        admin(hub, "upstream", "add", "outside", outside.nodes[0].url, "--ttl", "0")
+        admin(hub, "upstream", "add", "outside", outside.nodes[0].url)
         for blobs in (4, 6):
             index = artifacts.index(outside.registry(), NAME, "v1")
             assert admin(hub, "edge", "warm", f"outside/{NAME}:v1", "--wait")["digest"] == index["digest"]

@@ -38,6 +38,7 @@ pub(crate) const ROOMS: &[Room] = &[
     Room {
         libraries: Some(&[
             "humantime",
+            "parse-size",
             "serde",
             "serde_json",
             "thiserror",

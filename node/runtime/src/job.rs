@@ -76,6 +76,30 @@ impl Jobs {
 pub struct JobProgress(Arc<Mutex<State>>);
 
 impl JobProgress {
+    /// A failure that the run itself retries. `action` follows "failed to" in the log.
+    pub fn stalled(&self, action: &str, error: &str) {
+        self.record(action, TOLERANCE, error);
+    }
+
+    fn record(&self, action: &str, tolerance: Duration, error: &str) {
+        let error = format!("{error:.ERROR_MAX_CHARS$}");
+        let mut state = lock(&self.0);
+        state
+            .tolerated_until
+            .get_or_insert(Instant::now() + tolerance);
+        let status = &mut state.status;
+        status.failures += 1;
+        if status.failures == 1
+            || status
+                .last_error
+                .as_ref()
+                .is_some_and(|(_, last)| *last != error)
+        {
+            tracing::warn!(job = status.name, error, "failed to {}", action);
+        }
+        status.last_error = Some((Clock::system().unix_ms(), error));
+    }
+
     /// Ends a series of failures.
     pub fn succeeded(&self) {
         let mut state = lock(&self.0);
@@ -207,26 +231,9 @@ impl Job {
     }
 
     fn failed(&mut self, error: &str) {
-        let (error, pause) = (
-            format!("{error:.ERROR_MAX_CHARS$}"),
-            self.backoff.next_delay(),
-        );
+        let pause = self.backoff.next_delay();
         self.run_next_in(pause);
-        let mut state = self.state();
-        state
-            .tolerated_until
-            .get_or_insert(Instant::now() + self.tolerance);
-        let status = &mut state.status;
-        status.failures += 1;
-        if status.failures == 1
-            || status
-                .last_error
-                .as_ref()
-                .is_some_and(|(_, last)| *last != error)
-        {
-            tracing::warn!(job = status.name, error, "failed to {}", self.action);
-        }
-        status.last_error = Some((Clock::system().unix_ms(), error));
+        self.state.record(self.action, self.tolerance, error);
     }
 
     async fn until_leading(&self, wanted: bool) {

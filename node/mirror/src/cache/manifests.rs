@@ -235,6 +235,35 @@ impl Cache {
             .await
     }
 
+    fn is_immutable(&self, target: &Target, tag: &Reference) -> Result<bool> {
+        let rules = self
+            .local
+            .look(|view| policy::matching::<Immutables>(view, &target.local))?;
+        Ok(tag
+            .tag()
+            .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
+    }
+
+    /// Checks a tag upstream whatever its time to live, and never falls back to a stale one.
+    pub(super) async fn resolve_now(
+        self: &Arc<Self>,
+        target: &Target,
+        reference: &Reference,
+    ) -> Result<Digest> {
+        if let Reference::Digest(digest) = reference {
+            return self.document(target, *digest).await.map(|_| *digest);
+        }
+        if self.is_immutable(target, reference)? {
+            return Ok(self.check_tag(target, reference, None).await?.0);
+        }
+        let digest = self.ask_upstream(target, reference).await?;
+        let until = Instant::now() + Duration::from_millis(target.upstream.settings.ttl_ms);
+        self.manifests
+            .tags
+            .insert(key(target, reference), (digest, until));
+        Ok(digest)
+    }
+
     /// `last` may be newer than the stored tag, but only the stored one is sure to be complete.
     async fn check_tag(
         self: &Arc<Self>,
@@ -247,13 +276,9 @@ impl Cache {
             &target.upstream.name,
         );
         let stored = optional(self.local.resolve(&target.local, tag).await)?;
-        let rules = self
-            .local
-            .look(|view| policy::matching::<Immutables>(view, &target.local))?;
-        if let Some(digest) = stored.filter(|_| {
-            tag.tag()
-                .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some())
-        }) {
+        if let Some(digest) = stored
+            && self.is_immutable(target, tag)?
+        {
             return Ok((digest, Instant::now() + ttl));
         }
         let Some(stale) = stored.or(last) else {

@@ -41,7 +41,7 @@ impl Cache {
             return Ok(None);
         };
         let view = self.view(target);
-        let root = view.manifest(name, reference).await?.digest;
+        let root = self.resolve_now(target, reference).await?;
         let mut walk = Walk::new([root]);
         while let Some(step) = walk.step() {
             check_size(name, &walk)?;

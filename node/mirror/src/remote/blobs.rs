@@ -87,9 +87,8 @@ impl Download {
         Ok(None)
     }
 
-    /// Less is fetched again, so that an outage shows at once.
     fn has_much_to_lose(&self) -> bool {
-        self.wanted.start >= 1 << 20
+        self.remote.waits_for_rate_limits && self.wanted.start >= 1 << 20
     }
 
     fn stream(self) -> ByteStream {
@@ -97,16 +96,20 @@ impl Download {
             let (mut resumes, started) = (0, Instant::now());
             loop {
                 match download.read().await {
-                    Err(MirrorError::Unavailable(_))
-                        if resumes < RESUMES_MAX
-                            || (download.remote.waits_for_rate_limits
-                                && download.has_much_to_lose()
-                                && started.elapsed() < OUTAGE_MAX) =>
+                    Err(MirrorError::Unavailable(_)) if resumes < RESUMES_MAX => {}
+                    Err(error @ MirrorError::Unavailable(_))
+                        if download.has_much_to_lose() && started.elapsed() < OUTAGE_MAX =>
                     {
-                        resumes += 1
+                        download.remote.stall.send_replace(Some(error.to_string()));
                     }
-                    read => return Ok(read?.map(|chunk| (chunk, download))),
+                    read => {
+                        if resumes > RESUMES_MAX && read.is_ok() {
+                            download.remote.stall.send_replace(None);
+                        }
+                        return Ok(read?.map(|chunk| (chunk, download)));
+                    }
                 }
+                resumes += 1;
                 tokio::time::sleep(RESUME_DELAY * resumes).await;
             }
         };

@@ -79,6 +79,8 @@ pub(crate) struct Remote {
     waits_for_rate_limits: bool,
     /// Has an Argosy source include every acknowledged change, whatever its read level.
     pub(crate) is_linearizable: bool,
+    /// The error of a download that waits to resume.
+    pub(crate) stall: tokio::sync::watch::Sender<Option<String>>,
 }
 
 /// A page of tags or of the catalog.
@@ -105,6 +107,7 @@ impl Remote {
             is_pinged: Arc::default(),
             waits_for_rate_limits: false,
             is_linearizable: false,
+            stall: tokio::sync::watch::Sender::new(None),
             client,
             base,
             manifest_max_bytes,

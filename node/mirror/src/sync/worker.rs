@@ -95,6 +95,28 @@ impl Worker {
             Some(remote) => &*remote,
             none => none.insert(self.connect()?),
         };
+        tokio::select! {
+        outcome = Box::pin(self.advance(remote, progress)) => outcome,
+        outcome = self.show_stalls(remote) => outcome,
+        }
+    }
+
+    /// An outage must show although the copy that waits it out has not failed.
+    async fn show_stalls(&self, remote: &Remote) -> Result<()> {
+        let mut stalls = remote.stall.subscribe();
+        while stalls.changed().await.is_ok() {
+            let stall = stalls.borrow_and_update().clone();
+            match &stall {
+                Some(error) => self.job.stalled("resume a download", error),
+                None => self.job.succeeded(),
+            }
+            self.update(|progress| progress.error = stall.clone().unwrap_or_default())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(&self, remote: &Remote, progress: SyncProgress) -> Result<()> {
         let copier = || self.copier(remote);
         if progress.requested > progress.finished {
             if (follows_source(&self.rule) || self.rule.prune)
