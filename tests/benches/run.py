@@ -29,6 +29,7 @@ import large
 import logins
 import members
 import mirrors
+import patches
 import policies
 import table
 import tending
@@ -40,7 +41,7 @@ MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
-             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS}
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **patches.PARTS}
 
 
 class Bench:

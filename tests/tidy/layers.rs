@@ -169,6 +169,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "access", "airgap", "webhook", "mirror", "policy",
         ],
     ),
+    room("delta", &[]),
     room("archive", &["oci", "trust", "airgap"]),
     Room {
         grpc: true,
@@ -178,7 +179,9 @@ pub(crate) const ROOMS: &[Room] = &[
         grpc: true,
         ..room(
             "cli",
-            &["input", "oci", "trust", "proto", "airgap", "archive"],
+            &[
+                "input", "oci", "trust", "proto", "airgap", "archive", "delta",
+            ],
         )
     },
     Room {
@@ -216,7 +219,8 @@ const ALL_OF_THE_NODE: [&str; 20] = [
     "admin",
     "mirror",
 ];
-const ALL: [&str; 19] = [
+const ALL: [&str; 20] = [
+    "delta",
     "input",
     "policy",
     "airgap",

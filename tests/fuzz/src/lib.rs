@@ -19,6 +19,7 @@ pub fn target(name: &str) -> Option<Target> {
         "scope" => scope,
         "archive" => archive,
         "inventory" => inventory,
+        "patch" => patch,
         "document" => document,
         "distribution" => distribution,
         "signature" => signature,
@@ -32,6 +33,22 @@ pub fn target(name: &str) -> Option<Target> {
         },
         _ => return None,
     })
+}
+
+/// As a patch, it writes no more than it may. As a layer, it is refused or rebuilt exactly.
+fn patch(data: &[u8]) {
+    static BASE: LazyLock<delta::Base> = LazyLock::new(|| {
+        let layer = include_bytes!("../seeds/patch/base.gz");
+        delta::Base::unpack(&layer[..], std::io::Cursor::new(Vec::new())).expect("a layer")
+    });
+    let (mut patch, mut layer) = (Vec::new(), Vec::new());
+    if delta::make(&BASE, data, &mut patch, 1).is_ok() {
+        delta::apply(&BASE, &patch[..], data.len() as u64, &mut layer, 1).expect("its own patch");
+        assert!(layer == data);
+    } else {
+        drop(delta::apply(&BASE, data, 1 << 16, &mut layer, 1));
+        assert!(layer.len() <= 1 << 16);
+    }
 }
 
 /// `METHOD TARGET`. The repository that is authorized must be a valid name.

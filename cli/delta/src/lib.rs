@@ -1,0 +1,33 @@
+//! Layer patches: from a base layer and a patch, rebuilds a gzip or tar layer bit for bit. See `node/docs/patch-format.md`.
+//!
+//! All calls block. The caller supplies the streams and the scratch space, and checks the digest of the result.
+//!
+//! This crate must not know files, snapshots or the network.
+
+#![allow(
+    clippy::cast_possible_truncation,
+    reason = "offsets are bounded by a segment or a window, and bit packing truncates"
+)]
+
+mod align;
+mod anchors;
+mod base;
+mod bits;
+mod chain;
+mod coder;
+mod deflate;
+mod edits;
+mod error;
+mod huffman;
+mod inflate;
+mod patch;
+mod predict;
+mod recipe;
+mod segment;
+#[cfg(test)]
+mod tests;
+
+pub use anchors::Sketch;
+pub use base::Base;
+pub use error::DeltaError;
+pub use patch::{apply, make};
