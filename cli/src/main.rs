@@ -18,6 +18,7 @@ mod old_secret;
 mod output;
 mod overview;
 mod placement_rules;
+mod platforms;
 mod progress;
 mod reference;
 mod transfer;

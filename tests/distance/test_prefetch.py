@@ -56,3 +56,15 @@ def test_a_new_edge_fills_from_its_neighbour(tmp_path):
         admin(hub, "member", "add", f"{new.id}={new.grpc}")
         caches(new, 2)
         assert fetched(new, "far") == 0
+
+
+def test_an_edge_fetches_only_its_platforms_unless_others_are_warmed():
+    with regions(["hub"], ["far"]) as cluster:
+        hub, edge = cluster.nodes
+        edge.environment["ARGOSY__EDGE__PREFETCH_PLATFORMS"] = '["linux/amd64"]'
+        start_prefetching(edge)
+        artifacts.index(hub.registry(), NAME, "v1")
+        caches(edge, 2)
+        for words, blobs in (([], 2), (["--platform", "linux/arm64"], 4)):
+            admin(hub, "edge", "warm", f"{NAME}:v1", "--wait", *words)
+            assert samples(edge)["argosy_cache_blobs"] == blobs

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::{self, CommandError, Endpoints, request_until};
 use crate::output::{self, Format, printable, size};
 use crate::overview::{self, Row};
+use crate::platforms::PlatformFlag;
 use crate::values;
 
 const EDGE_DUTY: &str = "cache";
@@ -37,6 +38,8 @@ pub(crate) struct Warm {
     /// Only the edges of these regions.
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
     regions: Vec<String>,
+    #[command(flatten)]
+    only: PlatformFlag,
     /// Return when every edge has the image.
     #[arg(long)]
     wait: bool,
@@ -236,11 +239,15 @@ async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Membe
 async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<(), CommandError> {
     let (started, mut reported) = (Instant::now(), Instant::now());
     let edges = edges_in(endpoints, &arguments.regions).await?;
+    let wanted = WarmImage {
+        platforms: arguments.only.platforms.clone(),
+        ..arguments.image.clone()
+    };
     let resolve = async || {
         Ok(EdgeClient::new(endpoints.channel().await?)
             .resolve(request_until(
-                arguments.image.clone(),
-                (started + Duration::from_millis(arguments.timeout).max(CALL_TIMEOUT)).into(),
+                wanted.clone(),
+                started + Duration::from_millis(arguments.timeout).max(CALL_TIMEOUT),
             ))
             .await?
             .into_inner())
@@ -284,6 +291,15 @@ async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<
         }
         sleep(POLL_INTERVAL).await;
     };
+    report(format, &arguments, &image, &all)
+}
+
+fn report(
+    format: Format,
+    arguments: &Warm,
+    image: &WarmImage,
+    all: &[Warmed<'_>],
+) -> Result<(), CommandError> {
     if format == Format::Json {
         let edges = Vec::from_iter(all.iter().map(Warmed::json));
         println!(
@@ -294,7 +310,7 @@ async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<
         println!("{}@{}", image.repository, image.reference);
         output::list(
             format,
-            &all,
+            all,
             ["NODE", "REGION", "STATE", "RECEIVED", "DETAIL"],
             Warmed::cells,
             Warmed::json,

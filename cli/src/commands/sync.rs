@@ -12,6 +12,7 @@ use super::access::report;
 use super::remote::Connection;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
+use crate::platforms::PlatformFlag;
 use crate::values;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,6 +73,8 @@ pub(crate) struct Add {
     /// Only these tags, such as 'v*'.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     tags: Vec<String>,
+    #[command(flatten)]
+    only: PlatformFlag,
     /// Remove this from the start of source names.
     #[arg(long, value_name = "PATH")]
     strip_prefix: Option<String>,
@@ -171,11 +174,12 @@ pub(crate) async fn run(
 
 async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
     // A node of version 0.2.0 would store the rule without these.
-    if (add.follow || add.prune || add.max_rate.is_some())
+    if (add.follow || add.prune || add.max_rate.is_some() || !add.only.platforms.is_empty())
         && crate::client::status(endpoints).await?.feature_level < 4
     {
         return Err(CommandError::Refused(
-            "--follow, --prune and --max-rate need feature level 4; upgrade every node".to_owned(),
+            "--follow, --prune, --max-rate and --platform need feature level 4; upgrade every node"
+                .to_owned(),
         ));
     }
     let rule = SyncRule {
@@ -189,6 +193,7 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
         ),
         repositories: add.repositories,
         tags: add.tags,
+        platforms: add.only.platforms,
         strip_prefix: add.strip_prefix.unwrap_or_default(),
         add_prefix: add.prefix.unwrap_or_default(),
         interval_ms: add.every.unwrap_or(0),
@@ -354,7 +359,15 @@ fn row(one: &SyncStatus) -> [String; 6] {
                 rate => format!(", up to {}/s", output::size(rate)),
             }
         ),
-        rule.repositories.join(","),
+        if rule.platforms.is_empty() {
+            rule.repositories.join(",")
+        } else {
+            format!(
+                "{} for {}",
+                rule.repositories.join(","),
+                rule.platforms.join(",")
+            )
+        },
         triggers
             .into_iter()
             .flatten()

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
-use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
+use oci::{Descriptor, Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
 use runtime::Pacer;
 
@@ -29,6 +29,7 @@ pub(crate) struct Copier<'a> {
     placed: Cache<Digest, RepositoryName>,
     bytes: AtomicU64,
     pub(crate) pacer: Arc<Pacer>,
+    pub(crate) platforms: Platforms,
     /// The first of each topic.
     warnings: Mutex<HashMap<String, String>>,
 }
@@ -72,6 +73,7 @@ impl<'a> Copier<'a> {
             placed: Cache::new(REMEMBERED_BLOBS),
             bytes: AtomicU64::new(0),
             pacer: Arc::new(Pacer::new(0)),
+            platforms: Platforms::default(),
             warnings: Mutex::default(),
         }
     }
@@ -350,7 +352,7 @@ impl<'a> Copier<'a> {
             tags.extend(optional(target)?.map(|target| (tag.clone(), target)));
         }
         Ok(Links {
-            children: manifest.manifests().map(|child| child.digest).collect(),
+            children: self.platforms.children(manifest),
             referrers,
             tags,
         })
@@ -363,8 +365,13 @@ impl<'a> Copier<'a> {
             manifest,
             is_new,
         } = open;
+        let left_out = self.platforms.left_out(manifest);
         match manifest.completeness(|child| stored.contains(child)) {
             Completeness::Whole => {}
+            Completeness::Sparse(_)
+                if manifest.manifests().all(|child| {
+                    stored.contains(&child.digest) || left_out.contains(&child.digest)
+                }) => {}
             Completeness::Sparse(absent) => self.warn(
                 format!("{}@{}", pair.from, document.digest),
                 format_args!("the source lacks {absent} of its manifests"),

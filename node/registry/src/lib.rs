@@ -87,7 +87,7 @@ pub use open_blob::{BlobSource, OpenBlob, Piece, Segment};
 pub use options::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
 pub use pages::ListPage;
 pub use permit::Permit;
-pub use prefetch::{WarmProgress, WarmState};
+pub use prefetch::{EdgeImage, WarmProgress, WarmState};
 pub use read_counts::ReadCount;
 pub use read_level::{Bounds, Lag, ReadLevel, ReadOptions, ReadWish};
 pub use referrers::Referrer;

@@ -102,6 +102,34 @@ impl Registry {
         }
     }
 
+    /// The platform under which an index of the repository lists a manifest, to explain its absence.
+    pub fn listed_platform(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Option<oci::Platform> {
+        /// Any client can cause this parse.
+        const INDEX_MAX_BYTES: u64 = 64 << 10;
+        let index = self.look(|view| {
+            let Some(index) = query::referencing(view, repository, digest, 1)?.pop() else {
+                return Ok(None);
+            };
+            match query::manifest(view, repository, &index)? {
+                Some(record) if record.size_bytes <= INDEX_MAX_BYTES => {
+                    query::parsed_manifest(view, repository, &index)
+                }
+                _ => Ok(None),
+            }
+        });
+        index
+            .ok()?
+            .value?
+            .manifests()
+            .find(|child| child.digest == *digest)?
+            .platform
+            .clone()
+    }
+
     async fn large_body(
         &self,
         caller: &Caller,

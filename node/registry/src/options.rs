@@ -51,6 +51,8 @@ pub struct PrefetchOptions {
     pub repositories: Vec<RepositoryPattern>,
     /// Blobs fetched at once.
     pub parallel: usize,
+    /// Of each index.
+    pub platforms: oci::Platforms,
 }
 
 impl Default for PrefetchOptions {
@@ -58,6 +60,7 @@ impl Default for PrefetchOptions {
         PrefetchOptions {
             repositories: Vec::new(),
             parallel: 2,
+            platforms: oci::Platforms::default(),
         }
     }
 }

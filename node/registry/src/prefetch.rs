@@ -18,7 +18,7 @@ use oci::{RepositoryName, Tag};
 use tokio::sync::Mutex;
 
 pub(crate) use self::image::Warming;
-pub use self::image::{WarmProgress, WarmState};
+pub use self::image::{EdgeImage, WarmProgress, WarmState};
 use crate::error::not_stored;
 use crate::heal::every;
 use crate::{Registry, Result};
@@ -112,7 +112,8 @@ impl Registry {
     /// Fetches the image to which a tag points now.
     async fn prefetch_image(self: &Arc<Self>, name: &RepositoryName, tag: &Tag) -> Result<()> {
         if let Some(tagged) = self.look(|view| query::tag(view, name, tag))?.value {
-            self.fetch_or_postpone((name.clone(), tagged.digest)).await;
+            self.fetch_or_postpone(self.edge_image(name.clone(), tagged.digest))
+                .await;
         }
         Ok(())
     }

@@ -17,12 +17,16 @@ pub struct EdgeSection {
     pub prefetch: Vec<String>,
     /// Blobs it fetches so at once.
     pub prefetch_parallel: usize,
+    /// The platforms that it prefetches and warms; empty: all.
+    #[serde(deserialize_with = "values::list")]
+    pub prefetch_platforms: Vec<String>,
 }
 
 impl Default for EdgeSection {
     fn default() -> Self {
         EdgeSection {
             prefetch: Vec::new(),
+            prefetch_platforms: Vec::new(),
             prefetch_parallel: PrefetchOptions::default().parallel,
         }
     }
@@ -53,6 +57,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<PrefetchOptions, ConfigError> {
     Ok(PrefetchOptions {
         repositories: patterns.collect::<Result<_, _>>()?,
         parallel: section.prefetch_parallel,
+        platforms: oci::Platforms::parse(&section.prefetch_platforms)
+            .or_else(|error| invalid("edge", "prefetch_platforms", error.to_string()))?,
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use metadata::ids::LogIndex;
 use mirror::cache::Cache;
-use oci::{Digest, ParseError, Reference, RepositoryName};
+use oci::{Digest, Platforms, Reference, RepositoryName};
 use proto::admin::edge_server::{Edge, EdgeServer};
 use proto::admin::warm_reply::State;
 use proto::admin::{EdgeCache, WarmImage, WarmReply};
@@ -44,7 +44,7 @@ pub(super) fn cache(registry: &Registry) -> Option<EdgeCache> {
     })
 }
 
-fn invalid(error: ParseError) -> Status {
+fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -60,12 +60,13 @@ impl Edge for EdgeService {
             Caller::until(Instant::now() + TIMEOUT),
         );
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
+        let platforms = Platforms::parse(&image.platforms).map_err(invalid)?;
         let reference = Reference::parse(&image.reference).map_err(invalid)?;
         self.registry
             .refresh(&caller, Freshness::Current)
             .await
             .map_err(failed)?;
-        let fetched = Box::pin(self.upstreams.fetch_image(&name, &reference)).await;
+        let fetched = Box::pin(self.upstreams.fetch_image(&name, &reference, &platforms)).await;
         let reference = fetched
             .map_err(|error| of_admin(error.into()))?
             .map_or(reference, Reference::Digest);
@@ -89,18 +90,16 @@ impl Edge for EdgeService {
             ..Caller::until(Instant::now() + TIMEOUT)
         };
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
+        let platforms = Platforms::parse(&image.platforms).map_err(invalid)?;
         let digest = Digest::parse(&image.reference).map_err(invalid)?;
+        let wanted = self.registry.edge_image(name, digest).only(platforms);
         if image.verify {
             self.registry
-                .verify_cached(&caller, &name, digest)
+                .verify_cached(&caller, &wanted)
                 .await
                 .map_err(failed)?;
         }
-        let progress = self
-            .registry
-            .warm(&caller, &name, digest)
-            .await
-            .map_err(failed)?;
+        let progress = self.registry.warm(&caller, &wanted).await.map_err(failed)?;
         let (state, detail) = match (progress.state, progress.absent_manifests) {
             (WarmState::Ready, 0) => (State::Ready, String::new()),
             (WarmState::Ready, absent) => (

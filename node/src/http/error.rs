@@ -59,6 +59,13 @@ impl HttpError {
         self
     }
 
+    pub(super) fn because(mut self, reason: &str) -> HttpError {
+        if let Some((_, message, _)) = self.errors.first_mut() {
+            *message = format!("{message}: {reason}");
+        }
+        self
+    }
+
     /// Adds a header to the answer.
     pub(super) fn header(mut self, name: http::HeaderName, text: &str) -> HttpError {
         self.headers.push((name, value(text)));

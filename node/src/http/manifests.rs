@@ -101,7 +101,8 @@ impl Front {
         let found = self
             .registry
             .manifest(&head.caller, repository, reference)
-            .await?;
+            .await
+            .map_err(|error| self.explain_absence(error, repository, reference))?;
         let (info, body) = found.value;
         self.admit_pull(head, repository, (reference, info.digest), None)
             .await?;
@@ -110,6 +111,24 @@ impl Front {
             value: info,
         };
         respond(head, &info, Some(body))
+    }
+
+    fn explain_absence(
+        &self,
+        error: RegistryError,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> HttpError {
+        let absent = reference
+            .digest()
+            .filter(|_| matches!(error, RegistryError::ManifestUnknown { .. }));
+        match absent.and_then(|digest| self.registry.listed_platform(repository, digest)) {
+            Some(platform) => HttpError::from(error).because(&format!(
+                "the platform {:.64} was left out when this image was copied here, or was deleted",
+                platform.to_string().escape_debug().to_string()
+            )),
+            None => error.into(),
+        }
     }
 
     pub(super) async fn head_manifest(

@@ -185,6 +185,7 @@ impl Described for Rules {
                 .flag("follow")?
                 .or(fields.flag("events")?)
                 .unwrap_or(is_push),
+            platforms: fields.list("platforms")?,
             prune: fields.flag("prune")?.unwrap_or(false),
             max_bytes_per_second: fields.rate("max_rate")?.unwrap_or(0),
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
@@ -196,6 +197,7 @@ impl Described for Rules {
         let entry = json!({
             "name": name, "repositories": rule.repositories, "tags": rule.tags, "strip_prefix": rule.strip_prefix, "prefix": rule.add_prefix,
             "every": (rule.interval_ms > 0).then(|| show_duration(rule.interval_ms)), "events": rule.on_events, "overwrite": !rule.no_overwrite,
+            "platforms": (!rule.platforms.is_empty()).then_some(&rule.platforms),
             "prune": rule.prune.then_some(true), "max_rate": (rule.max_bytes_per_second > 0).then(|| show_size(rule.max_bytes_per_second)),
         });
         with_endpoint(

@@ -1,7 +1,7 @@
 //! The closure of images in the state.
 
 use oci::closure::{Links, Step, Walk};
-use oci::{Digest, RepositoryName, Tag};
+use oci::{Digest, Manifest, Platforms, RepositoryName, Tag};
 
 use super::{
     ManifestRecord, ReferencesRecord, manifest, manifest_digests, references, tags_with_prefix,
@@ -17,6 +17,8 @@ pub struct Closure {
     pub tags: Vec<(Tag, Digest)>,
     /// Named, but not in the repository.
     pub absent: Vec<Digest>,
+    /// Listed by an index for a platform that is not wanted.
+    pub left_out: Vec<Digest>,
 }
 
 /// Which links a closure follows besides the children of indexes.
@@ -41,6 +43,31 @@ pub fn closure(
     attachments: Attachments<'_>,
     limit: usize,
 ) -> Result<Closure, ViewError> {
+    closure_for(view, name, roots, attachments, &Platforms::default(), limit)
+}
+
+/// A manifest that exists or can be restored.
+pub fn parsed_manifest(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<Manifest>, ViewError> {
+    let Some(repository) = super::repository(view, name)? else {
+        return Ok(None);
+    };
+    let body = view.get(&crate::key::manifest_body(repository, digest))?;
+    Ok(body.and_then(|body| Manifest::parse_stored(None, &body).ok()))
+}
+
+/// [`closure`] with only some platforms of each index.
+pub fn closure_for(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    roots: impl IntoIterator<Item = Digest>,
+    attachments: Attachments<'_>,
+    platforms: &Platforms,
+    limit: usize,
+) -> Result<Closure, ViewError> {
     let (mut walk, mut open, mut closure) = (Walk::new(roots), Vec::new(), Closure::default());
     while let Some(step) = walk.step().filter(|_| closure.manifests.len() < limit) {
         let digest = match step {
@@ -63,6 +90,14 @@ pub fn closure(
             children: named.manifests.clone(),
             ..Links::default()
         };
+        if record.is_index
+            && !platforms.is_all()
+            && let Some(index) = parsed_manifest(view, name, &digest)?
+        {
+            let left_out = platforms.left_out(&index);
+            links.children.retain(|child| !left_out.contains(child));
+            closure.left_out.extend(left_out);
+        }
         if let Attachments::With(is_wanted) = attachments {
             links.referrers = manifest_digests(view, name, Some(&digest))?;
             for (tag, target) in tags_with_prefix(view, name, Tag::fallback(&digest).as_str())? {

@@ -7,6 +7,7 @@ use oci::{Digest, RepositoryName, Tag};
 use super::{ReferencesRecord, TagRecord, repository};
 use crate::codec::{self, Record};
 use crate::key::{self, Reader, Table};
+use crate::record::TagChange;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
@@ -31,6 +32,42 @@ pub fn tags_with_prefix(
                 codec::tag(parts.text()?)?,
                 TagRecord::decode(key, value)?.digest,
             )))
+        },
+    )
+}
+
+/// The tags whose last change was a delete by `subject`, and where they pointed.
+pub fn tags_deleted_by(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    subject: &str,
+) -> Result<Vec<(Tag, Digest)>, ViewError> {
+    let Some(repository) = repository(view, name)? else {
+        return Ok(Vec::new());
+    };
+    // The changes of a tag come newest first.
+    let (mut current, mut is_deleted) = (None, false);
+    scan::page(
+        view,
+        &key::of_repository(Table::TagHistory, repository),
+        None,
+        usize::MAX,
+        |key, value| {
+            let (mut parts, change) = (
+                Reader::new(Table::TagHistory, key)?,
+                TagChange::decode(key, value)?,
+            );
+            parts.number()?;
+            let tag = codec::tag(parts.counted_text()?)?;
+            let is_newest = current.replace(tag.clone()).is_none_or(|last| last != tag);
+            let was_deleted = std::mem::replace(
+                &mut is_deleted,
+                is_newest && change.digest.is_none() && change.subject == subject,
+            );
+            Ok(change
+                .digest
+                .filter(|_| was_deleted && !is_newest)
+                .map(|digest| (tag, digest)))
         },
     )
 }

@@ -31,11 +31,12 @@ fn check_size(name: &RepositoryName, walk: &Walk) -> Result<()> {
 }
 
 impl Cache {
-    /// Stores the image that a pull would get now, with its platforms and attachments. `None`: the repository is local.
+    /// Stores the image that the upstream has now, with its platforms and attachments. `None`: the repository is local.
     pub async fn fetch_image(
         self: &Arc<Self>,
         name: &RepositoryName,
         reference: &Reference,
+        platforms: &oci::Platforms,
     ) -> Result<Option<Digest>> {
         let Some(target) = &self.cached_target(name)? else {
             return Ok(None);
@@ -60,11 +61,7 @@ impl Cache {
                 &document,
             )
             .await?;
-            let children = document
-                .parse()?
-                .manifests()
-                .map(|child| child.digest)
-                .collect();
+            let children = platforms.children(&document.parse()?);
             walk.follow(
                 digest,
                 Links {

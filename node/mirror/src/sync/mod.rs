@@ -38,7 +38,11 @@ impl Kind for Rules {
     const NAME: &'static str = "sync";
 
     fn feature_level(rule: &SyncRule) -> u32 {
-        if follows_source(rule) || rule.prune || rule.max_bytes_per_second > 0 {
+        if follows_source(rule)
+            || rule.prune
+            || rule.max_bytes_per_second > 0
+            || !rule.platforms.is_empty()
+        {
             GUARDS_LEVEL
         } else {
             Self::FEATURE_LEVEL
@@ -73,6 +77,8 @@ impl Kind for Rules {
             .find(|text| !is_prefix(text))
         {
             format!("invalid prefix {text:?}: use the first parts of a repository name")
+        } else if let Err(error) = oci::Platforms::parse(&rule.platforms) {
+            error.to_string()
         } else if rule.prune && rule.is_push {
             "only a rule that pulls can prune".to_owned()
         } else if (1..RATE_MIN).contains(&rule.max_bytes_per_second) {

@@ -153,6 +153,8 @@ impl Worker {
             Copier::new(remote, &self.local)
         };
         copier.pacer = self.pacer.clone();
+        // Validated when the rule was stored.
+        copier.platforms = oci::Platforms::parse(&self.rule.platforms).unwrap_or_default();
         copier
     }
 

@@ -8,7 +8,7 @@ use metadata::placement::Topology;
 use metadata::query;
 use oci::RepositoryName;
 
-use super::image::Image;
+use super::image::EdgeImage;
 use super::{PAGE, ROUND, WarmState};
 use crate::{Registry, Result};
 
@@ -67,7 +67,7 @@ impl Registry {
     pub(super) async fn newest_images(
         &self,
         since: LogIndex,
-    ) -> Result<BTreeSet<(LogIndex, Image)>> {
+    ) -> Result<BTreeSet<(LogIndex, EdgeImage)>> {
         let (mut newest, mut name) = (BTreeSet::new(), None::<RepositoryName>);
         loop {
             let names = self
@@ -81,10 +81,10 @@ impl Registry {
                     .look(|view| query::tags_set_since(view, name, since, after.as_ref(), PAGE))?
                     .value[..]
                 {
-                    newest.extend(
-                        tags.iter()
-                            .map(|(_, tag)| (tag.index, (name.clone(), tag.digest))),
-                    );
+                    newest
+                        .extend(tags.iter().map(|(_, tag)| {
+                            (tag.index, self.edge_image(name.clone(), tag.digest))
+                        }));
                     while newest.len() > TAGS_MAX {
                         newest.pop_first();
                     }

@@ -8,7 +8,7 @@ use metadata::query;
 use oci::Digest;
 
 use super::PAGE;
-use super::image::Image;
+use super::image::EdgeImage;
 use crate::{Registry, Result};
 
 impl Registry {
@@ -55,7 +55,7 @@ impl Registry {
     }
 
     /// The event's manifest, if it is a referrer or fills a gap in an index.
-    fn extension(&self, event: &Event) -> Result<Option<Image>> {
+    fn extension(&self, event: &Event) -> Result<Option<EdgeImage>> {
         let name =
             event::repository(event).filter(|name| event.tags.is_empty() && self.is_chosen(name));
         let Some((name, digest)) = name.zip(Digest::parse(&event.digest).ok()) else {
@@ -69,6 +69,6 @@ impl Registry {
             }
             Ok(query::referencing(view, &name, &digest, 1)?.pop())
         })?;
-        Ok(root.value.map(|root| (name, root)))
+        Ok(root.value.map(|root| self.edge_image(name, root)))
     }
 }

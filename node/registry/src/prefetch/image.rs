@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
-use oci::{Digest, RepositoryName};
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, Platforms, RepositoryName};
 use replication::error::ReplicationError;
 use runtime::Job;
 
@@ -20,7 +21,36 @@ const WARMED_AT_ONCE: usize = 4;
 /// Longer verifications continue in the background.
 const VERIFY_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) type Image = (RepositoryName, Digest);
+/// An image that an edge fetches.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EdgeImage {
+    name: RepositoryName,
+    digest: Digest,
+    platforms: Platforms,
+}
+
+impl EdgeImage {
+    fn closure(&self, view: &dyn MetadataView) -> std::result::Result<query::Closure, ViewError> {
+        query::closure_for(
+            view,
+            &self.name,
+            [self.digest],
+            Attachments::ALL,
+            &self.platforms,
+            MANIFESTS_MAX,
+        )
+    }
+
+    /// With these platforms instead of the configured ones, if any are chosen.
+    #[must_use]
+    pub fn only(self, platforms: Platforms) -> EdgeImage {
+        if platforms.is_all() {
+            self
+        } else {
+            EdgeImage { platforms, ..self }
+        }
+    }
+}
 
 /// Where an edge stands with an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +84,7 @@ pub struct WarmProgress {
 
 /// The images that are fetched until that succeeds, each with its last error.
 pub(crate) struct Warming {
-    pending: Mutex<BTreeMap<Image, Option<String>>>,
+    pending: Mutex<BTreeMap<EdgeImage, Option<String>>>,
     turns: tokio::sync::Semaphore,
     pub(super) rescan: tokio::sync::Notify,
 }
@@ -70,7 +100,7 @@ impl Default for Warming {
 }
 
 impl Warming {
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<Image, Option<String>>> {
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<EdgeImage, Option<String>>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -91,6 +121,15 @@ pub(super) struct Survey {
 }
 
 impl Registry {
+    /// With the platforms of `edge.prefetch_platforms`.
+    pub fn edge_image(&self, name: RepositoryName, digest: Digest) -> EdgeImage {
+        EdgeImage {
+            name,
+            digest,
+            platforms: self.options.prefetch.platforms.clone(),
+        }
+    }
+
     /// Has this edge fetch what it lacks of an image, and returns at once. May be repeated to watch the progress.
     ///
     /// # Errors
@@ -98,16 +137,14 @@ impl Registry {
     pub async fn warm(
         self: &Arc<Self>,
         caller: &Caller,
-        repository: &RepositoryName,
-        digest: Digest,
+        image: &EdgeImage,
     ) -> Result<WarmProgress> {
         self.catch_up(caller).await?;
-        let image = (repository.clone(), digest);
-        let survey = self.survey(&image).await?;
+        let survey = self.survey(image).await?;
         self.touch_cached(&survey);
         let mut progress = survey.progress;
         if progress.state == WarmState::Fetching {
-            progress.error = self.keep_fetching(image)?;
+            progress.error = self.keep_fetching(image.clone())?;
         }
         Ok(progress)
     }
@@ -116,14 +153,9 @@ impl Registry {
     ///
     /// # Errors
     /// `Unavailable` until this node has the caller's revision.
-    pub async fn verify_cached(
-        self: &Arc<Self>,
-        caller: &Caller,
-        repository: &RepositoryName,
-        digest: Digest,
-    ) -> Result<()> {
+    pub async fn verify_cached(self: &Arc<Self>, caller: &Caller, image: &EdgeImage) -> Result<()> {
         self.catch_up(caller).await?;
-        let cached = self.survey(&(repository.clone(), digest)).await?.cached;
+        let cached = self.survey(image).await?.cached;
         let checks = futures::future::join_all(
             cached
                 .into_iter()
@@ -133,7 +165,7 @@ impl Registry {
         Ok(())
     }
 
-    pub(super) async fn fetch_or_postpone(self: &Arc<Self>, image: Image) {
+    pub(super) async fn fetch_or_postpone(self: &Arc<Self>, image: EdgeImage) {
         if let Err(error) = self.fetch_image(&image).await
             && self.keep_fetching(image).is_err()
         {
@@ -142,7 +174,7 @@ impl Registry {
     }
 
     /// As a job, so that a lasting failure shows in the cluster's health. Returns its last error.
-    fn keep_fetching(self: &Arc<Self>, image: Image) -> Result<Option<String>> {
+    fn keep_fetching(self: &Arc<Self>, image: EdgeImage) -> Result<Option<String>> {
         let mut pending = self.warming.pending();
         if let Some(error) = pending.get(&image) {
             return Ok(error.clone());
@@ -150,7 +182,7 @@ impl Registry {
             return Err(RegistryError::Overloaded);
         }
         pending.insert(image.clone(), None);
-        let name = format!("warm:{}@{:.19}", image.0, image.1.to_string());
+        let name = format!("warm:{}@{:.19}", image.name, image.digest.to_string());
         let (mut job, registry) = (
             Job::new(&self.shutdown, name, "fetch an image", Duration::ZERO),
             self.clone(),
@@ -171,7 +203,10 @@ impl Registry {
         Ok(None)
     }
 
-    async fn fetch_image(self: &Arc<Self>, image: &Image) -> std::result::Result<(), FetchError> {
+    async fn fetch_image(
+        self: &Arc<Self>,
+        image: &EdgeImage,
+    ) -> std::result::Result<(), FetchError> {
         let mut survey = self.survey(image).await?;
         while survey.is_verifying {
             tokio::time::sleep(super::ROUND).await;
@@ -179,7 +214,7 @@ impl Registry {
         }
         let progress = &survey.progress;
         if progress.state == WarmState::TooLarge {
-            tracing::info!(repository = %image.0, digest = %image.1, progress.size_bytes, "an image is too large for the cache");
+            tracing::info!(repository = %image.name, digest = %image.digest, progress.size_bytes, "an image is too large for the cache");
         }
         if !matches!(progress.state, WarmState::Fetching | WarmState::Incomplete) {
             return Ok(());
@@ -226,14 +261,9 @@ impl Registry {
             .for_each(|blob| self.replication.cache().touch(blob));
     }
 
-    pub(super) async fn survey(self: &Arc<Self>, (name, root): &Image) -> Result<Survey> {
+    pub(super) async fn survey(self: &Arc<Self>, image: &EdgeImage) -> Result<Survey> {
         let (closure, topology) = self
-            .look(|view| {
-                Ok((
-                    query::closure(view, name, [*root], Attachments::ALL, MANIFESTS_MAX)?,
-                    Topology::load(view)?,
-                ))
-            })?
+            .look(|view| Ok((image.closure(view)?, Topology::load(view)?)))?
             .value;
         let digests = BTreeSet::from_iter(
             closure

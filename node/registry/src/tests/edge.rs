@@ -257,7 +257,10 @@ async fn warming_outlasts_a_cut_link_and_names_what_cannot_succeed() {
     let warm = async |digest| {
         cluster
             .registry(3)
-            .warm(&caller(), &repository(), digest)
+            .warm(
+                &caller(),
+                &cluster.registry(3).edge_image(repository(), digest),
+            )
             .await
             .unwrap()
     };
@@ -301,19 +304,13 @@ async fn warming_outlasts_a_cut_link_and_names_what_cannot_succeed() {
 async fn warming_replaces_a_corrupt_blob() {
     let cluster = cluster(BlobDuty::Cache, &[]);
     let (edge, (image, layer)) = (cluster.registry(3), tagged(&cluster, "v1", 50_000).await);
-    let is_ready = || async {
-        edge.warm(&caller(), &repository(), image)
-            .await
-            .unwrap()
-            .state
-            == WarmState::Ready
-    };
+    let image = edge.edge_image(repository(), image);
+    let is_ready =
+        || async { edge.warm(&caller(), &image).await.unwrap().state == WarmState::Ready };
     eventually("it is ready", is_ready).await;
     let path = &cluster.blob_files(LAST)[0];
     std::fs::write(path, vec![0; 50_000]).unwrap();
-    edge.verify_cached(&caller(), &repository(), image)
-        .await
-        .unwrap();
+    edge.verify_cached(&caller(), &image).await.unwrap();
     eventually("it is ready again", is_ready).await;
     assert_eq!(sha256(&std::fs::read(path).unwrap()), layer);
 }
