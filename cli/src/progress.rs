@@ -59,6 +59,11 @@ impl Progress {
         }
     }
 
+    /// For a bar of bytes.
+    pub(crate) fn set_bytes(&self, bytes: u64) {
+        self.bar.set_position(bytes);
+    }
+
     /// For a bar of blobs.
     pub(crate) fn add_blob(&self) {
         self.bar.inc(1);

@@ -68,6 +68,8 @@ def write_images(directory: Path, count: int, layer_mib: int) -> None:
 class Gap:
     def __init__(self, binaries: Path, home: Path) -> None:
         self.binaries, self.home = binaries, home
+        # The peak of the largest node of the last cluster.
+        self.node_mib = 0
         self.key, self.tar = home / "key", home / "snapshot.tar"
         run(binaries / "clusterctl", "snapshot", "keygen", "--out", self.key)
 
@@ -79,6 +81,7 @@ class Gap:
             clusterctl: list[object] = [self.binaries / "clusterctl", "--endpoints", server.grpc[0]]
             run(*clusterctl, "snapshot", "trust", "add", "bench", f"{self.key}.pub")
             yield clusterctl, server.endpoints[0]
+            self.node_mib = server.memory_mib("VmHWM")
         finally:
             server.stop()
 
@@ -100,7 +103,7 @@ class Gap:
             elections = json.loads(run(*clusterctl, "--output", "json", "status"))["term"] - before
         self.tar.unlink()
         figures = f"export {out[0]:.1f} s, {out[1]} MiB; import {back[0]:.1f} s, {back[1]} MiB"
-        print(f"{title}: {figures}; {elections} elections", flush=True)
+        print(f"{title}: {figures}, a node {self.node_mib:.0f} MiB; {elections} elections", flush=True)
         if skopeo:
             with self.cluster() as (_, host):
                 pushed = timed("skopeo", "sync", "--dest-tls-verify=false", "--src=dir", "--dest=docker", synced, host)[

@@ -142,6 +142,11 @@ impl Reader<'_> {
         self.pieces_at(&self.location(digest), take)
     }
 
+    /// A file of a snapshot, unchecked.
+    pub fn stream(&mut self, digest: &Digest) -> Result<Box<dyn Read + '_>> {
+        self.files.open(&layout::blob_path(digest))
+    }
+
     /// A manifest, checked against its digest.
     pub fn manifest(&mut self, digest: &Digest) -> Result<Vec<u8>> {
         self.location(digest).manifest(&mut self.files, digest)

@@ -23,6 +23,7 @@ pub use content::{Archive, Reader};
 pub use encryption::{Identities, Recipient};
 pub use error::ArchiveError;
 pub use reader::open_snapshot;
+pub use stream::scratch_directory;
 pub use writer::{Destination, Writer, Written};
 
 type Result<T> = std::result::Result<T, ArchiveError>;

@@ -160,6 +160,11 @@ impl Stream {
     }
 }
 
+/// The place for large temporary files. `/tmp` is often memory.
+pub fn scratch_directory() -> PathBuf {
+    std::env::var_os("TMPDIR").map_or(PathBuf::from("/var/tmp"), PathBuf::from)
+}
+
 fn seekable(path: &Path) -> Result<File> {
     let source = if path == Path::new("-") {
         Path::new("/dev/stdin")
@@ -173,7 +178,7 @@ fn seekable(path: &Path) -> Result<File> {
         drop(whole);
         return Ok(file);
     }
-    let directory = std::env::var_os("TMPDIR").map_or(PathBuf::from("/var/tmp"), PathBuf::from);
+    let directory = scratch_directory();
     let mut temporary = tempfile::tempfile_in(&directory).at(&directory)?;
     let (mut input, mut buffer) = (
         Compression::decoder(compression, whole).at(path)?,

@@ -5,28 +5,28 @@ use std::sync::Arc;
 
 use airgap::{File, Inventory};
 use archive::Writer;
-use bytes::Bytes;
-use oci::{Digest, Hasher};
+use oci::Digest;
 use proto::admin::export_reply::Part;
-use proto::admin::{ExportReply, ExportRequest};
-use tokio::sync::mpsc;
-use tokio_util::task::AbortOnDropHandle;
+use proto::admin::{ExportNotes, ExportReply, ExportRequest};
 use tonic::Streaming;
 
+use super::fetch::Fetch;
+use super::patches::Patches;
 use crate::client::{self, CommandError, Endpoints};
-use crate::holders::{Download, Failure, Fetched, Holders, Located, Receiver};
+use crate::holders::Holders;
 use crate::progress::Progress;
 
 /// Blobs that are located in one call.
 const BATCH: usize = 500;
-/// Blobs that are fetched and hashed ahead of the one that is written, and the pieces that each may hold.
+/// Blobs that are fetched and hashed ahead of the one that is written.
 const AHEAD: usize = 4;
-const PIECES: usize = 8;
 
 /// A cut of the cluster. Its manifests are still to be read.
 pub(crate) struct Cut {
     pub(crate) inventory: Inventory,
     pub(crate) json: Vec<u8>,
+    pub(crate) notes: ExportNotes,
+    patches: Option<Patches>,
     next: Option<Part>,
     replies: Streaming<ExportReply>,
 }
@@ -45,10 +45,14 @@ impl Cut {
             .export(request)
             .await?
             .into_inner();
-        let mut json = Vec::new();
+        let (mut json, mut notes) = (Vec::new(), ExportNotes::default());
         let next = loop {
             match replies.message().await?.and_then(|reply| reply.part) {
                 Some(Part::Inventory(bytes)) => json.extend_from_slice(&bytes),
+                Some(Part::Notes(more)) => {
+                    notes.warnings.extend(more.warnings);
+                    notes.layers.extend(more.layers);
+                }
                 other => break other,
             }
         };
@@ -57,9 +61,29 @@ impl Cut {
         Ok(Cut {
             inventory,
             json,
+            notes,
+            patches: None,
             next,
             replies,
         })
+    }
+
+    /// Replaces layers by patches where that pays. Returns warnings about those that travel whole after a failure.
+    pub(crate) async fn patch(
+        &mut self,
+        endpoints: &Endpoints,
+    ) -> Result<Vec<String>, CommandError> {
+        if self.notes.layers.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut patches = Patches::new(Holders::new(endpoints, client::backup(endpoints).await?));
+        let warnings = patches.make(&mut self.inventory, &self.notes.layers).await;
+        self.json = self
+            .inventory
+            .to_json()
+            .map_err(archive::ArchiveError::from)?;
+        self.patches = Some(patches);
+        Ok(warnings)
     }
 
     /// Writes every manifest and blob.
@@ -71,23 +95,32 @@ impl Cut {
         let progress = Progress::of_bytes("exporting", self.inventory.content_bytes());
         self.write_manifests(writer, &progress).await?;
         let holders = Arc::new(Holders::new(endpoints, client::backup(endpoints).await?));
-        let blobs: Vec<&File> = self.inventory.blobs().collect();
+        let mut blobs = Vec::new();
+        for file in self.inventory.blobs() {
+            match self.patches.as_ref().filter(|patches| patches.has(file)) {
+                Some(patches) => {
+                    patches.write(file, writer)?;
+                    progress.add_bytes(file.size);
+                }
+                None => blobs.push(file),
+            }
+        }
         let mut fetching = VecDeque::new();
         for batch in blobs.chunks(BATCH) {
             let located = holders
                 .locate(&Vec::from_iter(batch.iter().map(|file| file.digest)))
                 .await?;
             for (file, located) in batch.iter().zip(located) {
-                fetching.push_back(Fetch::start(holders.clone(), **file, located));
+                fetching.push_back((*file, Fetch::start(holders.clone(), file.digest, located)));
                 if fetching.len() == AHEAD
                     && let Some(first) = fetching.pop_front()
                 {
-                    first.write(writer, &progress).await?;
+                    write_blob(first, writer, &progress).await?;
                 }
             }
         }
         for fetch in fetching {
-            fetch.write(writer, &progress).await?;
+            write_blob(fetch, writer, &progress).await?;
         }
         Ok(())
     }
@@ -124,79 +157,15 @@ impl Cut {
     }
 }
 
-struct Fetch {
-    file: File,
-    pieces: mpsc::Receiver<Bytes>,
-    task: AbortOnDropHandle<Result<Fetched, CommandError>>,
-}
-
-impl Fetch {
-    fn start(holders: Arc<Holders>, file: File, located: Located) -> Fetch {
-        let (sender, pieces) = mpsc::channel(PIECES);
-        let mut relay = Relay {
-            digest: file.digest,
-            hasher: Hasher::new(file.digest.algorithm()),
-            offset: 0,
-            sender,
-        };
-        let task =
-            tokio::spawn(async move { holders.copy(&file.digest, located, &mut relay).await });
-        Fetch {
-            file,
-            pieces,
-            task: AbortOnDropHandle::new(task),
-        }
+async fn write_blob(
+    (file, mut fetch): (&File, Fetch),
+    writer: &mut Writer,
+    progress: &Progress,
+) -> Result<(), CommandError> {
+    writer.file(file)?;
+    while let Some(piece) = fetch.next().await? {
+        writer.write(&piece)?;
+        progress.add_bytes(piece.len() as u64);
     }
-
-    async fn write(mut self, writer: &mut Writer, progress: &Progress) -> Result<(), CommandError> {
-        writer.file(&self.file)?;
-        while let Some(piece) = self.pieces.recv().await {
-            writer.write(&piece)?;
-            progress.add_bytes(piece.len() as u64);
-        }
-        let digest = self.file.digest;
-        match self
-            .task
-            .await
-            .map_err(|error| CommandError::Refused(error.to_string()))??
-        {
-            Fetched::Copied => Ok(()),
-            Fetched::Lost => Err(CommandError::Refused(format!(
-                "{digest} has no copy on any node; see `clusterctl health`"
-            ))),
-            Fetched::Withheld(reason) => Err(CommandError::Refused(format!(
-                "failed to fetch {digest} from any node: {reason}"
-            ))),
-        }
-    }
-}
-
-/// An archive cannot be rewound, so the next holder continues where the last one stopped.
-struct Relay {
-    digest: Digest,
-    hasher: Hasher,
-    offset: u64,
-    sender: mpsc::Sender<Bytes>,
-}
-
-impl Receiver for Relay {
-    fn offset(&self) -> u64 {
-        self.offset
-    }
-
-    async fn receive(&mut self, mut download: Download) -> Result<(), Failure> {
-        while let Some(piece) = download.next().await? {
-            self.hasher.update(&piece);
-            self.offset += piece.len() as u64;
-            self.sender.send(piece).await.map_err(|_| ended_early())?;
-        }
-        if self.hasher.clone().finish() != self.digest {
-            return Err(CommandError::Refused(format!(
-                "{} arrived damaged; run `clusterctl scrub` and retry",
-                self.digest
-            ))
-            .into());
-        }
-        Ok(())
-    }
+    Ok(())
 }

@@ -10,9 +10,11 @@ use oci::Digest;
 use proto::admin::{ImportOptions, ImportReport, ImportStatus, NeededBlob};
 use tokio::time::Instant;
 
+use super::layers::{self, LayerError};
 use super::{blocking, upload};
 use crate::client::{self, CommandError, ELECTION_TIME, Endpoints};
 use crate::hold::holding;
+use crate::holders::Holders;
 use crate::progress::Progress;
 
 /// Blobs that are sent at once.
@@ -94,6 +96,18 @@ pub(crate) async fn run(
         blobs,
         bytes,
         damaged: import.damaged.into_inner(),
+    })
+}
+
+async fn unpack(holders: &Arc<Holders>, base: Digest) -> Result<delta::Base, CommandError> {
+    layers::unpack(holders, base).await.map_err(|error| {
+        let message = format!("failed to read the base of a patch: {error}");
+        // A node that has found its copy damaged lists it as missing in the next attempt.
+        if matches!(error, LayerError::Fetch(_)) {
+            CommandError::Unavailable(message)
+        } else {
+            CommandError::Refused(message)
+        }
     })
 }
 
@@ -196,9 +210,24 @@ impl Import<'_> {
             };
             clients.insert(address.clone(), client::snapshot(&node).await?);
         }
+        let holders = Arc::new(Holders::new(
+            &self.endpoints,
+            client::backup(&self.endpoints).await?,
+        ));
+        // A patch uses all cores, and much memory.
+        let patching = tokio::sync::Mutex::new(());
         let staged = futures::stream::iter(needed).map(async |(digest, blob)| {
+            let (_turn, base) = match self.archive.inventory.patch(&digest) {
+                Some(patch) => (
+                    Some(patching.lock().await),
+                    Some(unpack(&holders, patch.base).await?),
+                ),
+                None => (None, None),
+            };
             let (client, bytes) = (clients[&blob.grpc_address].clone(), blob.size_bytes);
-            match upload::stage(client, self.archive, (digest, blob), progress.clone()).await? {
+            match upload::stage(client, self.archive, (digest, blob), base, progress.clone())
+                .await?
+            {
                 Ok(()) => {
                     self.checked.borrow_mut().insert(digest);
                     self.sent

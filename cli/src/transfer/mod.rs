@@ -1,7 +1,10 @@
 //! Moves content between a cluster and an archive.
 
 pub(crate) mod download;
+mod fetch;
 pub(crate) mod import;
+mod layers;
+mod patches;
 mod upload;
 
 use crate::client::CommandError;

@@ -101,15 +101,29 @@ pub(super) async fn ask(
     ))
 }
 
-/// Sends one blob. The inner error means that the archive's copy is damaged.
+/// Sends one blob, or rebuilds it from `base`. The inner error means that the archive's copy is damaged.
 pub(super) async fn stage(
     mut client: SnapshotClient<Channel>,
     archive: &Arc<Archive>,
     (digest, blob): (Digest, NeededBlob),
+    base: Option<delta::Base>,
     progress: Progress,
 ) -> Result<Result<(), ArchiveError>, CommandError> {
+    let patch = archive.inventory.patch(&digest).copied();
     let (parts, mut failure) = produced(archive, move |_, reader, send| {
         send(BlobPart::Start(blob));
+        if let Some((patch, base)) = patch.zip(base) {
+            let rebuilt =
+                super::layers::rebuild(&base, reader.stream(&patch.file)?, patch.layer, |piece| {
+                    progress.add_bytes(piece.len() as u64);
+                    send(BlobPart::Data(piece.to_vec().into()))
+                });
+            return rebuilt.map_err(|error| {
+                ArchiveError::Unusable(format!(
+                    "failed to rebuild {digest}: {error}; export again with --no-layer-deltas"
+                ))
+            });
+        }
         reader.blob(&digest, |piece| {
             progress.add_bytes(piece.len() as u64);
             send(BlobPart::Data(piece.into()))
@@ -125,7 +139,7 @@ pub(super) async fn stage(
         return Ok(Err(error));
     }
     let (error, archive) = (CommandError::from(status), archive.clone());
-    if error.may_pass() {
+    if error.may_pass() || patch.is_some() {
         return Err(error);
     }
     match super::blocking(move || archive.reader().verify(&digest, |_| {})).await? {

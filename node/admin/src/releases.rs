@@ -97,6 +97,7 @@ impl Draft<'_> {
             tags: tags.into_values().collect(),
         });
         Publish {
+            removed: Vec::new(),
             repositories: repositories.collect(),
             planned_at: self.view.applied(),
             record: Some(record),

@@ -7,7 +7,7 @@ use oci::{Digest, MediaType, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
 use crate::names::Selection;
-use crate::{FormatError, malformed};
+use crate::{FORMAT, FormatError, NEWEST_FORMAT, malformed};
 
 const DOCUMENT: &str = "inventory";
 
@@ -32,6 +32,21 @@ pub struct Inventory {
     pub repositories: Vec<Repository>,
     /// Every manifest and blob in the archive, ascending by digest.
     pub files: Vec<File>,
+    /// Layers that travel as patches, ascending by digest. Format 2.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub patches: Vec<Patch>,
+}
+
+/// A layer that the far side rebuilds. It is not among the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Patch {
+    /// The result.
+    pub layer: File,
+    /// A layer that the far side has.
+    pub base: Digest,
+    /// The file with the patch.
+    pub file: Digest,
 }
 
 /// The exporting cluster.
@@ -56,6 +71,9 @@ pub struct Repository {
     pub tags: Vec<TagEntry>,
     /// Ascending by name.
     pub deleted: Vec<Deletion>,
+    /// The manifests that the source deleted. Format 2; without it, images are taken to have gone with their tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed: Option<Vec<Digest>>,
 }
 
 /// A manifest, whose bytes are among the files.
@@ -69,6 +87,9 @@ pub struct ManifestEntry {
     /// An index of which the source lacks some children.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sparse: bool,
+    /// Sent again only with a lost blob. A far side that has deleted it ignores it. Format 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repair: bool,
 }
 
 /// A tag that is new or has moved.
@@ -112,12 +133,16 @@ impl Repository {
             manifests: Vec::new(),
             tags: Vec::new(),
             deleted: Vec::new(),
+            removed: None,
         }
     }
 
     /// Whether nothing changes.
     pub fn is_empty(&self) -> bool {
-        self.manifests.is_empty() && self.tags.is_empty() && self.deleted.is_empty()
+        self.manifests.is_empty()
+            && self.tags.is_empty()
+            && self.deleted.is_empty()
+            && self.removed.is_none()
     }
 }
 
@@ -134,6 +159,7 @@ impl Inventory {
         Inventory::check_size(size_bytes)?;
         let mut inventory: Inventory = serde_json::from_reader(reader.take(size_bytes))
             .map_err(|error| malformed(DOCUMENT, error))?;
+
         inventory.files.shrink_to_fit();
         inventory.validate()?;
         Ok(inventory)
@@ -165,27 +191,12 @@ impl Inventory {
     }
 
     fn validate(&self) -> Result<(), FormatError> {
-        let require = |holds: bool, problem: &str| {
-            if holds {
-                Ok(())
-            } else {
-                Err(malformed(DOCUMENT, problem))
-            }
-        };
         let mut ids = [&self.id, &self.source.cluster]
             .into_iter()
             .chain(&self.base);
         require(ids.all(|id| Inventory::is_id(id)), "an ID is invalid")?;
         self.selection.validate()?;
-        require(
-            self.files.is_sorted_by(|a, b| a.digest < b.digest),
-            "files are not ascending",
-        )?;
-        let total = self
-            .files
-            .iter()
-            .try_fold(0_i64, |total, file| total.checked_add_unsigned(file.size));
-        require(total.is_some(), "the files are too large")?;
+        self.validate_files()?;
         require(
             self.repositories.is_sorted_by(|a, b| a.name < b.name),
             "repositories are not ascending",
@@ -226,6 +237,84 @@ impl Inventory {
             Inventory::TAGS_MAX_BYTES,
             "bytes of tag changes (about 190,000 short tags)",
         )
+    }
+
+    fn validate_files(&self) -> Result<(), FormatError> {
+        require(
+            self.files.is_sorted_by(|a, b| a.digest < b.digest),
+            "files are not ascending",
+        )?;
+        let mut all = self
+            .files
+            .iter()
+            .chain(self.patches.iter().map(|patch| &patch.layer));
+        let total = all.try_fold(0_i64, |total, file| total.checked_add_unsigned(file.size));
+        require(total.is_some(), "the files are too large")?;
+        require(
+            self.patches
+                .is_sorted_by(|a, b| a.layer.digest < b.layer.digest),
+            "patches are not ascending",
+        )?;
+        let is_valid = |patch: &Patch| {
+            self.base.is_some()
+                && self.file(&patch.file).is_some()
+                && self.file(&patch.layer.digest).is_none()
+                && self.carried(&patch.base).is_none()
+        };
+        require(
+            self.patches.iter().all(is_valid),
+            "a patch has no file, or no base in an earlier snapshot",
+        )
+    }
+
+    /// The oldest format that can express it.
+    pub fn format(&self) -> u32 {
+        if self.patches.is_empty()
+            && self.manifests().all(|(_, manifest)| !manifest.repair)
+            && self
+                .repositories
+                .iter()
+                .all(|repository| repository.removed.is_none())
+        {
+            FORMAT
+        } else {
+            NEWEST_FORMAT
+        }
+    }
+
+    /// The patch that yields this layer.
+    pub fn patch(&self, layer: &Digest) -> Option<&Patch> {
+        let at = self
+            .patches
+            .binary_search_by_key(&layer, |patch| &patch.layer.digest);
+        at.ok().map(|at| &self.patches[at])
+    }
+
+    /// Content that travels, whole or as a patch.
+    pub fn carried(&self, digest: &Digest) -> Option<&File> {
+        self.file(digest)
+            .or_else(|| Some(&self.patch(digest)?.layer))
+    }
+
+    /// Replaces layers by their patches, each given with the size of its file.
+    pub fn add_patches(&mut self, patches: &[(Patch, u64)]) {
+        self.patches.extend(patches.iter().map(|(patch, _)| patch));
+        self.patches.sort_by_key(|patch| patch.layer.digest);
+        let mut files = std::mem::take(&mut self.files);
+        files.retain(|file| self.patch(&file.digest).is_none());
+        files.extend(patches.iter().map(|(patch, size)| File {
+            digest: patch.file,
+            size: *size,
+        }));
+        files.sort();
+        files.dedup();
+        self.files = files;
+    }
+
+    /// By how much the patches are smaller than their layers.
+    pub fn saved_bytes(&self) -> u64 {
+        let saved = |patch: &Patch| patch.layer.size.checked_sub(self.file(&patch.file)?.size);
+        self.patches.iter().filter_map(saved).sum()
     }
 
     /// The position of a digest among the files.
@@ -273,6 +362,14 @@ impl Inventory {
     /// The length of all files.
     pub fn content_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
+    }
+}
+
+fn require(holds: bool, problem: &str) -> Result<(), FormatError> {
+    if holds {
+        Ok(())
+    } else {
+        Err(malformed(DOCUMENT, problem))
     }
 }
 

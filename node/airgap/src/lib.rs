@@ -7,19 +7,25 @@ mod names;
 mod receipt;
 mod signature;
 
-pub use inventory::{Deletion, File, Inventory, ManifestEntry, Repository, Source, TagEntry};
+pub use inventory::{
+    Deletion, File, Inventory, ManifestEntry, Patch, Repository, Source, TagEntry,
+};
 pub use names::{PrefixMap, Selection, attached_to, attachment_prefix};
 pub use receipt::Receipt;
 pub use signature::Signature;
 
-/// The version of the snapshot format.
+/// The format of receipts and parts, and of snapshots that every version reads.
 pub const FORMAT: u32 = 1;
+/// The snapshot format with layer patches and removed manifests.
+pub const NEWEST_FORMAT: u32 = 2;
 
 /// Why a document is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// It is from a later version.
-    #[error("snapshot format {0} is newer than this version reads ({FORMAT}); upgrade Argosy")]
+    #[error(
+        "snapshot format {0} is newer than this version reads ({NEWEST_FORMAT}); upgrade Argosy"
+    )]
     TooNew(u32),
     /// It is not what it should be.
     #[error("malformed {document}: {problem}")]
@@ -57,9 +63,9 @@ fn versioned<T: serde::de::DeserializeOwned>(
         format: u32,
     }
     match serde_json::from_slice(json).map_err(|error| malformed(document, error))? {
-        Version { format: FORMAT } => {
-            serde_json::from_slice(json).map_err(|error| malformed(document, error))
-        }
+        Version {
+            format: FORMAT..=NEWEST_FORMAT,
+        } => serde_json::from_slice(json).map_err(|error| malformed(document, error)),
         Version { format } => Err(FormatError::TooNew(format)),
     }
 }

@@ -14,6 +14,9 @@ pub struct Receipt {
     pub snapshot: Option<String>,
     /// Manifests and blobs of that snapshot which it no longer has.
     pub missing: Vec<Digest>,
+    /// The newest snapshot format that it imports; 0: not stated.
+    #[serde(default)]
+    pub reads_format: u32,
 }
 
 impl Receipt {
@@ -24,6 +27,7 @@ impl Receipt {
     pub fn new(snapshot: Option<String>, missing: Vec<Digest>) -> Receipt {
         Receipt {
             format: FORMAT,
+            reads_format: 0,
             snapshot,
             missing,
         }

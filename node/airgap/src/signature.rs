@@ -25,12 +25,17 @@ impl Signature {
 
     /// The file's content.
     pub fn create(key: &SigningKey, inventory: Digest, index: Digest) -> Vec<u8> {
+        Signature::create_in(FORMAT, key, inventory, index)
+    }
+
+    /// The file's content for a snapshot of this format.
+    pub fn create_in(format: u32, key: &SigningKey, inventory: Digest, index: Digest) -> Vec<u8> {
         let signature = Signature {
-            format: FORMAT,
+            format,
             inventory,
             index,
             key: key.public().to_string(),
-            signature: key.sign(&message(&inventory, &index)),
+            signature: key.sign(&message(format, &inventory, &index)),
         };
         serde_json::to_vec(&signature).unwrap_or_default()
     }
@@ -40,7 +45,7 @@ impl Signature {
         let parsed: Signature = versioned("signature", json)?;
         let signed = |key: &PublicKey| {
             key.verify(
-                &message(&parsed.inventory, &parsed.index),
+                &message(parsed.format, &parsed.inventory, &parsed.index),
                 &parsed.signature,
             )
         };
@@ -49,6 +54,6 @@ impl Signature {
     }
 }
 
-fn message(inventory: &Digest, index: &Digest) -> String {
-    format!("argosy-snapshot {FORMAT} {inventory} {index}")
+fn message(format: u32, inventory: &Digest, index: &Digest) -> String {
+    format!("argosy-snapshot {format} {inventory} {index}")
 }

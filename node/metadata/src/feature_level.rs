@@ -55,7 +55,7 @@ impl Command {
             {
                 BUCKET_LEVEL
             }
-            Command::Publish(publish) if publish.has_source_times() => GUARDS_LEVEL,
+            Command::Publish(publish) if publish.needs_guards() => GUARDS_LEVEL,
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
             Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),

@@ -6,6 +6,7 @@ use proto::resource::{ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Rel
 use crate::ids::LogIndex;
 use crate::resource::{self, Kind, Stored};
 use crate::view::{MetadataView, ViewError};
+use crate::{key, scan};
 
 /// Declares a kind whose body has no secret.
 #[macro_export]
@@ -82,6 +83,15 @@ pub fn quota_id(quota: &Stored<Quota>) -> String {
 /// One entry may create several quotas. A pattern has no space, and so neither has the ID.
 pub(crate) fn quota_id_of(created: LogIndex, repositories: &str) -> String {
     format!("{created}:{repositories}")
+}
+
+/// True if the quota with this ID counts the blob already.
+pub fn is_counted(view: &dyn MetadataView, id: &str, digest: &Digest) -> Result<bool, ViewError> {
+    Ok(scan::first_key(
+        view,
+        &key::resource(QuotaBlobs::NAME, &format!("{id} {digest} ")),
+    )?
+    .is_some())
 }
 
 /// The repository pattern and the tag pattern in a rule's name.

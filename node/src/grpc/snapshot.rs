@@ -68,6 +68,8 @@ impl Snapshot for SnapshotService {
             base: Some(wanted.base).filter(|base| !base.is_empty()),
             ignore_residency: wanted.ignore_residency,
             dry_run: wanted.dry_run,
+            platforms: oci::Platforms::parse(&wanted.platforms).map_err(invalid)?,
+            max_format: wanted.max_format,
         };
         let checkpoint = self.raft.checkpoint(Instant::now() + CUT_TIMEOUT).await;
         let checkpoint = checkpoint.map_err(|error| of_admin(error.into()))?;
@@ -81,6 +83,7 @@ impl Snapshot for SnapshotService {
                 .map_err(of_admin)
                 .map_ok(|part| wire::ExportReply {
                     part: Some(match part {
+                        ExportPart::Notes(notes) => Exported::Notes(notes),
                         ExportPart::Inventory(bytes) => Exported::Inventory(bytes),
                         ExportPart::Manifests(bodies) => {
                             Exported::Manifests(wire::ManifestBodies { bodies })
@@ -96,7 +99,11 @@ impl Snapshot for SnapshotService {
     ) -> Reply<wire::AccessChange> {
         changed(
             self.snapshots
-                .finish_export(OPERATOR, &request.get_ref().id)
+                .finish_patched_export(
+                    OPERATOR,
+                    &request.get_ref().id,
+                    request.get_ref().saved_bytes,
+                )
                 .await,
         )
     }
@@ -264,6 +271,8 @@ fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::I
         receipt_snapshot: report.receipt_snapshot.unwrap_or_default(),
         revision: report.revision.0,
         warnings: report.warnings,
+        reads_format: report.reads_format,
+        pruned_manifests: report.pruned_manifests,
         ..empty()
     };
     let tags = tags

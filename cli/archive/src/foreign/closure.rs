@@ -293,6 +293,7 @@ impl Reader<'_> {
         contents.manifests.push(ManifestEntry {
             digest,
             media_type: manifest.media_type().clone(),
+            repair: false,
             sparse: completeness != Completeness::Whole,
         });
         Ok(())

@@ -149,7 +149,8 @@ fn documents<'a>(
     key: &SigningKey,
 ) -> [(&'static str, Cow<'a, [u8]>); 4] {
     let index = layout::index(inventory);
-    let signature = Signature::create(
+    let signature = Signature::create_in(
+        inventory.format(),
         key,
         Digest::of(Algorithm::Sha256, json),
         Digest::of(Algorithm::Sha256, &index),

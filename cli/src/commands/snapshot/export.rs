@@ -3,19 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use airgap::{Inventory, Receipt, Selection};
+use airgap::{FORMAT, Inventory, NEWEST_FORMAT, Receipt, Selection};
 use archive::{Destination, Recipient, Writer, Written};
 use clap::Args;
 use proto::admin::{ExportRequest, FinishExportRequest};
 use serde_json::json;
 use trust::signing::SigningKey;
 
-use super::inspect::{counts, summary, warn_of_sparse_indexes};
+use super::inspect::{counts, savings, summary, warn_of_sparse_indexes};
 use super::refused;
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::access::read_input;
 use crate::hold::holding;
 use crate::output::{self, Format};
+use crate::platforms::PlatformFlag;
 use crate::transfer::download::Cut;
 use crate::values;
 
@@ -27,15 +28,26 @@ pub(crate) struct Arguments {
     /// A new file that ends in .tar, or a new or empty directory.
     #[arg(long, value_name = "PATH", required_unless_present = "dry_run")]
     to: Option<PathBuf>,
-    /// Only repositories that match, such as 'prod/*'. Repeatable. A delta does not inherit it.
+    /// Only repositories that match, such as 'prod/*'. Repeatable.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     repos: Vec<String>,
     /// Only tags that match, such as 'v*'. Repeatable. Signatures and other attachments come along.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     tags: Vec<String>,
+    #[command(flatten)]
+    only: PlatformFlag,
     /// Export only what changed since a receipt from the far side, or since an earlier snapshot.
     #[arg(long, value_name = "RECEIPT|ID")]
     since: Option<String>,
+    /// Use the --repos, --tags and --platform of the base. Otherwise a delta inherits none of them.
+    #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms"])]
+    same_selection: bool,
+    /// Send changed layers as patches although no receipt says that the far side reads them. It needs version 0.3.
+    #[arg(long, conflicts_with = "no_layer_deltas")]
+    layer_deltas: bool,
+    /// Send whole layers, in the format that version 0.2 reads.
+    #[arg(long)]
+    no_layer_deltas: bool,
     /// Split the tar into PATH.001, PATH.002, ... of at most this size, such as 4GB.
     #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
     part_size: Option<u64>,
@@ -62,14 +74,76 @@ fn receipt(since: Option<&str>) -> Result<Receipt, CommandError> {
     }
 }
 
+async fn request(
+    endpoints: &Endpoints,
+    arguments: &Arguments,
+) -> Result<ExportRequest, CommandError> {
+    let receipt = receipt(arguments.since.as_deref())?;
+    let is_newest = arguments.layer_deltas
+        || (receipt.reads_format >= NEWEST_FORMAT && !arguments.no_layer_deltas);
+    let mut request = ExportRequest {
+        repositories: arguments.repos.clone(),
+        tags: arguments.tags.clone(),
+        platforms: arguments.only.platforms.clone(),
+        base: receipt.snapshot.unwrap_or_default(),
+        missing: receipt.missing.iter().map(ToString::to_string).collect(),
+        ignore_residency: arguments.ignore_residency,
+        dry_run: arguments.dry_run,
+        max_format: if is_newest { NEWEST_FORMAT } else { FORMAT },
+    };
+    if arguments.same_selection {
+        let base = super::list::fetch(endpoints)
+            .await?
+            .exported
+            .into_iter()
+            .find(|record| record.id == request.base);
+        let base = base.ok_or_else(|| refused("--since names no snapshot that was exported here, so there is no selection to repeat; export a full snapshot"))?;
+        // A receipt is unsigned, and here it decides what leaves.
+        let [repositories, tags, platforms] = [&base.repositories, &base.tags, &base.platforms]
+            .map(|list| super::list::patterns(list));
+        eprintln!(
+            "selection of {}: repositories {repositories}; tags {tags}; platforms {platforms}",
+            base.id
+        );
+        (request.repositories, request.tags, request.platforms) =
+            (base.repositories, base.tags, base.platforms);
+    }
+    // A node of version 0.2.0 would ignore them.
+    if (arguments.layer_deltas || !request.platforms.is_empty())
+        && client::status(endpoints).await?.feature_level < 4
+    {
+        return Err(refused(
+            "--platform and --layer-deltas need feature level 4; upgrade every node",
+        ));
+    }
+    Ok(request)
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("warning: {}", output::printable(warning));
+    }
+}
+
+/// Warns before anything is written, so that the operator can interrupt.
+async fn cut(endpoints: &Endpoints, request: ExportRequest) -> Result<Cut, CommandError> {
+    let has_all_platforms = request.platforms.is_empty();
+    let cut = Cut::take(endpoints, request).await?;
+    if has_all_platforms {
+        warn_of_sparse_indexes(&cut.inventory);
+    }
+    warn(&cut.notes.warnings);
+    Ok(cut)
+}
+
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
     let selection = Selection {
-        repositories: arguments.repos,
-        tags: arguments.tags,
+        repositories: arguments.repos.clone(),
+        tags: arguments.tags.clone(),
     };
     selection
         .validate()
@@ -89,17 +163,9 @@ pub(super) async fn run(
     } else {
         to.check_options()?
     }
-    let receipt = receipt(arguments.since.as_deref())?;
-    let request = ExportRequest {
-        repositories: selection.repositories,
-        tags: selection.tags,
-        base: receipt.snapshot.unwrap_or_default(),
-        missing: receipt.missing.iter().map(ToString::to_string).collect(),
-        ignore_residency: arguments.ignore_residency,
-        dry_run: arguments.dry_run,
-    };
+    let request = request(endpoints, &arguments).await?;
     if arguments.dry_run {
-        let cut = Cut::take(endpoints, request).await?;
+        let cut = cut(endpoints, request).await?;
         let (bytes, parts) = to.size(&cut.inventory, &cut.json, &key);
         print(
             format,
@@ -110,6 +176,12 @@ pub(super) async fn run(
             },
             parts,
         );
+        if format == Format::Table && !cut.notes.layers.is_empty() {
+            println!(
+                "that is the most: {} layers may travel as patches, which a dry run does not make",
+                cut.notes.layers.len()
+            );
+        }
         return Ok(());
     }
     let endpoints = &endpoints.with_members().await?;
@@ -121,7 +193,7 @@ pub(super) async fn run(
         }
     });
     let (inventory, written) = Box::pin(exported).await?;
-    record(endpoints, &inventory.id, &to.path).await?;
+    record(endpoints, &inventory, &to.path).await?;
     print(
         format,
         &inventory,
@@ -131,9 +203,16 @@ pub(super) async fn run(
     Ok(())
 }
 
-async fn record(endpoints: &Endpoints, id: &str, path: &Path) -> Result<(), CommandError> {
+async fn record(
+    endpoints: &Endpoints,
+    inventory: &Inventory,
+    path: &Path,
+) -> Result<(), CommandError> {
     let finish = async || {
-        let request = client::request(FinishExportRequest { id: id.to_owned() });
+        let request = client::request(FinishExportRequest {
+            id: inventory.id.clone(),
+            saved_bytes: inventory.saved_bytes(),
+        });
         Ok(client::snapshot(endpoints)
             .await?
             .finish_export(request)
@@ -156,7 +235,8 @@ async fn write(
     to: &Destination,
     key: &Arc<SigningKey>,
 ) -> Result<(Inventory, Written), CommandError> {
-    let mut cut = Cut::take(endpoints, request).await?;
+    let mut cut = cut(endpoints, request).await?;
+    warn(&cut.patch(endpoints).await?);
     let mut writer = Writer::create(to, &cut.inventory, &std::mem::take(&mut cut.json), key)?;
     cut.write(endpoints, &mut writer).await?;
     Ok((cut.inventory, writer.finish()?))
@@ -164,7 +244,6 @@ async fn write(
 
 /// A dry run has no paths.
 fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
-    warn_of_sparse_indexes(inventory);
     let paths: Vec<_> = written
         .paths
         .iter()
@@ -205,6 +284,9 @@ fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
                 inventory.id,
                 counts(inventory)
             );
+            if let Some(savings) = savings(inventory) {
+                println!("{savings}");
+            }
         }
     }
 }

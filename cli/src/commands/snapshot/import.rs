@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
     receipt: Option<PathBuf>,
     #[command(flatten)]
     options: report::Options,
-    /// Delete the tags that the source deleted. They stay restorable.
+    /// Delete the tags, images and referrers that the source deleted. They stay restorable.
     #[arg(long)]
     prune: bool,
     /// Import a snapshot again, or after a newer one: rolls its tags back.
@@ -60,7 +60,7 @@ pub(super) async fn run(
             inventory.base.as_deref().unwrap_or_default()
         ),
         ImportStatus::ContentMissing => format!(
-            "{} blobs or manifests of its base are missing here, such as {}",
+            "{} blobs or manifests of its base are missing here or damaged, such as {}",
             reply.missing.len(),
             reply.missing.first().map_or("", String::as_str)
         ),
@@ -115,7 +115,7 @@ fn prepare(path: &Path) -> Result<tempfile::NamedTempFile, CommandError> {
 
 fn write_receipt(path: &Path, reply: &ImportReport) -> Result<(), CommandError> {
     let snapshot = Some(reply.receipt_snapshot.clone()).filter(|id| !id.is_empty());
-    let receipt = Receipt::new(
+    let mut receipt = Receipt::new(
         snapshot,
         reply
             .missing
@@ -123,6 +123,9 @@ fn write_receipt(path: &Path, reply: &ImportReport) -> Result<(), CommandError> 
             .flat_map(|text| Digest::parse(text))
             .collect(),
     );
+    receipt.reads_format = reply
+        .reads_format
+        .clamp(airgap::FORMAT, airgap::NEWEST_FORMAT);
     let mut file = prepare(path)?;
     let written = file
         .write_all(receipt.to_json().as_bytes())

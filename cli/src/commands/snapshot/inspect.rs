@@ -1,5 +1,6 @@
 //! `clusterctl snapshot inspect` and `verify`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use airgap::Inventory;
@@ -31,7 +32,8 @@ pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
         "source_cluster": inventory.source.cluster, "source_revision": inventory.source.revision,
         "selection": inventory.selection, "repositories": inventory.repositories.len(), "tags": inventory.tag_count(),
         "deletions": deletions(inventory), "manifests": inventory.manifests().count(), "blobs": inventory.blobs().count(),
-        "content_bytes": inventory.content_bytes(),
+        "content_bytes": inventory.content_bytes(), "format": inventory.format(), "patched_layers": inventory.patches.len(),
+        "saved_bytes": inventory.saved_bytes(),
     });
     if let (Some(summary), Value::Object(more)) = (summary.as_object_mut(), more) {
         summary.extend(more);
@@ -78,6 +80,53 @@ pub(super) fn counts(inventory: &Inventory) -> String {
     )
 }
 
+pub(super) fn savings(inventory: &Inventory) -> Option<String> {
+    let (layers, saved) = (
+        inventory.patches.iter().map(|patch| patch.layer.size).sum(),
+        inventory.saved_bytes(),
+    );
+    let [layers, patches, saved] = [layers, layers - saved, saved].map(output::size);
+    (!inventory.patches.is_empty()).then(|| {
+        format!(
+            "{} layers of {layers} travel as patches of {patches}, which saves {saved}",
+            inventory.patches.len()
+        )
+    })
+}
+
+fn print_unchecked(inventory: &Inventory) {
+    for patch in &inventory.patches {
+        println!(
+            "not checked: layer {}, which the import rebuilds from {} and checks",
+            patch.layer.digest, patch.base
+        );
+    }
+}
+
+fn print_contents(repository: &airgap::Repository) {
+    let sparse = BTreeSet::from_iter(
+        repository
+            .manifests
+            .iter()
+            .filter(|entry| entry.sparse)
+            .map(|entry| entry.digest),
+    );
+    for tag in &repository.tags {
+        let note = if sparse.contains(&tag.digest) {
+            "  (not all platforms)"
+        } else {
+            ""
+        };
+        println!("{}  {}:{}{note}", tag.digest, repository.name, tag.name);
+    }
+    for tag in &repository.deleted {
+        println!("{:71}  {}:{}", "deleted", repository.name, tag.name);
+    }
+    for digest in repository.removed.iter().flatten() {
+        println!("{:71}  {}@{digest}", "deleted", repository.name);
+    }
+}
+
 fn fingerprint(archive: &Archive) -> String {
     archive
         .signature
@@ -96,7 +145,7 @@ pub(super) fn inspect(format: Format, source: &Source) -> Result<(), CommandErro
             summary: Value,
             contents: &'a [airgap::Repository],
         }
-        let more = json!({ "fingerprint": fingerprint(&archive), "encrypted": archive.is_encrypted(), "parts": archive.parts.len() });
+        let more = json!({ "fingerprint": fingerprint(&archive), "encrypted": archive.is_encrypted(), "parts": archive.parts.len(), "patches": inventory.patches });
         let inspected = Inspected {
             summary: summary(inventory, more),
             contents: &inventory.repositories,
@@ -126,19 +175,17 @@ pub(super) fn inspect(format: Format, source: &Source) -> Result<(), CommandErro
         patterns(&inventory.selection.repositories),
         patterns(&inventory.selection.tags)
     );
+    println!("format:    {}", inventory.format());
+    if let Some(savings) = savings(inventory) {
+        println!("patches:   {savings}");
+    }
     println!(
         "contents:  {}, {}\n",
         counts(inventory),
         output::size(inventory.content_bytes())
     );
-    for repository in &inventory.repositories {
-        for tag in &repository.tags {
-            println!("{}  {}:{}", tag.digest, repository.name, tag.name);
-        }
-        for tag in &repository.deleted {
-            println!("{:71}  {}:{}", "deleted", repository.name, tag.name);
-        }
-    }
+    inventory.repositories.iter().for_each(print_contents);
+    print_unchecked(inventory);
     Ok(())
 }
 
@@ -182,10 +229,18 @@ pub(super) fn verify(format: Format, arguments: &Verify) -> Result<(), CommandEr
         let (inventory, signer) = (&archive.inventory, fingerprint(&archive));
         let progress = Progress::of_bytes("verifying", inventory.content_bytes());
         archive.verify(&inventory.files, |bytes| progress.add_bytes(bytes))?;
+        drop(progress);
+        if format == Format::Table {
+            print_unchecked(inventory);
+        }
+        let unchecked = Vec::from_iter(inventory.patches.iter().map(|patch| patch.layer.digest));
         (
             format!("snapshot {}", inventory.id),
             signer.clone(),
-            summary(inventory, json!({ "fingerprint": signer, "ok": true })),
+            summary(
+                inventory,
+                json!({ "fingerprint": signer, "ok": true, "unchecked_layers": unchecked }),
+            ),
         )
     };
     match format {

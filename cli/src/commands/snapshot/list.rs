@@ -1,6 +1,6 @@
 //! `clusterctl snapshot list`.
 
-use proto::admin::ListSnapshotsRequest;
+use proto::admin::{ListSnapshotsReply, ListSnapshotsRequest};
 use proto::resource::SnapshotRecord;
 use serde_json::json;
 
@@ -46,12 +46,16 @@ fn note(record: &SnapshotRecord) -> String {
     }
 }
 
-pub(super) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let reply = client::snapshot(endpoints)
+pub(super) async fn fetch(endpoints: &Endpoints) -> Result<ListSnapshotsReply, CommandError> {
+    Ok(client::snapshot(endpoints)
         .await?
         .list_snapshots(client::request(ListSnapshotsRequest {}))
         .await?
-        .into_inner();
+        .into_inner())
+}
+
+pub(super) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let reply = fetch(endpoints).await?;
     let mut records = [reply.exported, reply.imported].concat();
     records.sort_by_key(time);
     let row = |record: &SnapshotRecord| {
@@ -78,7 +82,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
             "tags": record.tag_count, "content_bytes": record.content_bytes,
             "usable_as_base": record.state_bytes.is_some(),
             "ignored_residency": record.ignored_residency, "signer": is_import(record).then_some(&record.signer),
-            "maps": record.maps, "imported_at_unix_ms": is_import(record).then_some(record.imported_unix_ms),
+            "platforms": record.platforms, "maps": record.maps, "imported_at_unix_ms": is_import(record).then_some(record.imported_unix_ms),
         })
     };
     output::list(

@@ -131,6 +131,7 @@ struct Report<'a> {
     moved: usize,
     deleted: usize,
     conflicts: usize,
+    pruned_manifests: u64,
     sent_blobs: u64,
     sent_bytes: u64,
     changes: &'a [Change<'a>],
@@ -173,6 +174,7 @@ pub(super) fn print(
         moved: count(Action::Move),
         deleted: count(Action::Delete),
         conflicts: conflicts().count(),
+        pruned_manifests: reply.pruned_manifests,
         sent_blobs: outcome.blobs,
         sent_bytes: outcome.bytes,
         changes: &changes,
@@ -234,6 +236,17 @@ impl Report<'_> {
             self.sent_blobs,
             output::size(self.sent_bytes)
         );
+        if self.pruned_manifests > 0 {
+            println!(
+                "{} {} manifests",
+                if self.dry_run {
+                    "would prune"
+                } else {
+                    "pruned"
+                },
+                self.pruned_manifests
+            );
+        }
         if status == ImportStatus::Conflicts {
             println!("the import needs --on-conflict skip or overwrite");
         }

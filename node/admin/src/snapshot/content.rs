@@ -13,6 +13,8 @@ use oci::{Digest, RepositoryName};
 use registry::Prepared;
 
 use super::Snapshots;
+use super::bases::is_confined;
+use super::quotas::Demand;
 use crate::Result;
 
 /// A blob that the archive has and the cluster lacks.
@@ -33,7 +35,7 @@ pub(super) struct Content<'a> {
     /// Where the signer may write. A blob that the archive lacks must be there: a digest alone must not open others' blobs.
     scope: &'a Selection,
     topology: Topology,
-    /// In the archive, and here without an intact copy.
+    /// In the archive or the base of a patch, and here without an intact copy.
     damaged: BTreeSet<Digest>,
     /// The manifests so far of the repository that is being checked.
     seen: BTreeSet<Digest>,
@@ -42,6 +44,7 @@ pub(super) struct Content<'a> {
     pub(super) needed: BTreeMap<(Digest, RuleId), NeededBlob>,
     /// Neither here nor in the archive.
     pub(super) missing: BTreeSet<Digest>,
+    pub(super) demand: Demand,
 }
 
 impl<'a> Content<'a> {
@@ -60,6 +63,7 @@ impl<'a> Content<'a> {
             checked: BTreeSet::new(),
             needed: BTreeMap::new(),
             missing: BTreeSet::new(),
+            demand: Demand::default(),
         }
     }
 
@@ -74,8 +78,12 @@ impl<'a> Content<'a> {
         entry: &ManifestEntry,
         mut prepared: Prepared,
     ) -> Result<Option<PutManifest>> {
+        if entry.repair && query::manifest(view, &prepared.put.repository, &entry.digest)?.is_none()
+        {
+            return Ok(None);
+        }
         for digest in std::mem::take(&mut prepared.foreign) {
-            let size_bytes = match self.inventory.file(&digest) {
+            let size_bytes = match self.inventory.carried(&digest) {
                 Some(file) => Some(file.size),
                 None if self.may_reuse(view, &digest)? => {
                     query::blob(view, &digest)?.map(|blob| blob.size_bytes)
@@ -97,6 +105,7 @@ impl<'a> Content<'a> {
             self.require_manifest(view, &put.repository, &child.digest)?;
         }
         self.seen.insert(put.digest);
+        self.demand.add(view, &put)?;
         Ok(query::manifest(view, &put.repository, &put.digest)?
             .is_none()
             .then_some(put))
@@ -134,7 +143,7 @@ impl<'a> Content<'a> {
         blob: &ManifestReference,
     ) -> Result<()> {
         let (digest, rule) = (blob.digest, self.topology.rule_of(repository));
-        let (stored, carried) = (query::blob(view, &digest)?, self.inventory.file(&digest));
+        let (stored, carried) = (query::blob(view, &digest)?, self.inventory.carried(&digest));
         let size = carried
             .map(|file| file.size)
             .or(stored.as_ref().map(|stored| stored.size_bytes));
@@ -159,6 +168,12 @@ impl<'a> Content<'a> {
             self.missing.insert(digest);
             return Ok(());
         }
+        if let Some(patch) = self.inventory.patch(&digest)
+            && !self.is_usable_base(view, &patch.base, rule)?
+        {
+            self.missing.extend([patch.base, digest]);
+            return Ok(());
+        }
         self.needed
             .entry((digest, rule))
             .or_insert_with(|| NeededBlob {
@@ -168,6 +183,15 @@ impl<'a> Content<'a> {
                 grpc_address: None,
             });
         Ok(())
+    }
+
+    /// A patch copies from its base, so that must be readable by the key and free to go where the layer goes.
+    fn is_usable_base(&self, view: &dyn MetadataView, base: &Digest, rule: RuleId) -> Result<bool> {
+        let is_open = |name: &RepositoryName| {
+            self.scope.has_repository(name)
+                && (self.topology.rule_of(name) == rule || !is_confined(&self.topology, name))
+        };
+        Ok(!self.damaged.contains(base) && query::is_linked_by(view, base, is_open)?)
     }
 
     fn may_reuse(&self, view: &dyn MetadataView, digest: &Digest) -> Result<bool> {
@@ -180,7 +204,14 @@ impl Snapshots {
     /// The blobs of an archive of which the cluster has no intact copy.
     pub(super) async fn damaged(&self, inventory: &Inventory) -> Result<BTreeSet<Digest>> {
         let mut damaged = BTreeSet::new();
-        for digest in Vec::from_iter(inventory.blobs().map(|file| file.digest)) {
+        let mut blobs = Vec::from_iter(inventory.blobs().map(|file| file.digest));
+        blobs.extend(
+            inventory
+                .patches
+                .iter()
+                .flat_map(|patch| [patch.layer.digest, patch.base]),
+        );
+        for digest in blobs {
             damaged.extend(self.registry.needs_repair(&digest).await?.then_some(digest));
             tokio::task::coop::consume_budget().await;
         }

@@ -4,28 +4,62 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, TagEntry};
 use metadata::placement::Topology;
-use metadata::query::{self, Attachments};
-use metadata::record::{ManifestRecord, ReferencesRecord};
+use metadata::query;
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName, Tag};
+use oci::{Digest, Platforms, RepositoryName, Tag};
 
+use super::removals;
+use super::select::{Selected, select};
 use super::state::{Held, State};
 use crate::{AdminError, Result};
 
-/// What is selected of one repository.
+/// Repositories that one warning names.
+const NAMES_SHOWN: usize = 50;
+
+/// The repositories that the operator is warned of.
 #[derive(Default)]
-struct Selected {
-    tags: BTreeMap<Tag, Digest>,
-    /// Children before their indexes.
-    order: Vec<Digest>,
-    /// With their records, so that each is read once.
-    manifests: BTreeMap<Digest, (ManifestRecord, ReferencesRecord)>,
+pub(super) struct Notes {
+    added: Vec<String>,
+    lacking_platforms: Vec<String>,
+    unsent_removals: Vec<String>,
+}
+
+impl Notes {
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let topics = [
+            (
+                &self.added,
+                "this delta adds repositories that its base did not have",
+            ),
+            (
+                &self.lacking_platforms,
+                "the source lacks selected platforms in",
+            ),
+            (
+                &self.unsent_removals,
+                "deleted referrers and untagged manifests travel only with --layer-deltas or a receipt of version 0.3, so they stay in",
+            ),
+        ];
+        let line = |(names, topic): (&Vec<String>, &str)| {
+            let (shown, rest) = names.split_at(names.len().min(NAMES_SHOWN));
+            let rest = if rest.is_empty() {
+                String::new()
+            } else {
+                format!(" and {} more", rest.len())
+            };
+            (!names.is_empty()).then(|| format!("{topic}: {}{rest}", shown.join(", ")))
+        };
+        topics.into_iter().filter_map(line).collect()
+    }
 }
 
 pub(super) struct Cut<'a> {
     view: &'a dyn MetadataView,
     selection: &'a Selection,
-    base: State,
+    platforms: &'a Platforms,
+    reads_format_2: bool,
+    notes: Notes,
+    base: &'a State,
     /// Manifests that the far side reported missing.
     missing: BTreeSet<Digest>,
     next: State,
@@ -41,16 +75,20 @@ impl<'a> Cut<'a> {
     pub(super) fn run(
         view: &dyn MetadataView,
         inventory: &mut Inventory,
-        mut base: State,
-        missing: BTreeSet<Digest>,
-    ) -> Result<State> {
-        base.blobs.retain(|blob| !missing.contains(blob));
+        base: &State,
+        platforms: &Platforms,
+        reads_format_2: bool,
+    ) -> Result<(State, Notes)> {
+        let missing = inventory.resent.iter().copied().collect();
         let mut names: BTreeSet<RepositoryName> = base.repositories.keys().cloned().collect();
         let existing = query::repositories(view, None, usize::MAX)?.into_iter();
         names.extend(existing.filter(|name| inventory.selection.has_repository(name)));
         let mut cut = Cut {
             view,
             selection: &inventory.selection,
+            platforms,
+            reads_format_2,
+            notes: Notes::default(),
             base,
             missing,
             next: State::default(),
@@ -65,20 +103,27 @@ impl<'a> Cut<'a> {
         for blob in &cut.doubtful - &cut.certain {
             cut.carry_blob(blob)?;
         }
+        let added = cut
+            .repositories
+            .iter()
+            .filter(|one| inventory.base.is_some() && !base.repositories.contains_key(&one.name));
+        cut.notes.added = added.map(|one| one.name.to_string()).collect();
         inventory.repositories = cut.repositories;
         inventory.files = cut
             .files
             .into_iter()
             .map(|(digest, size)| File { digest, size })
             .collect();
-        Ok(cut.next)
+        cut.next.once_missing = &base.once_missing & &cut.next.blobs;
+        Ok((cut.next, cut.notes))
     }
 
     fn repository(&mut self, name: RepositoryName) -> Result<()> {
-        let before = self.base.repositories.remove(&name).unwrap_or_default();
+        let nothing = Held::default();
+        let before = self.base.repositories.get(&name).unwrap_or(&nothing);
         let is_selected = self.selection.has_repository(&name);
         let selected = if is_selected {
-            self.select(&name)?
+            select(self.view, &name, self.selection, self.platforms)?
         } else {
             Selected::default()
         };
@@ -89,12 +134,54 @@ impl<'a> Cut<'a> {
             }
         }
         let mut changes = Repository::new(name.clone());
+        let kept = self.compare_tags(before, &selected, &mut changes)?;
+        let untagged = removals::untagged(self.view, &changes, &selected)?;
         for digest in &selected.order {
-            let is_known = before.manifests.contains(digest);
+            // In format 1 an image is pruned with its last tag, unless it is listed.
+            let is_known = before.manifests.contains(digest)
+                && (self.reads_format_2 || !untagged.contains(digest));
             changes
                 .manifests
                 .extend(self.manifest(digest, is_known, &selected)?);
         }
+        if selected.absent > 0 && !self.platforms.is_all() {
+            self.notes.lacking_platforms.push(name.to_string());
+        }
+        let mut after = Held {
+            tags: selected.tags,
+            manifests: selected.manifests.into_keys().collect(),
+            ..Held::default()
+        };
+        self.keep(&name, before, kept, &mut after)?;
+        let removed = removals::track(self.view, &changes, before, &mut after)?;
+        if is_selected && self.reads_format_2 {
+            changes.removed =
+                Some(removed).filter(|removed| !removed.is_empty() || !changes.deleted.is_empty());
+        } else {
+            if is_selected
+                && removed
+                    .iter()
+                    .any(|digest| before.manifests.contains(digest) && !untagged.contains(digest))
+            {
+                self.notes.unsent_removals.push(name.to_string());
+            }
+            after.former.extend(removed);
+        }
+        if !after.manifests.is_empty() || !after.tags.is_empty() || !after.former.is_empty() {
+            self.next.repositories.insert(name, after);
+        }
+        self.repositories
+            .extend(Some(changes).filter(|changes| !changes.is_empty()));
+        Ok(())
+    }
+
+    /// Lists the tags that were set or deleted, and returns those that have left the selection.
+    fn compare_tags(
+        &self,
+        before: &Held,
+        selected: &Selected,
+        changes: &mut Repository,
+    ) -> Result<Vec<(Tag, Digest)>> {
         for (tag, digest) in &selected.tags {
             let from = before.tags.get(tag);
             if from != Some(digest) {
@@ -105,19 +192,18 @@ impl<'a> Cut<'a> {
                 });
             }
         }
-        let mut after = Held {
-            tags: selected.tags,
-            manifests: selected.manifests.into_keys().collect(),
-        };
         let mut kept = Vec::new();
         for (tag, from) in before
             .tags
             .iter()
-            .filter(|(tag, _)| !after.tags.contains_key(tag))
+            .filter(|(tag, _)| !selected.tags.contains_key(tag))
         {
-            let is_attached =
-                airgap::attached_to(tag).is_some_and(|subject| after.manifests.contains(&subject));
-            if is_selected && (self.selection.has_tag(tag) || is_attached) {
+            let is_attached = airgap::attached_to(tag)
+                .is_some_and(|subject| selected.manifests.contains_key(&subject));
+            if self.selection.has_repository(&changes.name)
+                && (self.selection.has_tag(tag) || is_attached)
+                && query::tag(self.view, &changes.name, tag)?.is_none()
+            {
                 changes.deleted.push(Deletion {
                     name: tag.clone(),
                     from: *from,
@@ -126,38 +212,7 @@ impl<'a> Cut<'a> {
                 kept.push((tag.clone(), *from));
             }
         }
-        self.keep(&name, &before, kept, &mut after)?;
-        if !after.manifests.is_empty() || !after.tags.is_empty() {
-            self.next.repositories.insert(name, after);
-        }
-        self.repositories
-            .extend(Some(changes).filter(|changes| !changes.is_empty()));
-        Ok(())
-    }
-
-    /// The selected tags with all that belongs to them: children, referrers and cosign's tags.
-    fn select(&self, name: &RepositoryName) -> Result<Selected> {
-        let view = self.view;
-        let mut selected = Selected::default();
-        let tags = query::tags_with_prefix(view, name, "")?.into_iter();
-        selected
-            .tags
-            .extend(tags.filter(|(tag, _)| self.selection.has_tag(tag)));
-        let (roots, attachments) = if self.selection.tags.is_empty() {
-            (
-                query::manifest_digests(view, name, None)?,
-                Attachments::None,
-            )
-        } else {
-            (selected.tags.values().copied().collect(), Attachments::ALL)
-        };
-        let closure = query::closure(view, name, roots, attachments, usize::MAX)?;
-        selected.tags.extend(closure.tags);
-        for (digest, record, references) in closure.manifests {
-            selected.order.push(digest);
-            selected.manifests.insert(digest, (record, references));
-        }
-        Ok(selected)
+        Ok(kept)
     }
 
     /// Carries what the far side lacks of a manifest, and returns its entry if that includes the manifest.
@@ -189,6 +244,7 @@ impl<'a> Cut<'a> {
         Ok(Some(ManifestEntry {
             digest: *digest,
             media_type: record.media_type.clone(),
+            repair: is_known && !is_missing && self.reads_format_2,
             sparse: references
                 .manifests
                 .iter()

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use airgap::{Inventory, Selection, Source};
+use airgap::{Inventory, NEWEST_FORMAT, Selection, Source};
 use bytes::Bytes;
 use metadata::command::Command;
 use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::query;
 use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
-use oci::Digest;
+use oci::{Digest, Platforms};
+use proto::admin::ExportNotes;
 use proto::resource::SnapshotRecord;
 use runtime::Clock;
 use storage::state::StateCheckpoint;
@@ -19,12 +20,13 @@ use tokio::sync::mpsc;
 use super::cut::{self, Cut};
 use super::kinds::{self, Exports, StateChunks};
 use super::state::{self, State};
-use super::{RECORDS_MAX, Snapshots, records};
+use super::{RECORDS_MAX, Snapshots, bases, records};
 use crate::accounts::deletions;
 use crate::change::Plan;
 use crate::{AdminError, Change, Principal, Result, blocking, deadline};
 
 const PART_BYTES: usize = 1 << 20;
+const PART_LAYERS: usize = 1000;
 /// The newest exports stay usable as a base, within both limits. The one that is just finished always does.
 const BASES_MAX: usize = 50;
 const BASES_MAX_BYTES: u64 = 256 << 20;
@@ -43,10 +45,16 @@ pub struct ExportOptions {
     pub ignore_residency: bool,
     /// Only compute the inventory.
     pub dry_run: bool,
+    /// Of each index.
+    pub platforms: Platforms,
+    /// The newest snapshot format that the far side reads. With 0 it is 1, and no notes are sent.
+    pub max_format: u32,
 }
 
 /// What an export sends, in this order.
 pub enum ExportPart {
+    /// Warnings, and bases for patches.
+    Notes(ExportNotes),
     /// The next bytes of the inventory.
     Inventory(Bytes),
     /// The bodies of its next manifests.
@@ -96,10 +104,11 @@ impl Snapshots {
             options.ignore_residency,
             checkpoint.clone(),
         );
-        let (inventory, json, state) = blocking(move || {
-            let (inventory, state) = read(&*view, |view| compute(view, options))?;
+        let (platforms, has_notes) = (options.platforms.to_strings(), options.max_format > 0);
+        let (inventory, json, state, mut notes) = blocking(move || {
+            let (inventory, state, notes) = read(&*view, |view| compute(view, options))?;
             let json = Bytes::from(inventory.to_json()?);
-            Ok((inventory, json, state.encode()))
+            Ok((inventory, json, state.encode(), notes))
         })
         .await?;
         // Before any content leaves, so that the audit log has every export.
@@ -107,6 +116,7 @@ impl Snapshots {
             let record = SnapshotRecord {
                 state_bytes: Some(state.len() as u64),
                 ignored_residency,
+                platforms,
                 ..kinds::record_of(&inventory)
             };
             let put = resource::put::<Exports>(&inventory.id, record, Some(ABSENT))?;
@@ -122,6 +132,16 @@ impl Snapshots {
                     .blocking_send(Ok(part))
                     .map_err(|_| AdminError::Unavailable("the caller left".to_owned()))
             };
+            if has_notes {
+                let layers = std::mem::take(&mut notes.layers);
+                send(ExportPart::Notes(notes))?;
+                for layers in layers.chunks(PART_LAYERS) {
+                    send(ExportPart::Notes(ExportNotes {
+                        layers: layers.to_vec(),
+                        ..ExportNotes::default()
+                    }))?;
+                }
+            }
             json.chunks(PART_BYTES)
                 .try_for_each(|piece| send(ExportPart::Inventory(json.slice_ref(piece))))?;
             drop(json);
@@ -135,11 +155,24 @@ impl Snapshots {
 
     /// Marks an export as complete, and drops the oldest records and bases.
     pub async fn finish_export(&self, principal: &Principal, id: &str) -> Result<Change> {
+        self.finish_patched_export(principal, id, 0).await
+    }
+
+    /// [`Snapshots::finish_export`] for one that patches have made smaller.
+    pub async fn finish_patched_export(
+        &self,
+        principal: &Principal,
+        id: &str,
+        saved_bytes: u64,
+    ) -> Result<Change> {
         let planned = self.admin.change(principal, |view| {
             let (mut plan, mut budget) = (Plan::default(), Budget::default());
             for (age, stored) in records::<Exports>(view)?.into_iter().rev().enumerate() {
                 let mut record = stored.body;
                 if record.id == id {
+                    if !record.finished {
+                        record.content_bytes = record.content_bytes.saturating_sub(saved_bytes);
+                    }
                     record.finished = true;
                     budget.admits(&record);
                     plan.last = Some(resource::put::<Exports>(id, record, Some(stored.revision))?);
@@ -216,7 +249,10 @@ fn read<T>(
     })
 }
 
-fn compute(view: &dyn MetadataView, options: ExportOptions) -> Result<(Inventory, State)> {
+fn compute(
+    view: &dyn MetadataView,
+    options: ExportOptions,
+) -> Result<(Inventory, State, ExportNotes)> {
     let created_unix_ms = Clock::system().unix_ms();
     let base = options
         .base
@@ -237,12 +273,17 @@ fn compute(view: &dyn MetadataView, options: ExportOptions) -> Result<(Inventory
         selection: options.selection,
         ..Inventory::default()
     };
-    let state = Cut::run(
-        view,
-        &mut inventory,
+    let (mut base, is_newest) = (
         base.unwrap_or_default(),
-        options.missing,
-    )?;
+        options.max_format >= NEWEST_FORMAT,
+    );
+    base.once_missing.extend(
+        options
+            .missing
+            .iter()
+            .filter(|blob| base.blobs.remove(blob)),
+    );
+    let (state, notes) = Cut::run(view, &mut inventory, &base, &options.platforms, is_newest)?;
     if inventory.base.is_none() && inventory.repositories.is_empty() {
         return Err(AdminError::Precondition(
             "no image matches the selection".to_owned(),
@@ -251,7 +292,21 @@ fn compute(view: &dyn MetadataView, options: ExportOptions) -> Result<(Inventory
     if !options.ignore_residency {
         cut::check_residency(view, &inventory)?;
     }
-    Ok((inventory, state))
+    let mut notes = ExportNotes {
+        warnings: notes.warnings(),
+        ..ExportNotes::default()
+    };
+    if let Some(id) = &inventory.base
+        && let Some(base) = resource::get::<Exports>(view, id)?
+        && (kinds::selection_of(&base.body) != inventory.selection
+            || base.body.platforms != options.platforms.to_strings())
+    {
+        notes.warnings.push("--repos, --tags or --platform differ from those of the base; --same-selection repeats them".to_owned());
+    }
+    if is_newest {
+        notes.layers = bases::find(view, &inventory, &base)?;
+    }
+    Ok((inventory, state, notes))
 }
 
 /// Such as `20261225-140300-1a2b3c4d`.

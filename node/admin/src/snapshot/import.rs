@@ -4,38 +4,29 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use airgap::{FormatError, Inventory, PrefixMap, Signature};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use metadata::command::{Command, Publish, PutManifest};
+use metadata::command::{Publish, PutManifest};
 use metadata::feature_level::RESOURCES_LEVEL;
-use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::query;
-use metadata::resource::{self, ABSENT, Invalid};
-use metadata::response::{Rejection, Response};
+use metadata::resource::Invalid;
 use oci::{Algorithm, Digest, RepositoryName};
-use proto::resource::SnapshotRecord;
 use registry::{BodyStream, Caller, Chunk};
-use runtime::Clock;
 
+use super::Snapshots;
 use super::content::{self, Content, NeededBlob};
-use super::kinds::{self, Imports};
-use super::tags::{self, OnConflict, TagChange};
-use super::verdict::{self, Job, Standing, Verdict};
-use super::{RECORDS_MAX, Snapshots, records};
+use super::report::{ImportReport, ImportStatus, obstacle};
+use super::tags::OnConflict;
+use super::verdict::{self, Job, Verdict};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
 /// One entry publishes manifests up to these limits, so that applying it takes bounded time and memory.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_REFERENCES: usize = 10_000;
-/// The largest entry takes seconds to apply.
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often the commit is planned again after a concurrent change.
-const ATTEMPTS: usize = 5;
 
 /// How to import.
 pub struct ImportOptions {
@@ -55,75 +46,6 @@ pub struct ImportOptions {
     pub tag_unix_ms: Vec<u64>,
 }
 
-/// How an import ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ImportStatus {
-    /// It can be committed once the needed blobs are staged.
-    Ready,
-    /// It was committed.
-    Imported,
-    /// It was committed before.
-    AlreadyImported,
-    /// It is a delta of a snapshot that was not imported.
-    BaseMissing,
-    /// It needs content that is neither here nor in the archive.
-    ContentMissing,
-    /// Tags were changed here.
-    Conflicts,
-}
-
-/// What an import did, or would do.
-pub struct ImportReport {
-    /// How it ended.
-    pub status: ImportStatus,
-    /// The name of the trusted key.
-    pub signer: Option<String>,
-    /// The snapshot that a receipt names.
-    pub receipt_snapshot: Option<String>,
-    /// The log index of the commit, or of the plan.
-    pub revision: LogIndex,
-    /// Tags that differ from the archive.
-    pub tags: Vec<TagChange>,
-    /// Blobs to stage.
-    pub needed: Vec<NeededBlob>,
-    /// Content to ask the source for.
-    pub missing: Vec<Digest>,
-    /// What the operator should know.
-    pub warnings: Vec<String>,
-}
-
-impl ImportReport {
-    fn of(job: &Job, verdict: Verdict, status: ImportStatus) -> ImportReport {
-        ImportReport {
-            status,
-            signer: verdict.signer,
-            receipt_snapshot: if status == ImportStatus::Imported {
-                Some(job.inventory.id.clone())
-            } else {
-                verdict.previous
-            },
-            revision: verdict.planned_at,
-            tags: verdict.tags,
-            needed: Vec::new(),
-            missing: Vec::new(),
-            warnings: verdict.warnings,
-        }
-    }
-}
-
-/// Why the tags do not allow a commit.
-fn obstacle(job: &Job, verdict: &Verdict) -> Option<ImportStatus> {
-    match verdict.standing {
-        Standing::AlreadyImported => Some(ImportStatus::AlreadyImported),
-        Standing::BaseMissing => Some(ImportStatus::BaseMissing),
-        Standing::New => {
-            let fails = job.on_conflict == OnConflict::Fail
-                && verdict.tags.iter().any(|tag| tag.is_conflict);
-            fails.then_some(ImportStatus::Conflicts)
-        }
-    }
-}
-
 /// Manifests that wait for their entry.
 #[derive(Default)]
 struct Batch {
@@ -133,6 +55,13 @@ struct Batch {
 }
 
 impl Batch {
+    fn take(&mut self) -> Publish {
+        Publish {
+            manifests: std::mem::take(self).manifests,
+            ..Publish::default()
+        }
+    }
+
     /// Returns whether the batch is full.
     fn push(&mut self, put: PutManifest) -> bool {
         self.bytes += put.body.len();
@@ -192,7 +121,7 @@ impl Snapshots {
         })
     }
 
-    async fn judge(&self, job: &Arc<Job>) -> Result<Verdict> {
+    pub(super) async fn judge(&self, job: &Arc<Job>) -> Result<Verdict> {
         let (service, job) = (self.clone(), job.clone());
         blocking(move || service.admin.look(|view| job.judge(view))).await
     }
@@ -230,15 +159,7 @@ impl Snapshots {
                     .filter(|_| commit && content.is_complete())
                     .is_some_and(|put| batch.push(put))
                 {
-                    let manifests = std::mem::take(&mut batch).manifests;
-                    self.publish(
-                        Publish {
-                            manifests,
-                            ..Publish::default()
-                        },
-                        &subject,
-                    )
-                    .await?;
+                    self.publish(batch.take(), &subject).await?;
                 }
                 tokio::task::coop::consume_budget().await;
             }
@@ -247,7 +168,11 @@ impl Snapshots {
                 .look(|view| content.finish_repository(view, &name, tagged))?;
         }
         if commit && content.is_complete() {
+            drop((content, verdict));
             return self.commit(&job, batch.manifests).await;
+        }
+        if !commit {
+            self.admin.look(|view| content.demand.check(view))?;
         }
         let status = if content.missing.is_empty() {
             obstacle.unwrap_or(ImportStatus::Ready)
@@ -269,16 +194,22 @@ impl Snapshots {
     async fn report_repairs(
         &self,
         job: &Job,
-        verdict: Verdict,
+        mut verdict: Verdict,
         status: ImportStatus,
-        damaged: BTreeSet<Digest>,
+        mut damaged: BTreeSet<Digest>,
     ) -> Result<ImportReport> {
+        let missing =
+            Vec::from_iter(damaged.extract_if(.., |blob| job.inventory.file(blob).is_none()));
+        if !missing.is_empty() {
+            verdict.warnings.push(format!("{} damaged layers are not whole in this snapshot; write a receipt with --receipt, and export since it", missing.len()));
+        }
         let mut needed = self
             .admin
             .look(|view| content::repairs(view, damaged, &verdict.scope))?;
         self.route(&mut needed).await?;
         Ok(ImportReport {
             needed,
+            missing,
             ..ImportReport::of(job, verdict, status)
         })
     }
@@ -309,84 +240,6 @@ impl Snapshots {
         Ok(())
     }
 
-    /// The one entry that changes the tags. It is rejected, and planned again, if a tag or a resource changed meanwhile.
-    async fn commit(&self, job: &Arc<Job>, manifests: Vec<PutManifest>) -> Result<ImportReport> {
-        for _ in 0..ATTEMPTS {
-            let mut verdict = self.judge(job).await?;
-            if let Some(status) = obstacle(job, &verdict) {
-                return Ok(ImportReport::of(job, verdict, status));
-            }
-            let command = Publish {
-                manifests: manifests.clone(),
-                repositories: tags::updates(&verdict.tags),
-                planned_at: verdict.planned_at,
-                record: verdict
-                    .signer
-                    .as_ref()
-                    .map(|signer| record(job, signer, verdict.planned_at))
-                    .transpose()?,
-            };
-            let published = if command.manifests.is_empty()
-                && command.repositories.is_empty()
-                && command.record.is_none()
-            {
-                Ok(verdict.planned_at)
-            } else {
-                self.publish(command, &verdict.subject()).await
-            };
-            match published {
-                Err(AdminError::Conflict) => {}
-                published => {
-                    let revision = published?;
-                    self.forget_old_imports().await;
-                    let lagging = self.admin.peers.await_revision(revision).await.into_iter();
-                    verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
-                    return Ok(ImportReport {
-                        revision,
-                        ..ImportReport::of(job, verdict, ImportStatus::Imported)
-                    });
-                }
-            }
-        }
-        Err(AdminError::Conflict)
-    }
-
-    async fn publish(&self, command: Publish, subject: &str) -> Result<LogIndex> {
-        let proposed = self.admin.log.propose(
-            Command::Publish(command),
-            subject,
-            Instant::now() + PUBLISH_TIMEOUT,
-        );
-        let outcome = proposed.await?;
-        match outcome.response {
-            Response::Rejected(
-                Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
-            ) => Err(AdminError::Conflict),
-            // A node or garbage collection took something since it was checked. The next attempt finds out what.
-            Response::Rejected(
-                rejection @ (Rejection::TooFewCopies { .. } | Rejection::ReferencesUnknown(_)),
-            ) => Err(AdminError::Unavailable(rejection.to_string())),
-            Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
-                "the tag changes do not fit one log entry; split the snapshot with --repos"
-                    .to_owned(),
-            )
-            .into()),
-            Response::Rejected(rejection) => Err(rejection.into()),
-            _ => Ok(outcome.index),
-        }
-    }
-
-    /// The next import tries again if this fails.
-    async fn forget_old_imports(&self) {
-        let all = self.admin.look(records::<Imports>).unwrap_or_default();
-        for stored in all.iter().rev().skip(RECORDS_MAX) {
-            let _ = self
-                .admin
-                .propose(resource::delete::<Imports>(&stored.name, None), "")
-                .await;
-        }
-    }
-
     /// Stores a blob that a report lists as needed, with the copies of a push.
     pub async fn stage_blob(
         &self,
@@ -411,19 +264,4 @@ impl Snapshots {
             .stage_blob(&caller, repository, digest, chunk)
             .await?)
     }
-}
-
-fn record(job: &Job, signer: &str, planned_at: LogIndex) -> Result<metadata::command::PutResource> {
-    let record = SnapshotRecord {
-        signer: signer.to_owned(),
-        maps: job.map.to_strings(),
-        imported_unix_ms: Clock::system().unix_ms(),
-        ..kinds::record_of(&job.inventory)
-    };
-    let name = format!("{}/{planned_at}", job.inventory.id);
-    Ok(resource::put_command::<Imports>(
-        &name,
-        record,
-        Some(ABSENT),
-    )?)
 }

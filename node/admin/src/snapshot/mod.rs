@@ -1,10 +1,17 @@
 //! Air-gap snapshots: what to export, and whether and how to import. `clusterctl` reads and writes the files.
 
+mod bases;
+mod commit;
 mod content;
 mod cut;
 mod export;
 mod import;
 mod kinds;
+mod prune;
+mod quotas;
+mod removals;
+mod report;
+mod select;
 mod state;
 mod tags;
 mod verdict;
@@ -20,8 +27,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use content::NeededBlob;
 pub use export::{ExportOptions, ExportPart};
-pub use import::{ImportOptions, ImportReport, ImportStatus};
+pub use import::ImportOptions;
 pub use kinds::TrustedKeys;
+pub use report::{ImportReport, ImportStatus};
 pub use tags::{OnConflict, TagChange};
 
 use self::kinds::{Exports, Imports};

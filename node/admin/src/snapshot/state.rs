@@ -20,6 +20,8 @@ const CHUNK_BYTES: usize = resource::MAX_BODY_BYTES - 16;
 pub(super) struct State {
     pub(super) repositories: BTreeMap<RepositoryName, Held>,
     pub(super) blobs: BTreeSet<Digest>,
+    /// Blobs that a receipt has reported. No patch relies on them again.
+    pub(super) once_missing: BTreeSet<Digest>,
 }
 
 /// Of one repository.
@@ -27,6 +29,10 @@ pub(super) struct State {
 pub(super) struct Held {
     pub(super) tags: BTreeMap<Tag, Digest>,
     pub(super) manifests: BTreeSet<Digest>,
+    /// Sent earlier and no longer relied on. Their deletion has yet to travel.
+    pub(super) former: BTreeSet<Digest>,
+    /// Referrers whose subject was deleted. They go with it, or stay with it.
+    pub(super) orphans: BTreeSet<Digest>,
 }
 
 impl State {
@@ -64,11 +70,14 @@ impl State {
                     .map(|(tag, key)| Tag::parse(tag).ok().zip(Digest::from_key(key)))
                     .collect::<Option<_>>()?,
                 manifests: digests(&stored.manifests)?,
+                former: digests(&stored.former)?,
+                orphans: digests(&stored.orphans)?,
             };
             Some((RepositoryName::parse(&stored.name).ok()?, held))
         };
         Some(State {
             blobs: digests(&message.blobs)?,
+            once_missing: digests(&message.once_missing)?,
             repositories: message
                 .repositories
                 .into_iter()
@@ -87,10 +96,13 @@ impl State {
                 tags: held.tags.keys().map(Tag::to_string).collect(),
                 tagged: held.tags.values().map(key).collect(),
                 manifests: held.manifests.iter().map(key).collect(),
+                former: held.former.iter().map(key).collect(),
+                orphans: held.orphans.iter().map(key).collect(),
             });
         let message = SnapshotState {
             repositories: repositories.collect(),
             blobs: self.blobs.iter().map(key).collect(),
+            once_missing: self.once_missing.iter().map(key).collect(),
         };
         message.encode_to_vec().into()
     }

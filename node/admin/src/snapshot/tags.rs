@@ -1,6 +1,6 @@
 //! What an import does to tags, and which of them somebody changed here.
 
-use airgap::{Inventory, PrefixMap, Selection};
+use airgap::{Inventory, PrefixMap, Repository, Selection};
 use metadata::command::{TagUpdate, TagUpdates};
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::Timestamp;
@@ -58,7 +58,12 @@ impl TagPlan<'_> {
         scope: &Selection,
     ) -> Result<Vec<TagChange>> {
         let keeps_times = feature_level::is_active(self.view, GUARDS_LEVEL)?;
-        let (mut changes, mut times) = (Vec::new(), self.tag_unix_ms.iter());
+        let count = inventory
+            .repositories
+            .iter()
+            .map(|one| one.tags.len() + one.deleted.len())
+            .sum();
+        let (mut changes, mut times) = (Vec::with_capacity(count), self.tag_unix_ms.iter());
         for repository in &inventory.repositories {
             let name = map.apply(&repository.name)?;
             for tag in &repository.tags {
@@ -78,13 +83,11 @@ impl TagPlan<'_> {
             }
         }
         if inventory.base.is_none() && self.subject.is_some() {
-            for name in query::repositories(self.view, None, usize::MAX)? {
-                if scope.has_repository(&name) {
-                    self.add_leftovers(inventory, &name, map.origins(&name), &mut changes)?;
-                }
+            for (name, listed) in covered(self.view, inventory, map, scope)? {
+                self.add_leftovers(inventory, &name, listed, &mut changes)?;
             }
         }
-        changes.sort_by(|a, b| (&a.repository, &a.tag).cmp(&(&b.repository, &b.tag)));
+        changes.sort_unstable_by(|a, b| (&a.repository, &a.tag).cmp(&(&b.repository, &b.tag)));
         Ok(changes)
     }
 
@@ -93,26 +96,26 @@ impl TagPlan<'_> {
         &self,
         inventory: &Inventory,
         name: &RepositoryName,
-        mut origins: Vec<RepositoryName>,
+        listed: Option<&Repository>,
         changes: &mut Vec<TagChange>,
     ) -> Result<()> {
-        origins.retain(|origin| inventory.selection.has_repository(origin));
-        if origins.is_empty() {
-            return Ok(());
-        }
-        let repositories = &inventory.repositories;
-        let listed = origins.iter().find_map(|origin| {
-            repositories
-                .binary_search_by_key(&origin, |one| &one.name)
-                .ok()
-        });
-        let listed = listed.map_or(&[][..], |at| &repositories[at].tags);
+        let is_sparse =
+            listed.is_some_and(|listed| listed.manifests.iter().any(|manifest| manifest.sparse));
+        let listed = listed.map_or(&[][..], |listed| &listed.tags);
         for (tag, _) in query::tags_with_prefix(self.view, name, "")? {
             let is_listed = listed
                 .binary_search_by_key(&&tag, |entry| &entry.name)
                 .is_ok();
             let is_attached =
                 airgap::attached_to(&tag).is_some_and(|subject| inventory.file(&subject).is_some());
+            // The signature of a platform that was left out is outside the selection.
+            if is_sparse
+                && !is_attached
+                && let Some(subject) = airgap::attached_to(&tag)
+                && !query::referencing(self.view, name, &subject, 1)?.is_empty()
+            {
+                continue;
+            }
             if !is_listed
                 && (inventory.selection.has_tag(&tag) || is_attached)
                 && self.is_own(name, &tag)?
@@ -160,6 +163,27 @@ impl TagPlan<'_> {
             .first()
             .is_some_and(|change| Some(change.subject.as_str()) == self.subject))
     }
+}
+
+/// The repositories here that a full snapshot covers, with their entries in it.
+pub(super) fn covered<'a>(
+    view: &dyn MetadataView,
+    inventory: &'a Inventory,
+    map: &PrefixMap,
+    scope: &Selection,
+) -> Result<Vec<(RepositoryName, Option<&'a Repository>)>> {
+    let (mut covered, listed) = (Vec::new(), &inventory.repositories);
+    for name in query::repositories(view, None, usize::MAX)? {
+        let mut origins = map.origins(&name);
+        origins.retain(|origin| inventory.selection.has_repository(origin));
+        if scope.has_repository(&name) && !origins.is_empty() {
+            let at = origins
+                .iter()
+                .find_map(|origin| listed.binary_search_by_key(&origin, |one| &one.name).ok());
+            covered.push((name, at.map(|at| &listed[at])));
+        }
+    }
+    Ok(covered)
 }
 
 /// The applied changes, which are sorted by repository.

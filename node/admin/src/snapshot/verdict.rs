@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use airgap::{Inventory, PrefixMap, Selection};
+use airgap::{FORMAT, Inventory, NEWEST_FORMAT, PrefixMap, Selection};
+
 use metadata::entry::OPERATOR;
+use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
@@ -12,6 +14,7 @@ use proto::resource::SnapshotRecord;
 use trust::signing::PublicKey;
 
 use super::kinds::{self, Imports, TrustedKeys};
+use super::prune::{PrunePlan, Pruning};
 use super::records;
 use super::tags::{OnConflict, TagChange, TagPlan};
 use crate::{AdminError, Result};
@@ -47,6 +50,9 @@ pub(super) struct Verdict {
     pub(super) previous: Option<String>,
     pub(super) tags: Vec<TagChange>,
     pub(super) warnings: Vec<String>,
+    /// The newest snapshot format that every node imports.
+    pub(super) reads_format: u32,
+    pub(super) pruned_manifests: usize,
 }
 
 impl Verdict {
@@ -86,6 +92,12 @@ impl Job {
             previous: None,
             tags: Vec::new(),
             warnings: Vec::new(),
+            reads_format: if feature_level::is_active(view, GUARDS_LEVEL)? {
+                NEWEST_FORMAT
+            } else {
+                FORMAT
+            },
+            pruned_manifests: 0,
         };
         self.check_names(&verdict)?;
         let maps = self.map.to_strings();
@@ -112,11 +124,44 @@ impl Job {
             verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.scope)?;
             self.check_replay(&history, &verdict.tags)?;
             self.check_replay(&otherwise, &verdict.tags)?;
-            if verdict.tags.iter().any(|tag| tag.is_applied) {
+            self.plan_pruning(view, &mut verdict)?;
+            if verdict.pruned_manifests > 0 || verdict.tags.iter().any(|tag| tag.is_applied) {
                 verdict.standing = Standing::New;
             }
         }
         Ok(verdict)
+    }
+
+    fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
+        let Pruning { doomed, kept } = self.pruned(view, verdict)?;
+        // An image that stays keeps cosign's tags.
+        verdict.tags.retain(|change| {
+            change.wanted.is_some()
+                || airgap::attached_to(&change.tag)
+                    .is_none_or(|subject| !kept.contains(&(change.repository.clone(), subject)))
+        });
+        if verdict.reads_format > FORMAT {
+            verdict.pruned_manifests = doomed.len();
+        } else if !doomed.is_empty() {
+            verdict.warnings.push(
+                "--prune deletes only tags below feature level 4; upgrade every node and repeat it"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn pruned(&self, view: &dyn MetadataView, verdict: &Verdict) -> Result<Pruning> {
+        if !self.prune || verdict.signer.is_none() {
+            return Ok(Pruning::default());
+        }
+        let plan = PrunePlan {
+            view,
+            inventory: &self.inventory,
+            subject: &verdict.subject(),
+            tags: &verdict.tags,
+        };
+        plan.manifests(&self.map, &verdict.scope)
     }
 
     fn check_names(&self, verdict: &Verdict) -> Result<()> {
@@ -229,6 +274,10 @@ impl Job {
                 .repositories
                 .iter()
                 .filter(|repository| map == self.map && covered.has_repository(&repository.name));
+            let removes = covered == inventory.selection
+                && listed
+                    .clone()
+                    .any(|repository| repository.removed.is_some());
             let mut listed = listed.flat_map(|repository| {
                 let deleted = repository.deleted.iter().map(|tag| &tag.name);
                 repository.tags.iter().map(|tag| &tag.name).chain(deleted)
@@ -238,7 +287,8 @@ impl Job {
                     .iter()
                     .any(|origin| covered.has_repository(origin))
             };
-            if listed.any(has_tag)
+            if removes
+                || listed.any(has_tag)
                 || changes
                     .iter()
                     .any(|change| has_tag(&change.tag) && is_covered(&change.repository))

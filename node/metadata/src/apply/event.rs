@@ -221,7 +221,12 @@ fn published(command: &Publish) -> Vec<Event> {
         updates.count()
     );
     let record = command.record.iter().map(put_resource);
-    tags.chain([about("content.publish", "", counts)])
+    let removed = command
+        .removed
+        .iter()
+        .map(|one| content("manifest.delete", &one.repository, Some(&one.digest), &[]));
+    tags.chain(removed)
+        .chain([about("content.publish", "", counts)])
         .chain(record)
         .collect()
 }

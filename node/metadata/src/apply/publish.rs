@@ -1,7 +1,7 @@
 //! `Publish`: many changes that become visible together.
 
 use super::{Refusal, Scope, immutable, index, manifest, resource, review, tag};
-use crate::command::{Publish, PutManifest, TagUpdates};
+use crate::command::{DeleteManifest, Publish, PutManifest, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key;
 use crate::policy::Releases;
@@ -30,7 +30,30 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
         manifest::put(scope, put)?;
     }
     let mut repositories = command.repositories.iter();
-    repositories.try_for_each(|updates| update_tags(scope, updates, command.planned_at))
+    repositories.try_for_each(|updates| update_tags(scope, updates, command.planned_at))?;
+    command
+        .removed
+        .iter()
+        .try_for_each(|one| remove(scope, one, command.planned_at))
+}
+
+fn remove(
+    scope: &mut Scope<'_, '_>,
+    command: &DeleteManifest,
+    planned_at: LogIndex,
+) -> Result<(), Refusal> {
+    let (repository, digest) = (
+        scope.known_repository(&command.repository)?,
+        &command.digest,
+    );
+    if manifest::load_stored(scope, repository, digest)?
+        .is_none_or(|stored| stored.record.pushed_at > planned_at)
+        || !manifest::tags_of(scope, repository, digest)?.is_empty()
+        || index::is_referenced(scope, repository, digest)?
+    {
+        return Err(Rejection::PreconditionFailed { current: None }.into());
+    }
+    manifest::delete(scope, command).map(drop)
 }
 
 /// A blob that the cluster lacks is left for the manifest's own check to name.

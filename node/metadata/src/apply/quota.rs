@@ -38,7 +38,7 @@ pub(super) fn check(
     for quota in quotas {
         let (id, mut needed_bytes) = (policy::quota_id(&quota), 0_u64);
         for (digest, size_bytes) in &blobs {
-            if !is_counted(scope, &id, digest)? {
+            if !policy::is_counted(scope.state, &id, digest)? {
                 needed_bytes = needed_bytes.saturating_add(*size_bytes);
             }
         }
@@ -197,7 +197,7 @@ fn count(
     ) {
         (None, true) => {
             let size_bytes = query::blob(scope.state, digest)?.map_or(0, |blob| blob.size_bytes);
-            counted.used_bytes += if is_counted(scope, id, digest)? {
+            counted.used_bytes += if policy::is_counted(scope.state, id, digest)? {
                 0
             } else {
                 size_bytes
@@ -206,7 +206,7 @@ fn count(
         }
         (Some(stored), false) => {
             scope.delete(key::resource(QuotaBlobs::NAME, &marker));
-            if !is_counted(scope, id, digest)? {
+            if !policy::is_counted(scope.state, id, digest)? {
                 counted.used_bytes = counted.used_bytes.saturating_sub(stored.body.size_bytes);
             }
         }
@@ -230,14 +230,6 @@ fn is_named_as_blob(
         |_, value| Ok((value != as_child).then_some(())),
     )?;
     Ok(!found.is_empty())
-}
-
-fn is_counted(scope: &Scope<'_, '_>, id: &str, digest: &Digest) -> Result<bool, ApplyError> {
-    Ok(scan::first_key(
-        scope.state,
-        &key::resource(QuotaBlobs::NAME, &format!("{id} {digest} ")),
-    )?
-    .is_some())
 }
 
 fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {

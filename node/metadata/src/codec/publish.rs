@@ -4,7 +4,7 @@ use proto::log as pb;
 
 use super::command::{decode_put_manifest, encode_put_manifest};
 use super::{CodecError, optional_digest, optional_digest_bytes, repository, resource, tag};
-use crate::command::{Publish, TagUpdate, TagUpdates};
+use crate::command::{DeleteManifest, Publish, TagUpdate, TagUpdates};
 use crate::ids::{LogIndex, Timestamp};
 
 pub(super) fn encode(command: &Publish) -> pb::Publish {
@@ -22,6 +22,14 @@ pub(super) fn encode(command: &Publish) -> pb::Publish {
         manifests: command.manifests.iter().map(encode_put_manifest).collect(),
         repositories: repositories.collect(),
         planned_at: command.planned_at.0,
+        removed: command
+            .removed
+            .iter()
+            .map(|one| pb::DeleteManifest {
+                repository: one.repository.to_string(),
+                digest: one.digest.to_key().into(),
+            })
+            .collect(),
         record: command.record.as_ref().map(resource::encode_put),
     }
 }
@@ -45,7 +53,14 @@ pub(super) fn decode(message: pb::Publish) -> Result<Publish, CodecError> {
                 .collect::<Result<_, CodecError>>()?,
         })
     });
+    let removed = message.removed.iter().map(|one| {
+        Ok(DeleteManifest {
+            repository: repository(&one.repository)?,
+            digest: super::digest("digest", &one.digest)?,
+        })
+    });
     Ok(Publish {
+        removed: removed.collect::<Result<_, CodecError>>()?,
         repositories: repositories.collect::<Result<_, CodecError>>()?,
         manifests: message
             .manifests

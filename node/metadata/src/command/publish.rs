@@ -2,7 +2,7 @@
 
 use oci::{Digest, RepositoryName, Tag};
 
-use super::{PutManifest, PutResource};
+use super::{DeleteManifest, PutManifest, PutResource};
 use crate::ids::{LogIndex, Timestamp};
 
 /// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
@@ -16,12 +16,14 @@ pub struct Publish {
     pub planned_at: LogIndex,
     /// Written with the rest. With it, no resource may have changed since `planned_at` either.
     pub record: Option<PutResource>,
+    /// Deleted last, in this order. No tag or index may need them. Needs feature level 4.
+    pub removed: Vec<DeleteManifest>,
 }
 
 impl Publish {
-    pub(crate) fn has_source_times(&self) -> bool {
+    pub(crate) fn needs_guards(&self) -> bool {
         let mut tags = self.repositories.iter().flat_map(|one| &one.tags);
-        tags.any(|tag| tag.source_time.is_some())
+        !self.removed.is_empty() || tags.any(|tag| tag.source_time.is_some())
     }
 }
 

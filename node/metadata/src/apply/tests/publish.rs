@@ -1,4 +1,6 @@
-use crate::command::{Command, Publish, RaiseFeatureLevel, TagUpdate, TagUpdates, TicketKind};
+use crate::command::{
+    Command, DeleteManifest, Publish, RaiseFeatureLevel, TagUpdate, TagUpdates, TicketKind,
+};
 use crate::query;
 
 use crate::response::Rejection;
@@ -26,6 +28,7 @@ fn publish(world: &World) -> Publish {
         source_time: None,
     };
     Publish {
+        removed: Vec::new(),
         manifests: ["a", "b"]
             .map(|name| manifest(name, "m", &["layer"], &[]))
             .into(),
@@ -75,5 +78,39 @@ fn an_abandoned_staged_blob_is_collected_and_then_cannot_be_published() {
     assert_eq!(
         world.rejected(Command::Publish(publish(&world))),
         Rejection::ReferencesUnknown(vec![digest("layer")])
+    );
+}
+
+#[test]
+fn a_manifest_that_was_tagged_since_the_plan_is_not_removed() {
+    let mut world = world();
+    world.push(manifest("a", "m", &[], &[]));
+    world.push(manifest("a", "other", &[], &[]));
+    let planned_at = world.view.applied();
+    let removal = |name| {
+        Command::Publish(Publish {
+            removed: vec![DeleteManifest {
+                repository: repository("a"),
+                digest: digest(name),
+            }],
+            planned_at,
+            ..Publish::default()
+        })
+    };
+    assert_eq!(removal("m").feature_level(), 4);
+    for node in query::nodes(&world.view).unwrap() {
+        world.done(upgraded(node.node.0, 4));
+    }
+    world.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 4 }));
+    world.push(manifest("a", "m", &[], &["kept"]));
+    assert_eq!(
+        world.rejected(removal("m")),
+        Rejection::PreconditionFailed { current: None }
+    );
+    world.done(removal("other"));
+    assert!(
+        query::deleted_manifest(&world.view, &repository("a"), &digest("other"))
+            .unwrap()
+            .is_some()
     );
 }

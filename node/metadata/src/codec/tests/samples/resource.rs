@@ -90,6 +90,7 @@ fn publish() -> Publish {
         source_time: None,
     };
     Publish {
+        removed: Vec::new(),
         manifests: vec![manifest("a", "m", &["l"], &[])],
         repositories: vec![TagUpdates {
             repository: repository("a"),

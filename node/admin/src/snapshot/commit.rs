@@ -1,0 +1,164 @@
+//! The log entries of an import.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metadata::command::{Command, Publish, PutManifest};
+use metadata::ids::LogIndex;
+use metadata::resource::{self, ABSENT, Invalid};
+use metadata::response::{Rejection, Response};
+use proto::resource::SnapshotRecord;
+use runtime::Clock;
+
+use super::kinds::{self, Imports};
+use super::report::{ImportReport, ImportStatus, obstacle};
+use super::verdict::{Job, Verdict};
+use super::{RECORDS_MAX, Snapshots, records, tags};
+use crate::{AdminError, Result, blocking};
+
+const PRUNED_PER_ENTRY: usize = 256;
+/// The largest entry takes seconds to apply.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the commit is planned again after a concurrent change.
+const ATTEMPTS: usize = 5;
+
+impl Snapshots {
+    /// The one entry that changes the tags. It is rejected, and planned again, if a tag or a resource changed meanwhile.
+    pub(super) async fn commit(
+        &self,
+        job: &Arc<Job>,
+        manifests: Vec<PutManifest>,
+    ) -> Result<ImportReport> {
+        for _ in 0..ATTEMPTS {
+            let verdict = self.judge(job).await?;
+            if let Some(status) = obstacle(job, &verdict) {
+                return Ok(ImportReport::of(job, verdict, status));
+            }
+            let command = Publish {
+                manifests: manifests.clone(),
+                removed: Vec::new(),
+                repositories: tags::updates(&verdict.tags),
+                planned_at: verdict.planned_at,
+                record: verdict
+                    .signer
+                    .as_ref()
+                    .map(|signer| record(job, signer, verdict.planned_at))
+                    .transpose()?,
+            };
+            let published = if command.manifests.is_empty()
+                && command.repositories.is_empty()
+                && command.record.is_none()
+            {
+                Ok(verdict.planned_at)
+            } else {
+                self.publish(command, &verdict.subject()).await
+            };
+            match published {
+                Err(AdminError::Conflict) => {}
+                published => {
+                    let (mut verdict, revision) = self.prune(job, verdict, published?).await?;
+                    self.forget_old_imports().await;
+                    let lagging = self.admin.peers.await_revision(revision).await.into_iter();
+                    verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
+                    return Ok(ImportReport {
+                        revision,
+                        ..ImportReport::of(job, verdict, ImportStatus::Imported)
+                    });
+                }
+            }
+        }
+        Err(AdminError::Conflict)
+    }
+
+    /// Follows the commit at `revision`. If it fails, a repetition of the import completes it.
+    async fn prune(
+        &self,
+        job: &Arc<Job>,
+        verdict: Verdict,
+        mut revision: LogIndex,
+    ) -> Result<(Verdict, LogIndex)> {
+        if verdict.pruned_manifests == 0 {
+            return Ok((verdict, revision));
+        }
+        self.admin
+            .log
+            .wait_applied(revision, Instant::now() + PUBLISH_TIMEOUT)
+            .await?;
+        // Again, since a new index may need an old manifest.
+        let (service, job) = (self.clone(), job.clone());
+        let (doomed, planned_at, mut verdict) = blocking(move || {
+            service
+                .admin
+                .look(|view| Ok((job.pruned(view, &verdict)?.doomed, view.applied(), verdict)))
+        })
+        .await?;
+        for removed in doomed.chunks(PRUNED_PER_ENTRY) {
+            let command = Publish {
+                removed: removed.to_vec(),
+                planned_at,
+                ..Publish::default()
+            };
+            revision = self
+                .publish(command, &verdict.subject())
+                .await
+                .map_err(|error| {
+                    AdminError::Unavailable(format!(
+                        "the tags are imported, but pruning failed: {error}"
+                    ))
+                })?;
+        }
+        verdict.pruned_manifests = doomed.len();
+        Ok((verdict, revision))
+    }
+
+    pub(super) async fn publish(&self, command: Publish, subject: &str) -> Result<LogIndex> {
+        let proposed = self.admin.log.propose(
+            Command::Publish(command),
+            subject,
+            Instant::now() + PUBLISH_TIMEOUT,
+        );
+        let outcome = proposed.await?;
+        match outcome.response {
+            Response::Rejected(
+                Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
+            ) => Err(AdminError::Conflict),
+            // A node or garbage collection took something since it was checked. The next attempt finds out what.
+            Response::Rejected(
+                rejection @ (Rejection::TooFewCopies { .. } | Rejection::ReferencesUnknown(_)),
+            ) => Err(AdminError::Unavailable(rejection.to_string())),
+            Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
+                "the tag changes do not fit one log entry; split the snapshot with --repos"
+                    .to_owned(),
+            )
+            .into()),
+            Response::Rejected(rejection) => Err(rejection.into()),
+            _ => Ok(outcome.index),
+        }
+    }
+
+    /// The next import tries again if this fails.
+    async fn forget_old_imports(&self) {
+        let all = self.admin.look(records::<Imports>).unwrap_or_default();
+        for stored in all.iter().rev().skip(RECORDS_MAX) {
+            let _ = self
+                .admin
+                .propose(resource::delete::<Imports>(&stored.name, None), "")
+                .await;
+        }
+    }
+}
+
+fn record(job: &Job, signer: &str, planned_at: LogIndex) -> Result<metadata::command::PutResource> {
+    let record = SnapshotRecord {
+        signer: signer.to_owned(),
+        maps: job.map.to_strings(),
+        imported_unix_ms: Clock::system().unix_ms(),
+        ..kinds::record_of(&job.inventory)
+    };
+    let name = format!("{}/{planned_at}", job.inventory.id);
+    Ok(resource::put_command::<Imports>(
+        &name,
+        record,
+        Some(ABSENT),
+    )?)
+}

@@ -1,0 +1,203 @@
+//! The manifests that `import --prune` deletes: those that the source no longer has, and that nothing here needs.
+
+use std::collections::BTreeSet;
+
+use airgap::{Inventory, PrefixMap, Repository, Selection};
+use metadata::command::DeleteManifest;
+use metadata::event;
+use metadata::query::{self, Attachments, browse};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName};
+
+use super::tags::{TagChange, covered};
+use crate::Result;
+
+pub(super) struct PrunePlan<'a> {
+    pub(super) view: &'a dyn MetadataView,
+    pub(super) inventory: &'a Inventory,
+    /// The subject of this signer's imports.
+    pub(super) subject: &'a str,
+    /// Sorted. They may be committed already.
+    pub(super) tags: &'a [TagChange],
+}
+
+#[derive(Default)]
+pub(super) struct Pruning {
+    /// Indexes before their children.
+    pub(super) doomed: Vec<DeleteManifest>,
+    /// Deleted at the source, but needed here.
+    pub(super) kept: BTreeSet<(RepositoryName, Digest)>,
+}
+
+impl PrunePlan<'_> {
+    pub(super) fn manifests(&self, map: &PrefixMap, scope: &Selection) -> Result<Pruning> {
+        let mut pruning = Pruning::default();
+        if self.inventory.base.is_some() {
+            for repository in &self.inventory.repositories {
+                self.repository(&map.apply(&repository.name)?, repository, &mut pruning)?;
+            }
+        } else {
+            for (name, listed) in covered(self.view, self.inventory, map, scope)? {
+                self.repository(
+                    &name,
+                    listed.unwrap_or(&Repository::new(name.clone())),
+                    &mut pruning,
+                )?;
+            }
+        }
+        Ok(pruning)
+    }
+
+    fn repository(
+        &self,
+        name: &RepositoryName,
+        listed: &Repository,
+        pruning: &mut Pruning,
+    ) -> Result<()> {
+        let (view, tags) = (
+            self.view,
+            &self.tags[self.tags.partition_point(|tag| tag.repository < *name)..],
+        );
+        let tags = Vec::from_iter(
+            tags.iter()
+                .take_while(|tag| tag.repository == *name)
+                .filter(|tag| tag.is_applied),
+        );
+        let gone = self.gone(name, listed, &tags)?;
+        let is_changed = |tag| {
+            tags.binary_search_by_key(&&tag, |change| &change.tag)
+                .is_ok()
+        };
+        // What stays here keeps its children and its signatures.
+        let mut kept = Vec::from_iter(
+            tags.iter()
+                .filter_map(|tag| tag.wanted)
+                .filter(|digest| gone.contains(digest)),
+        );
+        for digest in &gone {
+            if !browse::tags_of(view, name, digest, usize::MAX)?
+                .into_iter()
+                .all(is_changed)
+                || !query::referencing(view, name, digest, usize::MAX)?
+                    .iter()
+                    .all(|index| gone.contains(index))
+                || self.is_own(name, digest)? == Some(false)
+                || self.signs_local_image(name, digest, &gone)?
+            {
+                kept.push(*digest);
+            }
+        }
+        let kept = BTreeSet::from_iter(self.closure(name, kept, Attachments::ALL)?);
+        let doomed = &gone - &kept;
+        let ordered = self
+            .closure(name, doomed.iter().copied().collect(), Attachments::None)?
+            .into_iter()
+            .rev();
+        pruning.kept.extend(
+            kept.intersection(&gone)
+                .map(|digest| (name.clone(), *digest)),
+        );
+        pruning.doomed.extend(
+            ordered
+                .filter(|digest| doomed.contains(digest))
+                .map(|digest| DeleteManifest {
+                    repository: name.clone(),
+                    digest,
+                }),
+        );
+        Ok(())
+    }
+
+    /// What the source is known or taken to have deleted.
+    fn gone(
+        &self,
+        name: &RepositoryName,
+        listed: &Repository,
+        tags: &[&TagChange],
+    ) -> Result<BTreeSet<Digest>> {
+        let present = BTreeSet::from_iter(listed.manifests.iter().map(|manifest| &manifest.digest));
+        let mut gone = match &listed.removed {
+            Some(removed) => removed.clone(),
+            None => {
+                let untagged = tags
+                    .iter()
+                    .filter(|tag| tag.wanted.is_none())
+                    .filter_map(|tag| tag.current);
+                self.closure(
+                    name,
+                    untagged
+                        .chain(listed.deleted.iter().map(|tag| tag.from))
+                        .collect(),
+                    Attachments::None,
+                )?
+            }
+        };
+        if self.inventory.base.is_none() {
+            // After the commit, only their histories name the images of pruned tags.
+            let deleted = query::tags_deleted_by(self.view, name, self.subject)?
+                .into_iter()
+                .filter(|(tag, _)| self.inventory.selection.has_tag(tag));
+            gone.extend(self.closure(
+                name,
+                deleted.map(|(_, digest)| digest).collect(),
+                Attachments::None,
+            )?);
+            for digest in query::manifest_digests(self.view, name, None)?
+                .into_iter()
+                .filter(|digest| !present.contains(digest))
+            {
+                let subject =
+                    query::manifest(self.view, name, &digest)?.and_then(|record| record.subject);
+                let is_selected = self.inventory.selection.tags.is_empty()
+                    || subject.is_some_and(|subject| present.contains(&subject));
+                if is_selected && self.is_own(name, &digest)? == Some(true) {
+                    gone.push(digest);
+                }
+            }
+        }
+        Ok(gone
+            .into_iter()
+            .filter(|digest| !present.contains(digest))
+            .collect())
+    }
+
+    /// A full snapshot says nothing of an image that it does not list and that somebody else may have stored.
+    fn signs_local_image(
+        &self,
+        name: &RepositoryName,
+        digest: &Digest,
+        gone: &BTreeSet<Digest>,
+    ) -> Result<bool> {
+        let Some(subject) =
+            query::manifest(self.view, name, digest)?.and_then(|record| record.subject)
+        else {
+            return Ok(false);
+        };
+        Ok(self.inventory.base.is_none()
+            && self.inventory.file(&subject).is_none()
+            && !gone.contains(&subject)
+            && query::manifest(self.view, name, &subject)?.is_some())
+    }
+
+    /// `None` once the audit log no longer says who stored it.
+    fn is_own(&self, name: &RepositoryName, digest: &Digest) -> Result<Option<bool>> {
+        let Some(record) = query::manifest(self.view, name, digest)? else {
+            return Ok(None);
+        };
+        Ok(event::principal_at(self.view, record.pushed_at)?.map(|writer| writer == self.subject))
+    }
+
+    fn closure(
+        &self,
+        name: &RepositoryName,
+        roots: Vec<Digest>,
+        attachments: Attachments<'_>,
+    ) -> Result<Vec<Digest>> {
+        let closure = query::closure(self.view, name, roots, attachments, usize::MAX)?;
+        Ok(closure
+            .manifests
+            .into_iter()
+            .map(|(digest, ..)| digest)
+            .collect())
+    }
+}

@@ -1,0 +1,84 @@
+//! The manifests that the source has deleted since a delta's base.
+
+use std::collections::BTreeSet;
+
+use airgap::Repository;
+use metadata::query;
+use metadata::view::MetadataView;
+use oci::Digest;
+
+use super::select::Selected;
+use super::state::Held;
+use crate::Result;
+
+/// The images of the deleted tags with their children, as far as they are still known.
+pub(super) fn untagged(
+    view: &dyn MetadataView,
+    changes: &Repository,
+    selected: &Selected,
+) -> Result<BTreeSet<Digest>> {
+    let tagged = BTreeSet::from_iter(selected.tags.values());
+    let (mut pending, mut found) = (
+        Vec::from_iter(changes.deleted.iter().map(|tag| tag.from)),
+        BTreeSet::new(),
+    );
+    while let Some(digest) = pending.pop() {
+        if !tagged.contains(&digest) && found.insert(digest) {
+            pending.extend(
+                query::references(view, &changes.name, &digest)?
+                    .unwrap_or_default()
+                    .manifests,
+            );
+        }
+    }
+    Ok(found)
+}
+
+/// Returns what the far side got and the source no longer has, and notes in `after` what it may have to remove later.
+pub(super) fn track(
+    view: &dyn MetadataView,
+    changes: &Repository,
+    before: &Held,
+    after: &mut Held,
+) -> Result<Vec<Digest>> {
+    let (name, mut removed) = (&changes.name, Vec::new());
+    for digest in before
+        .manifests
+        .union(&before.former)
+        .filter(|digest| !after.manifests.contains(digest))
+    {
+        if query::manifest(view, name, digest)?.is_some() {
+            after.former.insert(*digest);
+        } else if !before.orphans.contains(digest) {
+            removed.push(*digest);
+        }
+    }
+    // A far side that keeps a deleted image must keep its signatures, also once the source has collected them.
+    for digest in &removed {
+        after
+            .orphans
+            .extend(query::manifest_digests(view, name, Some(digest))?);
+    }
+    for digest in &before.orphans {
+        if let Some(subject) =
+            query::manifest(view, name, digest)?.and_then(|record| record.subject)
+            && query::manifest(view, name, &subject)?.is_none()
+        {
+            after.orphans.insert(*digest);
+        }
+    }
+    for subject in changes
+        .deleted
+        .iter()
+        .filter_map(|tag| airgap::attached_to(&tag.name))
+    {
+        removed.extend(
+            query::manifest(view, name, &subject)?
+                .is_none()
+                .then_some(subject),
+        );
+    }
+    removed.sort_unstable();
+    removed.dedup();
+    Ok(removed)
+}

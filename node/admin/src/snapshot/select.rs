@@ -1,0 +1,85 @@
+//! The content of one repository that an export selects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use airgap::Selection;
+use metadata::query::{self, Attachments, Closure};
+use metadata::record::{ManifestRecord, ReferencesRecord};
+use metadata::view::MetadataView;
+use oci::{Digest, Platforms, RepositoryName, Tag};
+
+use crate::Result;
+
+#[derive(Default)]
+pub(super) struct Selected {
+    pub(super) tags: BTreeMap<Tag, Digest>,
+    /// Children before their indexes.
+    pub(super) order: Vec<Digest>,
+    /// With their records, so that each is read once.
+    pub(super) manifests: BTreeMap<Digest, (ManifestRecord, ReferencesRecord)>,
+    /// Wanted children of indexes that this cluster lacks.
+    pub(super) absent: usize,
+}
+
+/// The selected tags with all that belongs to them: children, referrers and cosign's tags.
+pub(super) fn select(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    selection: &Selection,
+    platforms: &Platforms,
+) -> Result<Selected> {
+    let mut tags = query::tags_with_prefix(view, name, "")?;
+    tags.retain(|(tag, _)| selection.has_tag(tag));
+    let (mut roots, attachments) = if selection.tags.is_empty() {
+        (
+            query::manifest_digests(view, name, None)?,
+            Attachments::None,
+        )
+    } else {
+        (
+            tags.iter().map(|(_, digest)| *digest).collect(),
+            Attachments::ALL,
+        )
+    };
+    let mut closure = query::closure_for(
+        view,
+        name,
+        roots.iter().copied(),
+        attachments,
+        platforms,
+        usize::MAX,
+    )?;
+    if !closure.left_out.is_empty() {
+        // Other platforms and their signatures are roots too. They stay only where a tag or another index needs them.
+        let others = query::closure(
+            view,
+            name,
+            std::mem::take(&mut closure).left_out,
+            Attachments::ALL,
+            usize::MAX,
+        )?;
+        let others = BTreeSet::from_iter(others.manifests.into_iter().map(|(digest, ..)| digest));
+        tags.retain(|(tag, _)| {
+            airgap::attached_to(tag).is_none_or(|subject| !others.contains(&subject))
+        });
+        roots.retain(|digest| !others.contains(digest));
+        roots.extend(tags.iter().map(|(_, digest)| digest));
+        closure = query::closure_for(view, name, roots, Attachments::ALL, platforms, usize::MAX)?;
+    }
+    let Closure {
+        manifests,
+        tags: attached,
+        absent,
+        ..
+    } = closure;
+    let mut selected = Selected {
+        tags: tags.into_iter().chain(attached).collect(),
+        absent: absent.len(),
+        ..Selected::default()
+    };
+    for (digest, record, references) in manifests {
+        selected.order.push(digest);
+        selected.manifests.insert(digest, (record, references));
+    }
+    Ok(selected)
+}

@@ -1,0 +1,147 @@
+"""Platforms, repeated selections, pruning and quotas."""
+
+import pytest
+
+from harness import artifacts
+from harness.registry import OCI_INDEX, expect
+from harness.shell import run
+
+
+def delete(site, app, *references):
+    for reference in references:
+        expect(site.registry.request("DELETE", f"/v2/{app}/manifests/{reference}"), 202)
+
+
+def has(site, app, *images):
+    return [site.registry.manifest(app, image["digest"]).status == 200 for image in images]
+
+
+def signed_index(source, app):
+    index = artifacts.index(source.registry, app, "v1")
+    images = [index, *source.registry.manifest(app, "v1").json()["manifests"]]
+    for image in images:
+        artifacts.attach(source.registry, app, image, "text/signature")
+        source.registry.image(app, image["digest"].replace(":", "-") + ".sig")
+    return images
+
+
+def referrers(site, app, images):
+    return [len(site.registry.referrer_list(app, image["digest"])) for image in images]
+
+
+@pytest.mark.parametrize("tags", [(), ("--tags", "v*")])
+def test_a_platform_is_left_out_and_added_later(source, far, export, name, tags):
+    app, amd64 = f"{name}/app", (*tags, "--platform", "linux/amd64")
+    images = signed_index(source, app)
+    first = export("1", *amd64)["id"]
+    far.admin("snapshot", "import", "1")
+    assert has(far, app, *images) == referrers(far, app, images) == [1, 1, 0]
+    assert len(far.tags(name)) == 3
+    pull = ["copy", "--src-tls-verify=false", f"docker://{far.cluster.nodes[0].host}/{app}:v1", "dir:pulled"]
+    assert "linux/arm64 was left out" in run("skopeo", "--override-arch=arm64", *pull, check=False).stderr
+    second = export("2", *tags, "--since", first)["id"]
+    # A narrower selection deletes nothing.
+    export("3", *amd64, "--since", second, "--layer-deltas")
+    export("4", *amd64)
+    for snapshot in "234":
+        far.admin("snapshot", "import", snapshot, "--prune")
+        assert has(far, app, *images) == referrers(far, app, images) == [1, 1, 1]
+        assert far.tags(name) == source.tags(name)
+
+
+def test_sync_copies_only_the_chosen_platform(source, far, name):
+    images = signed_index(source, name)
+    add = ["sync", "add", name, "--from", source.cluster.nodes[0].url, "--repos", name]
+    assert run(*far.command(*add, "--platform", "linux/amd46"), check=False).returncode == 2
+    for words, expected in ((["--platform", "linux/aarch64"], [1, 0, 1]), (["--replace"], [1, 1, 1])):
+        far.admin(*add, *words)
+        assert far.admin("sync", "run", name)["warnings"] == []
+        far.admin("sync", "verify", name)
+        assert has(far, name, *images) == referrers(far, name, images) == expected
+
+
+def test_a_delta_repeats_its_selection_or_names_what_it_adds(source, key, export, name):
+    source.registry.image(f"{name}/public", "v1")
+    first = export("1", "--tags", "v*", "--platform", "linux/amd64", repos="public")["id"]
+    for repository, tag in (("secret", "v1"), ("public", "nightly"), ("public", "v2")):
+        artifacts.index(source.registry, f"{name}/{repository}", tag)
+    delta = ["snapshot", "export", "--key", key, "--since", first, "--dry-run"]
+    same = source.admin(*delta, "--same-selection")
+    assert (same["tags"], same["manifests"]) == (1, 2)
+    assert f"did not have: {name}/secret\n" in run(*source.command(*delta, "--repos", f"{name}/*"), check=False).stderr
+
+
+@pytest.mark.parametrize("kind", ["full", "format 1", "format 2"])
+def test_pruning_deletes_what_the_source_deleted_and_nothing_needs(source, far, export, name, kind):
+    app, registry = f"{name}/app", source.registry
+    gone = [artifacts.index(registry, app, "gone"), *registry.manifest(app, "gone").json()["manifests"]]
+    signed, untagged, pinned = (artifacts.image(registry, app, tag) for tag in ("signed", "untagged", "pinned"))
+    for image in (signed, pinned):
+        artifacts.attach(registry, app, image, "text/signature")
+    first = export("1")["id"]
+    far.admin("snapshot", "import", "1")
+    far.registry.push_manifest(app, "local", registry.manifest(app, "pinned").body)
+    artifacts.attach(far.registry, app, signed, "text/local")
+    signatures = [registry.referrer_list(app, image["digest"])[0] for image in (signed, pinned)]
+    delete(source, app, "untagged", *(one["digest"] for one in (*gone, pinned, *signatures)))
+    words = {"full": [], "format 1": ["--since", first], "format 2": ["--since", first, "--layer-deltas"]}[kind]
+    second = export("2", *words)["id"]
+
+    assert far.admin("snapshot", "import", "2")["pruned_manifests"] == 0
+    for words in (["--dry-run"], []):
+        assert all(has(far, app, *gone))
+        assert far.admin("snapshot", "import", "2", "--prune", *words)["pruned_manifests"] == 3 + (kind != "format 1")
+    assert has(far, app, *gone, untagged, pinned) == [0, 0, 0, 1, 1]
+    # It brings the deletion that format 1 could not.
+    export("3", "--since", second, "--layer-deltas")
+    far.admin("snapshot", "import", "3", "--prune")
+    assert (has(far, app, *signatures), referrers(far, app, [signed])) == ([0, 1], [1])
+    far.admin("tag", "restore", f"{app}:gone")
+    assert all(has(far, app, *gone))
+
+
+def test_an_image_that_the_far_side_keeps_stays_signed_after_the_source_has_collected_it(source, far, export, name):
+    app = f"{name}/app"
+    index = signed_index(source, app)[0]
+    last = export("1")["id"]
+    far.admin("snapshot", "import", "1")
+    far.registry.push_manifest(app, "local", far.registry.manifest(app, "v1").body, OCI_INDEX)
+    signature = index["digest"].replace(":", "-") + ".sig"
+    referrer = far.registry.referrer_list(app, index["digest"])[0]
+    for snapshot, reference in zip("234", [index["digest"], referrer["digest"], signature], strict=True):
+        delete(source, app, reference)
+        last = export(snapshot, "--since", last, "--layer-deltas")["id"]
+        assert far.admin("snapshot", "import", snapshot, "--prune")["pruned_manifests"] == 0
+    assert signature in far.registry.tag_names(app)
+
+
+def test_a_repetition_prunes_the_image_of_a_tag_that_is_gone_already(source, far, export, name):
+    app = f"{name}/app"
+    old, _ = (source.registry.image(app, tag) for tag in ("v1", "v2"))
+    export("1", "--tags", "v*")
+    far.admin("snapshot", "import", "1")
+    index = far.registry.push_manifest(app, None, far.registry.index(old), OCI_INDEX)
+    delete(source, app, old.digest)
+    export("2", "--tags", "v*")
+    assert far.admin("snapshot", "import", "2", "--prune")["pruned_manifests"] == 0
+    delete(far, app, index)
+    assert far.admin("snapshot", "import", "2", "--prune")["pruned_manifests"] == 1
+
+
+def test_a_dry_run_meets_the_quota_and_pruning_frees_it(source, far, export, name):
+    app = f"{name}/app"
+    far.admin("quota", "set", app, "150kB")
+    old = artifacts.image(source.registry, app, "v1", 100_000)
+    first = export("1")["id"]
+    far.admin("snapshot", "import", "1")
+    delete(source, app, old["digest"])
+    second = export("2", "--since", first)["id"]
+    artifacts.image(source.registry, app, "v2", 100_000)
+    export("3", "--since", second)
+    far.admin("snapshot", "import", "2")
+    blobs = far.admin("status")["blobs"]
+    for words in (["--dry-run"], []):
+        assert "quota" in far.refusal("snapshot", "import", "3", *words)
+    assert far.admin("status")["blobs"] == blobs
+    far.admin("snapshot", "import", "2", "--prune")
+    assert far.admin("snapshot", "import", "3")["added"] == 1
