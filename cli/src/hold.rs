@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::admin::{CloseHoldRequest, OpenHoldRequest, RenewHoldRequest};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{self, CommandError, Endpoints};
 
@@ -31,6 +32,19 @@ pub(crate) async fn holding<T>(
             .await;
     }
     outcome
+}
+
+/// Returns at SIGINT or SIGTERM, which then no longer end the process: work that selects on it gets its hold closed.
+pub(crate) async fn interrupted() -> CommandError {
+    let received = async |kind| match signal(kind) {
+        Ok(mut signal) => signal.recv().await,
+        Err(_) => std::future::pending().await,
+    };
+    tokio::select! {
+        _ = received(SignalKind::interrupt()) => {}
+        _ = received(SignalKind::terminate()) => {}
+    }
+    CommandError::Refused("interrupted".to_owned())
 }
 
 /// Returns when the hold is lost.

@@ -3,6 +3,7 @@
 import gzip
 import json
 import random
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -12,10 +13,12 @@ from harness.cluster import wait_for
 from harness.http_raw import Broken
 from harness.images import root_file_system, tar_of
 from harness.registry import expect, sha256
-from harness.shell import run
+from harness.shell import environment, run
 from harness.sites import site
 
 SINCE, RECEIPT = ("--since", "receipt.json"), ("--receipt", "receipt.json")
+QUICK_GC = "[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 200\ngrace_ms = 500\nquarantine_ms = 200\nundelete_ms = 500\n"
+QUICK_GC += "verify_interval_ms = 200\n"
 
 
 def releases(count=2, compress=gzip.compress):
@@ -93,8 +96,7 @@ def confine(site, name):
 
 @pytest.mark.parametrize("fault", ["collected", "foreign", "confined", pytest.param("corrupt", marks=pytest.mark.full)])
 def test_an_unusable_base_goes_into_the_receipt(source, key, export, name, fault):
-    quick = "[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 200\ngrace_ms = 500\nquarantine_ms = 200\nundelete_ms = 500\n"
-    with site(1, quick + "verify_interval_ms = 200\n", ARGOSY__NODE__REGION="eu") as far:
+    with site(1, QUICK_GC, ARGOSY__NODE__REGION="eu") as far:
         (old, new, newest), trust = releases(3), ("snapshot", "trust", "add", "hq", f"{key}.pub")
         source.registry.image(f"{name}/old", "v1", [old])
         export("1.tar")
@@ -131,6 +133,24 @@ def test_a_repetition_asks_for_a_patched_layer_that_is_damaged(source, far, expo
     export("2.tar", *SINCE)
     far.admin("snapshot", "import", "2.tar")
     far.registry.holds(f"{name}/app", sha256(layer), layer)
+
+
+def test_a_terminated_import_lets_garbage_be_collected(source, key, export, name):
+    with site(1, QUICK_GC) as far:
+        old, new = releases()
+        source.registry.image(f"{name}/app", "v1", [old])
+        export("1.tar")
+        far.admin("snapshot", "trust", "add", "hq", f"{key}.pub")
+        far.admin("snapshot", "import", "1.tar", *RECEIPT)
+        source.registry.image(f"{name}/app", "v1", [new])
+        export("2.tar", *SINCE)
+        # The import waits for a better copy.
+        corrupt(far, old)
+        with subprocess.Popen(far.command("snapshot", "import", "2.tar"), env=environment()) as process:
+            wait_for(lambda: far.admin("status")["blobs"] == 3, "the config is staged", 20)
+            process.terminate()
+        assert process.returncode == 1
+        collect(far, name)
 
 
 def test_no_base_is_confined_or_outside_the_selection(key, name):

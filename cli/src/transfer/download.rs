@@ -26,7 +26,8 @@ pub(crate) struct Cut {
     pub(crate) inventory: Inventory,
     pub(crate) json: Vec<u8>,
     pub(crate) notes: ExportNotes,
-    patches: Option<Patches>,
+    holders: Arc<Holders>,
+    patches: Patches,
     next: Option<Part>,
     replies: Streaming<ExportReply>,
 }
@@ -40,6 +41,7 @@ impl Cut {
         endpoints: &Endpoints,
         request: ExportRequest,
     ) -> Result<Cut, CommandError> {
+        let holders = Arc::new(Holders::new(endpoints, client::backup(endpoints).await?));
         let mut replies = client::snapshot(endpoints)
             .await?
             .export(request)
@@ -62,47 +64,43 @@ impl Cut {
             inventory,
             json,
             notes,
-            patches: None,
+            patches: Patches::new(holders.clone()),
+            holders,
             next,
             replies,
         })
     }
 
     /// Replaces layers by patches where that pays. Returns warnings about those that travel whole after a failure.
-    pub(crate) async fn patch(
-        &mut self,
-        endpoints: &Endpoints,
-    ) -> Result<Vec<String>, CommandError> {
+    pub(crate) async fn patch(&mut self) -> Result<Vec<String>, CommandError> {
         if self.notes.layers.is_empty() {
             return Ok(Vec::new());
         }
-        let mut patches = Patches::new(Holders::new(endpoints, client::backup(endpoints).await?));
-        let warnings = patches.make(&mut self.inventory, &self.notes.layers).await;
+
+        let warnings = self
+            .patches
+            .make(&mut self.inventory, &self.notes.layers)
+            .await;
         self.json = self
             .inventory
             .to_json()
             .map_err(archive::ArchiveError::from)?;
-        self.patches = Some(patches);
+
         Ok(warnings)
     }
 
     /// Writes every manifest and blob.
-    pub(crate) async fn write(
-        &mut self,
-        endpoints: &Endpoints,
-        writer: &mut Writer,
-    ) -> Result<(), CommandError> {
+    pub(crate) async fn write(&mut self, writer: &mut Writer) -> Result<(), CommandError> {
         let progress = Progress::of_bytes("exporting", self.inventory.content_bytes());
         self.write_manifests(writer, &progress).await?;
-        let holders = Arc::new(Holders::new(endpoints, client::backup(endpoints).await?));
+        let holders = &self.holders;
         let mut blobs = Vec::new();
         for file in self.inventory.blobs() {
-            match self.patches.as_ref().filter(|patches| patches.has(file)) {
-                Some(patches) => {
-                    patches.write(file, writer)?;
-                    progress.add_bytes(file.size);
-                }
-                None => blobs.push(file),
+            if self.patches.has(file) {
+                self.patches.write(file, writer)?;
+                progress.add_bytes(file.size);
+            } else {
+                blobs.push(file);
             }
         }
         let mut fetching = VecDeque::new();

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use archive::{Archive, ArchiveError};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -13,12 +14,14 @@ use tokio::time::Instant;
 use super::layers::{self, LayerError};
 use super::{blocking, upload};
 use crate::client::{self, CommandError, ELECTION_TIME, Endpoints};
-use crate::hold::holding;
+use crate::hold::{holding, interrupted};
 use crate::holders::Holders;
 use crate::progress::Progress;
 
 /// Blobs that are sent at once.
 const PARALLEL: usize = 4;
+/// For closing the hold after a signal.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How an import ended.
 pub(crate) struct Outcome {
@@ -62,6 +65,13 @@ pub(crate) async fn run(
         damaged: RefCell::default(),
         sent: Cell::default(),
     };
+    // Between attempts nothing else listens for signals, and a thread that verifies files cannot be cancelled.
+    tokio::spawn(async {
+        let error = interrupted().await;
+        tokio::time::sleep(CLOSE_TIMEOUT).await;
+        eprintln!("clusterctl: {error}");
+        std::process::exit(1)
+    });
     let report = loop {
         // The time for an election starts at a failure, and again after progress.
         let before = import.sent.get();
@@ -138,12 +148,18 @@ impl Import<'_> {
             .filter_map(parsed)
             .collect();
         self.check_the_rest(&needed).await?;
-        let committed = holding(&self.endpoints, async |_| {
+        let work = async {
             self.stage(needed).await?;
             if self.damaged.borrow().is_empty() {
                 self.ask(true).await.map(Some)
             } else {
                 Ok(None)
+            }
+        };
+        let committed = holding(&self.endpoints, async |_| {
+            tokio::select! {
+                committed = work => committed,
+                error = interrupted() => Err(error),
             }
         });
         match Box::pin(committed).await? {

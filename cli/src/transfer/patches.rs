@@ -32,9 +32,9 @@ pub(super) struct Patches {
 }
 
 impl Patches {
-    pub(super) fn new(holders: Holders) -> Patches {
+    pub(super) fn new(holders: Arc<Holders>) -> Patches {
         Patches {
-            holders: Arc::new(holders),
+            holders,
             sketches: BTreeMap::new(),
             spool: None,
             offsets: BTreeMap::new(),

@@ -172,7 +172,7 @@ pub(super) fn print_round(round: &GcRound) {
         ),
         (
             round.kept_for_backup,
-            "condemned blobs wait for the end of a backup",
+            "condemned blobs wait for the end of a backup, export or import",
         ),
     ] {
         if count > 0 {

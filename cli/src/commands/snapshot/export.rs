@@ -14,7 +14,7 @@ use super::inspect::{counts, savings, summary, warn_of_sparse_indexes};
 use super::refused;
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::access::read_input;
-use crate::hold::holding;
+use crate::hold::{holding, interrupted};
 use crate::output::{self, Format};
 use crate::platforms::PlatformFlag;
 use crate::transfer::download::Cut;
@@ -189,7 +189,7 @@ pub(super) async fn run(
         tokio::select! {
             exported = write(endpoints, request, &to, &key) => exported,
             // Dropping the writer removes what it wrote.
-            _ = tokio::signal::ctrl_c() => Err(refused("interrupted")),
+            error = interrupted() => Err(error),
         }
     });
     let (inventory, written) = Box::pin(exported).await?;
@@ -236,9 +236,9 @@ async fn write(
     key: &Arc<SigningKey>,
 ) -> Result<(Inventory, Written), CommandError> {
     let mut cut = cut(endpoints, request).await?;
-    warn(&cut.patch(endpoints).await?);
+    warn(&cut.patch().await?);
     let mut writer = Writer::create(to, &cut.inventory, &std::mem::take(&mut cut.json), key)?;
-    cut.write(endpoints, &mut writer).await?;
+    cut.write(&mut writer).await?;
     Ok((cut.inventory, writer.finish()?))
 }
 
