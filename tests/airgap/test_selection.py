@@ -145,3 +145,55 @@ def test_a_dry_run_meets_the_quota_and_pruning_frees_it(source, far, export, nam
     assert far.admin("status")["blobs"] == blobs
     far.admin("snapshot", "import", "2", "--prune")
     assert far.admin("snapshot", "import", "3")["added"] == 1
+
+
+def test_a_full_snapshot_leaves_what_came_under_another_map(source, far, export, name):
+    for team, target in (("b", f"{name}/site/b"), ("a", f"{name}/site")):
+        source.registry.image(f"{name}/{team}/app", "v1")
+        export(team, repos=f"{team}/*")
+        far.admin("snapshot", "import", team, "--prune", "--map", f"{name}/{team}={target}")
+    assert set(far.tags(name)) == {f"{name}/site/app:v1", f"{name}/site/b/app:v1"}
+
+
+@pytest.mark.parametrize("is_pruned", [False, True])
+def test_an_image_returns_with_its_signatures(source, far, export, name, is_pruned):
+    app, receipt, since = f"{name}/app", ("--receipt", "receipt"), ("--since", "receipt")
+    index, body = signed_index(source, app)[0], source.registry.manifest(app, "v1").body
+    export("1")
+    far.admin("snapshot", "import", "1", *receipt)
+    delete(source if is_pruned else far, app, index["digest"])
+    export("2", *since)
+    far.admin("snapshot", "import", "2", "--prune", *receipt)
+    signature = index["digest"].replace(":", "-") + ".sig"
+    delete(far, app, signature, far.registry.referrer_list(app, index["digest"])[0]["digest"])
+    source.registry.push_manifest(app, "stable", body, OCI_INDEX)
+    if not is_pruned:
+        export("3", *since)
+        assert "--same-selection" in far.refusal("snapshot", "import", "3", *receipt)
+    export("4", *since)
+    far.admin("snapshot", "import", "4")
+    assert referrers(far, app, [index]) == [1]
+    assert signature in far.registry.tag_names(app)
+
+
+def test_a_delta_reverts_another_since_the_same_base(source, far, export, name):
+    app, registry = f"{name}/app", source.registry
+    images = {tag: registry.image(app, tag) for tag in ("moved", "deleted")}
+    since = ("--since", export("1")["id"], "--layer-deltas")
+    _, added = (registry.image(app, tag) for tag in ("moved", "added"))
+    delete(source, app, images["deleted"].digest)
+    export("2", *since)
+    for tag, image in images.items():
+        registry.push_manifest(app, tag, image.body)
+    delete(source, app, added.digest)
+    export("3", *since)
+    reports = [far.admin("snapshot", "import", snapshot, "--prune") for snapshot in "123"]
+    assert (far.tags(name), reports[2]["pruned"]) == (source.tags(name), [f"{app}@{added.digest}"])
+
+
+def test_another_platform_stays_behind_when_its_index_is_deleted(source, export, name):
+    index, words = signed_index(source, f"{name}/app")[0], ("--platform", "linux/amd64", "--layer-deltas")
+    first = export("1", *words)["id"]
+    delete(source, f"{name}/app", index["digest"])
+    second = export("2", "--since", first, *words)
+    assert (second["blobs"], second["deleted_manifests"]) == (0, 1)

@@ -89,12 +89,14 @@ pub(super) async fn ask(
                 tags: lists.tags,
                 needed: lists.needed,
                 missing: lists.missing,
+                pruned: lists.pruned,
                 ..reply
             });
         }
         lists.tags.extend(reply.tags);
         lists.needed.extend(reply.needed);
         lists.missing.extend(reply.missing);
+        lists.pruned.extend(reply.pruned);
     }
     Err(CommandError::Unavailable(
         "the import's report ended early".to_owned(),

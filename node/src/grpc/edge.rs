@@ -117,7 +117,7 @@ impl Edge for EdgeService {
             ),
             (WarmState::Incomplete, _) => (
                 State::Failed,
-                "it was deleted, has lost blobs, or has too many manifests".to_owned(),
+                "it was deleted or its platform left out, has lost blobs, or has too many manifests".to_owned(),
             ),
         };
         Ok(Response::new(WarmReply {

@@ -256,6 +256,8 @@ fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::I
         grpc_address: blob.grpc_address.unwrap_or_default(),
     });
     let missing = stream::iter(report.missing).map(|digest| digest.to_string());
+    let pruned =
+        stream::iter(report.pruned).map(|one| format!("{}@{}", one.repository, one.digest));
     let status = match report.status {
         ImportStatus::Ready => wire::ImportStatus::Ready,
         ImportStatus::Imported => wire::ImportStatus::Imported,
@@ -272,7 +274,7 @@ fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::I
         revision: report.revision.0,
         warnings: report.warnings,
         reads_format: report.reads_format,
-        pruned_manifests: report.pruned_manifests,
+
         ..empty()
     };
     let tags = tags
@@ -287,6 +289,11 @@ fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::I
         missing
             .chunks(PAGE)
             .map(move |missing| wire::ImportReport { missing, ..empty() }),
+    )
+    .chain(
+        pruned
+            .chunks(PAGE)
+            .map(move |pruned| wire::ImportReport { pruned, ..empty() }),
     )
     .chain(stream::iter([last]))
 }

@@ -54,6 +54,12 @@ pub(super) async fn run(
     let outcome = transfer::import::run(endpoints, &archive, options).await?;
     let (inventory, reply) = (&archive.inventory, &outcome.report);
     report::print(format, &outcome, Some(&inventory.id), &[], dry_run)?;
+    let removed = super::inspect::removed_manifests(inventory);
+    if removed > 0 && !arguments.prune && reply.status() == ImportStatus::Imported {
+        eprintln!(
+            "clusterctl: the source deleted {removed} manifests; repeat this import with --prune to delete them here"
+        );
+    }
     let problem = match reply.status() {
         ImportStatus::BaseMissing => format!(
             "its base, snapshot {}, is missing here",
@@ -79,8 +85,13 @@ pub(super) async fn run(
             .unwrap_or_else(|| format!("{}.receipt.json", inventory.id).into());
         match write_receipt(&path, reply) {
             Ok(()) => format!(
-                "take the receipt to the source and run `clusterctl snapshot export --since {}` there",
-                path.display()
+                "take the receipt to the source and run `clusterctl snapshot export --since {}{}` there",
+                path.display(),
+                if reply.receipt_snapshot.is_empty() {
+                    " --repos ..."
+                } else {
+                    " --same-selection"
+                }
             ),
             Err(error) => format!("repeat with --receipt FILE to ask the source for it ({error})"),
         }

@@ -33,7 +33,7 @@ pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
         "selection": inventory.selection, "repositories": inventory.repositories.len(), "tags": inventory.tag_count(),
         "deletions": deletions(inventory), "manifests": inventory.manifests().count(), "blobs": inventory.blobs().count(),
         "content_bytes": inventory.content_bytes(), "format": inventory.format(), "patched_layers": inventory.patches.len(),
-        "saved_bytes": inventory.saved_bytes(),
+        "saved_bytes": inventory.saved_bytes(), "deleted_manifests": removed_manifests(inventory),
     });
     if let (Some(summary), Value::Object(more)) = (summary.as_object_mut(), more) {
         summary.extend(more);
@@ -69,9 +69,22 @@ fn deletions(inventory: &Inventory) -> usize {
         .sum()
 }
 
+pub(super) fn removed_manifests(inventory: &Inventory) -> usize {
+    inventory
+        .repositories
+        .iter()
+        .flat_map(|repository| &repository.removed)
+        .map(Vec::len)
+        .sum()
+}
+
 pub(super) fn counts(inventory: &Inventory) -> String {
+    let removed = match removed_manifests(inventory) {
+        0 => String::new(),
+        count => format!(", {count} deleted manifests"),
+    };
     format!(
-        "{} repositories, {} tags, {} deletions, {} manifests, {} blobs",
+        "{} repositories, {} tags, {} deletions, {} manifests, {} blobs{removed}",
         inventory.repositories.len(),
         inventory.tag_count(),
         deletions(inventory),

@@ -131,7 +131,8 @@ struct Report<'a> {
     moved: usize,
     deleted: usize,
     conflicts: usize,
-    pruned_manifests: u64,
+    pruned_manifests: usize,
+    pruned: &'a [String],
     sent_blobs: u64,
     sent_bytes: u64,
     changes: &'a [Change<'a>],
@@ -174,7 +175,8 @@ pub(super) fn print(
         moved: count(Action::Move),
         deleted: count(Action::Delete),
         conflicts: conflicts().count(),
-        pruned_manifests: reply.pruned_manifests,
+        pruned_manifests: reply.pruned.len(),
+        pruned: &reply.pruned,
         sent_blobs: outcome.blobs,
         sent_bytes: outcome.bytes,
         changes: &changes,
@@ -227,6 +229,9 @@ impl Report<'_> {
             .iter()
             .filter(|change| self.dry_run || change.conflict || !change.applied)
             .for_each(Change::print);
+        for manifest in self.pruned.iter().filter(|_| self.dry_run) {
+            println!("delete  {manifest}");
+        }
         println!(
             "{verb} {what}: {} tags added, {} moved, {} deleted, {} conflicts; {} new blobs, {}",
             self.added,

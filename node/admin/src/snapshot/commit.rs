@@ -77,7 +77,7 @@ impl Snapshots {
         verdict: Verdict,
         mut revision: LogIndex,
     ) -> Result<(Verdict, LogIndex)> {
-        if verdict.pruned_manifests == 0 {
+        if verdict.pruned.is_empty() {
             return Ok((verdict, revision));
         }
         self.admin
@@ -107,7 +107,7 @@ impl Snapshots {
                     ))
                 })?;
         }
-        verdict.pruned_manifests = doomed.len();
+        verdict.pruned = doomed;
         Ok((verdict, revision))
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, TagEntry};
 use metadata::placement::Topology;
-use metadata::query;
+use metadata::query::{self, Attachments};
 use metadata::view::MetadataView;
 use oci::{Digest, Platforms, RepositoryName, Tag};
 
@@ -103,10 +103,14 @@ impl<'a> Cut<'a> {
         for blob in &cut.doubtful - &cut.certain {
             cut.carry_blob(blob)?;
         }
-        let added = cut
-            .repositories
-            .iter()
-            .filter(|one| inventory.base.is_some() && !base.repositories.contains_key(&one.name));
+        let added = cut.repositories.iter().filter(|one| {
+            inventory.base.is_some()
+                && !one.manifests.is_empty()
+                && base
+                    .repositories
+                    .get(&one.name)
+                    .is_none_or(|held| held.manifests.is_empty())
+        });
         cut.notes.added = added.map(|one| one.name.to_string()).collect();
         inventory.repositories = cut.repositories;
         inventory.files = cut
@@ -123,23 +127,24 @@ impl<'a> Cut<'a> {
         let before = self.base.repositories.get(&name).unwrap_or(&nothing);
         let is_selected = self.selection.has_repository(&name);
         let selected = if is_selected {
-            select(self.view, &name, self.selection, self.platforms)?
+            select(
+                self.view,
+                &name,
+                self.selection,
+                self.platforms,
+                &before.left_out,
+            )?
         } else {
             Selected::default()
         };
-        // The far side cannot name the children of an index that it lost.
-        for digest in selected.order.iter().rev() {
-            if self.missing.contains(digest) {
-                self.missing.extend(&selected.manifests[digest].1.manifests);
-            }
-        }
+        self.extend_missing(&name, before, &selected)?;
         let mut changes = Repository::new(name.clone());
         let kept = self.compare_tags(before, &selected, &mut changes)?;
         let untagged = removals::untagged(self.view, &changes, &selected)?;
         for digest in &selected.order {
             // In format 1 an image is pruned with its last tag, unless it is listed.
-            let is_known = before.manifests.contains(digest)
-                && (self.reads_format_2 || !untagged.contains(digest));
+            let is_known =
+                before.has(digest) && (self.reads_format_2 || !untagged.contains(digest));
             changes
                 .manifests
                 .extend(self.manifest(digest, is_known, &selected)?);
@@ -149,6 +154,7 @@ impl<'a> Cut<'a> {
         }
         let mut after = Held {
             tags: selected.tags,
+            left_out: selected.left_out,
             manifests: selected.manifests.into_keys().collect(),
             ..Held::default()
         };
@@ -175,6 +181,41 @@ impl<'a> Cut<'a> {
         Ok(())
     }
 
+    /// With an image the far side has lost its children and attachments, which it cannot name.
+    fn extend_missing(
+        &mut self,
+        name: &RepositoryName,
+        before: &Held,
+        selected: &Selected,
+    ) -> Result<()> {
+        let referrers = selected
+            .manifests
+            .iter()
+            .filter_map(|(digest, (record, _))| Some((*digest, record.subject?)));
+        let tagged = selected
+            .tags
+            .iter()
+            .filter_map(|(tag, digest)| Some((*digest, airgap::attached_to(tag)?)));
+        let returning = referrers.chain(tagged).filter(|(digest, subject)| {
+            before.has(digest) && !before.has(subject) && selected.manifests.contains_key(subject)
+        });
+        let reported = selected
+            .order
+            .iter()
+            .copied()
+            .filter(|digest| self.missing.contains(digest));
+        let lost = query::closure(
+            self.view,
+            name,
+            reported.chain(returning.map(|(digest, _)| digest)),
+            Attachments::ALL,
+            usize::MAX,
+        )?;
+        self.missing
+            .extend(lost.manifests.iter().map(|(digest, ..)| digest));
+        Ok(())
+    }
+
     /// Lists the tags that were set or deleted, and returns those that have left the selection.
     fn compare_tags(
         &self,
@@ -183,8 +224,9 @@ impl<'a> Cut<'a> {
         changes: &mut Repository,
     ) -> Result<Vec<(Tag, Digest)>> {
         for (tag, digest) in &selected.tags {
-            let from = before.tags.get(tag);
-            if from != Some(digest) {
+            let is_lost = tag.attachment().is_some() && self.missing.contains(digest);
+            let from = before.tags.get(tag).filter(|_| !is_lost);
+            if from != Some(digest) || before.unsure_tags.contains_key(tag) {
                 changes.tags.push(TagEntry {
                     name: tag.clone(),
                     digest: *digest,
@@ -193,10 +235,9 @@ impl<'a> Cut<'a> {
             }
         }
         let mut kept = Vec::new();
-        for (tag, from) in before
-            .tags
-            .iter()
-            .filter(|(tag, _)| !selected.tags.contains_key(tag))
+        let earlier = before.unsure_tags.iter().chain(&before.tags);
+        for (tag, from) in
+            BTreeMap::from_iter(earlier.filter(|(tag, _)| !selected.tags.contains_key(tag)))
         {
             let is_attached = airgap::attached_to(tag)
                 .is_some_and(|subject| selected.manifests.contains_key(&subject));
@@ -208,7 +249,7 @@ impl<'a> Cut<'a> {
                     name: tag.clone(),
                     from: *from,
                 });
-            } else {
+            } else if before.tags.contains_key(tag) {
                 kept.push((tag.clone(), *from));
             }
         }

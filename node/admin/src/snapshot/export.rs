@@ -257,7 +257,7 @@ fn compute(
     let base = options
         .base
         .as_deref()
-        .map(|id| State::load(view, id))
+        .map(|id| State::as_base(view, id, &options.selection))
         .transpose()?;
     let mut inventory = Inventory {
         id: new_id(created_unix_ms),

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use airgap::{Inventory, PrefixMap, Repository, Selection};
+use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::DeleteManifest;
 use metadata::event;
 use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName};
 
-use super::tags::{TagChange, covered};
+use super::tags::{Covered, TagChange};
 use crate::Result;
 
 pub(super) struct PrunePlan<'a> {
@@ -30,16 +30,17 @@ pub(super) struct Pruning {
 }
 
 impl PrunePlan<'_> {
-    pub(super) fn manifests(&self, map: &PrefixMap, scope: &Selection) -> Result<Pruning> {
+    pub(super) fn manifests(&self, map: &PrefixMap, covered: &Covered) -> Result<Pruning> {
         let mut pruning = Pruning::default();
         if self.inventory.base.is_some() {
             for repository in &self.inventory.repositories {
                 self.repository(&map.apply(&repository.name)?, repository, &mut pruning)?;
             }
         } else {
-            for (name, listed) in covered(self.view, self.inventory, map, scope)? {
+            for (name, at) in covered {
+                let listed = at.map(|at| &self.inventory.repositories[at]);
                 self.repository(
-                    &name,
+                    name,
                     listed.unwrap_or(&Repository::new(name.clone())),
                     &mut pruning,
                 )?;

@@ -1,5 +1,6 @@
 //! The outcome of an import.
 
+use metadata::command::DeleteManifest;
 use metadata::ids::LogIndex;
 use oci::Digest;
 
@@ -45,7 +46,7 @@ pub struct ImportReport {
     /// The newest snapshot format that every node imports.
     pub reads_format: u32,
     /// Deleted by pruning, or to be.
-    pub pruned_manifests: u64,
+    pub pruned: Vec<DeleteManifest>,
 }
 
 impl ImportReport {
@@ -64,7 +65,7 @@ impl ImportReport {
             missing: Vec::new(),
             warnings: verdict.warnings,
             reads_format: verdict.reads_format,
-            pruned_manifests: verdict.pruned_manifests as u64,
+            pruned: verdict.pruned,
         }
     }
 }

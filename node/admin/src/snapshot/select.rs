@@ -19,6 +19,7 @@ pub(super) struct Selected {
     pub(super) manifests: BTreeMap<Digest, (ManifestRecord, ReferencesRecord)>,
     /// Wanted children of indexes that this cluster lacks.
     pub(super) absent: usize,
+    pub(super) left_out: BTreeSet<Digest>,
 }
 
 /// The selected tags with all that belongs to them: children, referrers and cosign's tags.
@@ -27,6 +28,7 @@ pub(super) fn select(
     name: &RepositoryName,
     selection: &Selection,
     platforms: &Platforms,
+    left_out_before: &BTreeSet<Digest>,
 ) -> Result<Selected> {
     let mut tags = query::tags_with_prefix(view, name, "")?;
     tags.retain(|(tag, _)| selection.has_tag(tag));
@@ -49,16 +51,20 @@ pub(super) fn select(
         platforms,
         usize::MAX,
     )?;
+    closure
+        .left_out
+        .extend(left_out_before.iter().filter(|_| !platforms.is_all()));
+    let mut others = BTreeSet::new();
     if !closure.left_out.is_empty() {
         // Other platforms and their signatures are roots too. They stay only where a tag or another index needs them.
-        let others = query::closure(
+        let behind = query::closure(
             view,
             name,
             std::mem::take(&mut closure).left_out,
             Attachments::ALL,
             usize::MAX,
         )?;
-        let others = BTreeSet::from_iter(others.manifests.into_iter().map(|(digest, ..)| digest));
+        others.extend(behind.manifests.into_iter().map(|(digest, ..)| digest));
         tags.retain(|(tag, _)| {
             airgap::attached_to(tag).is_none_or(|subject| !others.contains(&subject))
         });
@@ -75,10 +81,12 @@ pub(super) fn select(
     let mut selected = Selected {
         tags: tags.into_iter().chain(attached).collect(),
         absent: absent.len(),
+        left_out: others,
         ..Selected::default()
     };
     for (digest, record, references) in manifests {
         selected.order.push(digest);
+        selected.left_out.remove(&digest);
         selected.manifests.insert(digest, (record, references));
     }
     Ok(selected)

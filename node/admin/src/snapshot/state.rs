@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use airgap::Selection;
 use bytes::Bytes;
 use metadata::command::Command;
 use metadata::resource;
@@ -11,7 +12,8 @@ use prost::Message as _;
 use proto::resource::snapshot_state::RepositoryState;
 use proto::resource::{SnapshotState, SnapshotStateChunk};
 
-use super::kinds::{Exports, StateChunks};
+use super::kinds::{Exports, StateChunks, selection_of};
+use super::records;
 use crate::{AdminError, Result};
 
 const CHUNK_BYTES: usize = resource::MAX_BODY_BYTES - 16;
@@ -33,10 +35,66 @@ pub(super) struct Held {
     pub(super) former: BTreeSet<Digest>,
     /// Referrers whose subject was deleted. They go with it, or stay with it.
     pub(super) orphans: BTreeSet<Digest>,
+    /// Images of other platforms, which stay behind also once their index is deleted.
+    pub(super) left_out: BTreeSet<Digest>,
+    /// Changed by a later export that the far side may have imported, with a value that they may have. Not stored.
+    pub(super) unsure_tags: BTreeMap<Tag, Digest>,
+    /// Dropped by such an export. Not stored.
+    pub(super) unsure_manifests: BTreeSet<Digest>,
+}
+
+impl Held {
+    pub(super) fn has(&self, manifest: &Digest) -> bool {
+        self.manifests.contains(manifest) && !self.unsure_manifests.contains(manifest)
+    }
 }
 
 impl State {
-    pub(super) fn load(view: &dyn MetadataView, id: &str) -> Result<State> {
+    /// The state after `base`, with doubts where later exports of the same selection have led on from it.
+    pub(super) fn as_base(
+        view: &dyn MetadataView,
+        base: &str,
+        selection: &Selection,
+    ) -> Result<State> {
+        let (mut state, mut chain) = (State::load(view, base)?, BTreeSet::from([base.to_owned()]));
+        for record in records::<Exports>(view)?
+            .into_iter()
+            .map(|stored| stored.body)
+        {
+            if record.finished
+                && chain.contains(&record.base)
+                && selection_of(&record) == *selection
+            {
+                if record.state_bytes.is_some() {
+                    state.allow_for(State::load(view, &record.id)?);
+                }
+                chain.insert(record.id);
+            }
+        }
+        Ok(state)
+    }
+
+    fn allow_for(&mut self, mut later: State) {
+        for name in later.repositories.keys() {
+            self.repositories.entry(name.clone()).or_default();
+        }
+        for (name, held) in &mut self.repositories {
+            let other = later.repositories.remove(name).unwrap_or_default();
+            let changed = other
+                .tags
+                .iter()
+                .chain(&held.tags)
+                .filter(|(tag, _)| held.tags.get(tag) != other.tags.get(tag));
+            held.unsure_tags
+                .extend(changed.map(|(tag, digest)| (tag.clone(), *digest)));
+            held.unsure_manifests
+                .extend(held.manifests.difference(&other.manifests));
+            held.former
+                .extend(other.manifests.difference(&held.manifests));
+        }
+    }
+
+    fn load(view: &dyn MetadataView, id: &str) -> Result<State> {
         let record = resource::get::<Exports>(view, id)?.map(|stored| stored.body);
         let Some(length) = record.and_then(|record| record.state_bytes) else {
             return Err(AdminError::Precondition(format!(
@@ -72,6 +130,8 @@ impl State {
                 manifests: digests(&stored.manifests)?,
                 former: digests(&stored.former)?,
                 orphans: digests(&stored.orphans)?,
+                left_out: digests(&stored.left_out)?,
+                ..Held::default()
             };
             Some((RepositoryName::parse(&stored.name).ok()?, held))
         };
@@ -98,6 +158,7 @@ impl State {
                 manifests: held.manifests.iter().map(key).collect(),
                 former: held.former.iter().map(key).collect(),
                 orphans: held.orphans.iter().map(key).collect(),
+                left_out: held.left_out.iter().map(key).collect(),
             });
         let message = SnapshotState {
             repositories: repositories.collect(),

@@ -1,6 +1,6 @@
 //! What an import does to tags, and which of them somebody changed here.
 
-use airgap::{Inventory, PrefixMap, Repository, Selection};
+use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::{TagUpdate, TagUpdates};
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::Timestamp;
@@ -41,6 +41,9 @@ pub struct TagChange {
     pub source_time: Option<Timestamp>,
 }
 
+/// The repositories here that a full snapshot speaks for, with their positions in it.
+pub(super) type Covered = Vec<(RepositoryName, Option<usize>)>;
+
 pub(super) struct TagPlan<'a> {
     pub(super) view: &'a dyn MetadataView,
     /// The subject of this signer's earlier imports.
@@ -55,7 +58,7 @@ impl TagPlan<'_> {
         &self,
         inventory: &Inventory,
         map: &PrefixMap,
-        scope: &Selection,
+        covered: &Covered,
     ) -> Result<Vec<TagChange>> {
         let keeps_times = feature_level::is_active(self.view, GUARDS_LEVEL)?;
         let count = inventory
@@ -82,10 +85,13 @@ impl TagPlan<'_> {
                 changes.extend(self.change(&name, &tag.name, Some(&tag.from), None)?);
             }
         }
-        if inventory.base.is_none() && self.subject.is_some() {
-            for (name, listed) in covered(self.view, inventory, map, scope)? {
-                self.add_leftovers(inventory, &name, listed, &mut changes)?;
-            }
+        for (name, at) in covered {
+            self.add_leftovers(
+                inventory,
+                name,
+                at.map(|at| &inventory.repositories[at]),
+                &mut changes,
+            )?;
         }
         changes.sort_unstable_by(|a, b| (&a.repository, &a.tag).cmp(&(&b.repository, &b.tag)));
         Ok(changes)
@@ -163,27 +169,6 @@ impl TagPlan<'_> {
             .first()
             .is_some_and(|change| Some(change.subject.as_str()) == self.subject))
     }
-}
-
-/// The repositories here that a full snapshot covers, with their entries in it.
-pub(super) fn covered<'a>(
-    view: &dyn MetadataView,
-    inventory: &'a Inventory,
-    map: &PrefixMap,
-    scope: &Selection,
-) -> Result<Vec<(RepositoryName, Option<&'a Repository>)>> {
-    let (mut covered, listed) = (Vec::new(), &inventory.repositories);
-    for name in query::repositories(view, None, usize::MAX)? {
-        let mut origins = map.origins(&name);
-        origins.retain(|origin| inventory.selection.has_repository(origin));
-        if scope.has_repository(&name) && !origins.is_empty() {
-            let at = origins
-                .iter()
-                .find_map(|origin| listed.binary_search_by_key(&origin, |one| &one.name).ok());
-            covered.push((name, at.map(|at| &listed[at])));
-        }
-    }
-    Ok(covered)
 }
 
 /// The applied changes, which are sorted by repository.

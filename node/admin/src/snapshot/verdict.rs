@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use airgap::{FORMAT, Inventory, NEWEST_FORMAT, PrefixMap, Selection};
 
+use metadata::command::DeleteManifest;
 use metadata::entry::OPERATOR;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
+use metadata::query;
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use oci::{RepositoryName, Tag};
@@ -16,7 +18,7 @@ use trust::signing::PublicKey;
 use super::kinds::{self, Imports, TrustedKeys};
 use super::prune::{PrunePlan, Pruning};
 use super::records;
-use super::tags::{OnConflict, TagChange, TagPlan};
+use super::tags::{Covered, OnConflict, TagChange, TagPlan};
 use crate::{AdminError, Result};
 
 /// An import whose signature, if it has one, is valid.
@@ -52,7 +54,8 @@ pub(super) struct Verdict {
     pub(super) warnings: Vec<String>,
     /// The newest snapshot format that every node imports.
     pub(super) reads_format: u32,
-    pub(super) pruned_manifests: usize,
+    pub(super) pruned: Vec<DeleteManifest>,
+    covered: Covered,
 }
 
 impl Verdict {
@@ -97,7 +100,8 @@ impl Job {
             } else {
                 FORMAT
             },
-            pruned_manifests: 0,
+            pruned: Vec::new(),
+            covered: Covered::new(),
         };
         self.check_names(&verdict)?;
         let maps = self.map.to_strings();
@@ -121,15 +125,53 @@ impl Job {
                 prune: self.prune,
                 tag_unix_ms: &self.tag_unix_ms,
             };
-            verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.scope)?;
+            verdict.covered = self.covered(view, &verdict.scope, &otherwise)?;
+            verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.covered)?;
             self.check_replay(&history, &verdict.tags)?;
             self.check_replay(&otherwise, &verdict.tags)?;
             self.plan_pruning(view, &mut verdict)?;
-            if verdict.pruned_manifests > 0 || verdict.tags.iter().any(|tag| tag.is_applied) {
+            if !verdict.pruned.is_empty() || verdict.tags.iter().any(|tag| tag.is_applied) {
                 verdict.standing = Standing::New;
             }
         }
         Ok(verdict)
+    }
+
+    /// With `--map`, a repository that the snapshot does not list may belong to an import with another map.
+    fn covered(
+        &self,
+        view: &dyn MetadataView,
+        scope: &Selection,
+        otherwise: &[SnapshotRecord],
+    ) -> Result<Covered> {
+        let (mut covered, mut others, listed) =
+            (Covered::new(), Vec::new(), &self.inventory.repositories);
+        if self.inventory.base.is_some() || self.key.is_none() {
+            return Ok(covered);
+        }
+        for record in otherwise {
+            let other = (kinds::selection_of(record), PrefixMap::parse(&record.maps)?);
+            others.extend(Some(other).filter(|other| !others.contains(other)));
+        }
+        for name in query::repositories(view, None, usize::MAX)? {
+            let covers = |selection: &Selection, map: &PrefixMap| {
+                map.origins(&name)
+                    .iter()
+                    .any(|origin| selection.has_repository(origin))
+            };
+            let at = self
+                .map
+                .origins(&name)
+                .iter()
+                .find_map(|origin| listed.binary_search_by_key(&origin, |one| &one.name).ok());
+            if scope.has_repository(&name)
+                && covers(&self.inventory.selection, &self.map)
+                && (at.is_some() || !others.iter().any(|(selection, map)| covers(selection, map)))
+            {
+                covered.push((name, at));
+            }
+        }
+        Ok(covered)
     }
 
     fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
@@ -141,7 +183,7 @@ impl Job {
                     .is_none_or(|subject| !kept.contains(&(change.repository.clone(), subject)))
         });
         if verdict.reads_format > FORMAT {
-            verdict.pruned_manifests = doomed.len();
+            verdict.pruned = doomed;
         } else if !doomed.is_empty() {
             verdict.warnings.push(
                 "--prune deletes only tags below feature level 4; upgrade every node and repeat it"
@@ -161,7 +203,7 @@ impl Job {
             subject: &verdict.subject(),
             tags: &verdict.tags,
         };
-        plan.manifests(&self.map, &verdict.scope)
+        plan.manifests(&self.map, &verdict.covered)
     }
 
     fn check_names(&self, verdict: &Verdict) -> Result<()> {
@@ -216,7 +258,7 @@ impl Job {
                     verdict.standing = Standing::BaseMissing;
                 }
                 Some(last) if last.id != inventory.id => verdict.warnings.push(format!(
-                    "snapshot {} was imported after this delta's base; a tag that the source changed back since is not reverted",
+                    "snapshot {} was imported after this delta's base; if the source runs version 0.2.0 or no longer lists it as a base, a tag that was changed back since is not reverted",
                     last.id
                 )),
                 _ => {}
