@@ -8,7 +8,7 @@ use crate::segment::common;
 /// Every fourth position of the window is indexed, by 12 bytes.
 const STRIDE: usize = 4;
 const HASH_BITS: u32 = 20;
-const CANDIDATES: usize = 16;
+const CANDIDATES: usize = 4;
 const COMPARED_MAX: usize = 1024;
 /// A span scores 1 for an equal byte and -1 for another. Below this, zstd's own matches are cheaper.
 const SCORE_MIN: isize = 32;
@@ -134,7 +134,8 @@ pub(crate) fn align(new: &[u8], old: &[u8]) -> Vec<Span> {
         if open.score > open.best {
             (open.best, open.span.length) = (open.score, at - open.span.at);
         }
-        if equal_bytes(&new[at..], open.source(old, at), 64) < 56 {
+        // Lookups miss the cache, so there are none while two thirds still agree.
+        if equal_bytes(&new[at..], open.source(old, at), 64) < 44 {
             let probes = probed.max(at)..new.len().min(at + STRIDE);
             probed = probes.end;
             let is_better = |found: &Span| {

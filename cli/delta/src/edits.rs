@@ -108,9 +108,9 @@ fn compress(bytes: &[u8], prefix: &[u8]) -> Result<Vec<u8>> {
         Vec::with_capacity(zstd_safe::compress_bound(bytes.len())),
     );
     for parameter in [
-        CParameter::CompressionLevel(11),
+        CParameter::CompressionLevel(7),
         CParameter::WindowLog(24),
-        CParameter::HashLog(22),
+        CParameter::HashLog(21),
     ] {
         context.set_parameter(parameter).map_err(zstd_error)?;
     }

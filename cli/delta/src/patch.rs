@@ -16,7 +16,7 @@ const MAGIC: &[u8] = b"ARGOSYP1";
 const FRAME_MAX_BYTES: usize = 12 << 20;
 /// A full segment cannot compress to less. This bounds the work by the size of the layer.
 const OUTPUT_MIN_BYTES: usize = 2048;
-/// Each takes up to 55 MiB. More would wait for the one that inflates.
+/// Each takes about 40 MiB. More would wait for the one that inflates.
 const THREADS_MAX: usize = 8;
 
 #[derive(Message)]
