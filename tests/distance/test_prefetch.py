@@ -1,5 +1,7 @@
 """Edges that have an image before it is pulled."""
 
+import pytest
+
 from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.probes import admin, samples
@@ -46,6 +48,7 @@ def test_an_upstream_tag_is_warmed_as_it_is_now():
             assert samples(edge)["argosy_cache_blobs"] == blobs
 
 
+@pytest.mark.full
 def test_a_new_edge_fills_from_its_neighbour(tmp_path):
     with object_store(tmp_path, "moto") as store, regions(["hub"], ["far"] * 2, store.settings(), 1) as cluster:
         hub, _, new = cluster.nodes
