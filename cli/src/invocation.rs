@@ -17,6 +17,7 @@ const CLUSTER_FLAGS: [&str; 4] = ["endpoints", "secret_file", "identity", "socke
 /// # Errors
 /// What is wrong, in one line instead of clap's page, and where the page is.
 pub(crate) fn read(program: &Command, words: &[OsString]) -> Result<ArgMatches, CommandError> {
+    let program = &with_aliases(program.clone());
     let read = program.clone().try_get_matches_from(words);
     read.map_err(|error| {
         if !error.use_stderr() {
@@ -24,6 +25,15 @@ pub(crate) fn read(program: &Command, words: &[OsString]) -> Result<ArgMatches, 
         }
         CommandError::Usage(explain(program, words, &error))
     })
+}
+
+fn with_aliases(command: Command) -> Command {
+    let command = match command.get_name() {
+        "list" => command.alias("ls"),
+        "remove" | "delete" | "revoke" => command.alias("rm"),
+        _ => command,
+    };
+    command.mut_subcommands(with_aliases)
 }
 
 fn explain(program: &Command, words: &[OsString], error: &clap::Error) -> String {
@@ -168,6 +178,28 @@ mod tests {
                 "{line}: {said}"
             );
             assert_eq!((said.lines().count(), code), (1, 2), "{line}: {said}");
+        }
+    }
+
+    #[test]
+    fn short_forms_mean_the_long_ones() {
+        use clap::FromArgMatches as _;
+        with_aliases(Arguments::command()).debug_assert();
+        let parsed = |line| {
+            format!(
+                "{:?}",
+                Arguments::from_arg_matches(&typed(line).unwrap()).unwrap()
+            )
+        };
+        for (short, long) in [
+            (
+                "clusterctl member ls -o json",
+                "clusterctl member list --output json",
+            ),
+            ("clusterctl tag rm a:b", "clusterctl tag delete a:b"),
+            ("clusterctl quota rm a", "clusterctl quota remove a"),
+        ] {
+            assert_eq!(parsed(short), parsed(long));
         }
     }
 

@@ -42,13 +42,18 @@ use output::Format;
 
 /// Administer an Argosy cluster.
 #[derive(Debug, Parser)]
-#[command(name = "clusterctl", version, about)]
+#[command(
+    name = "clusterctl",
+    version,
+    about,
+    after_help = "`ls` stands for `list`, and `rm` for `remove`, `delete` or `revoke`."
+)]
 struct Arguments {
     #[command(flatten)]
     access: Access,
 
     /// Output format.
-    #[arg(long, global = true, help_heading = "Global options", value_enum, default_value_t = Format::Table)]
+    #[arg(long, short, global = true, help_heading = "Global options", value_enum, default_value_t = Format::Table)]
     output: Format,
 
     #[command(subcommand)]

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::client::{self, CommandError, Endpoints};
-use crate::output::{self, Format};
+use crate::output::Format;
 use crate::voters;
 
 /// How often the cluster is asked how far it is.
@@ -254,13 +254,10 @@ fn progress(first: &DrainReply, now: &DrainReply, elapsed: Duration) -> String {
         now.needed_blobs, now.needed_bytes
     );
     let done = first.needed_bytes.saturating_sub(now.needed_bytes);
-    if done == 0 {
-        return left;
+    match crate::progress::estimate(done, now.needed_bytes, elapsed) {
+        Some(time) => format!("{left}, about {time} more"),
+        None => left,
     }
-    let left_ms = elapsed.as_millis() * u128::from(now.needed_bytes) / u128::from(done);
-    // Whole seconds: a new line for each millisecond tells nobody anything.
-    let left_ms = u64::try_from(left_ms).unwrap_or(u64::MAX) / 1000 * 1000;
-    format!("{left}, about {} more", output::duration(left_ms))
 }
 
 fn as_json(node: u64, reply: &DrainReply) -> Value {
@@ -294,6 +291,12 @@ mod tests {
         let first = reply(10, 1000);
         let left = progress(&first, &first, Duration::from_secs(5));
         assert_eq!(left, "10 blobs with 1000 bytes have to be copied");
+        for (bytes, seconds) in [(999, 20), (600, 1)] {
+            assert!(
+                progress(&first, &reply(6, bytes), Duration::from_secs(seconds))
+                    .ends_with("copied")
+            );
+        }
         let left = progress(&first, &reply(6, 600), Duration::from_secs(60));
         assert_eq!(
             left,

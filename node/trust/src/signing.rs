@@ -35,8 +35,19 @@ impl SigningKey {
 
     /// Refuses a file that others may read.
     pub fn load(path: &Path) -> Result<SigningKey, TrustError> {
-        let der = pem::private_key(read_private(path)?.as_bytes())
-            .map_err(|error| error.in_file(path))?;
+        let der = read_private(path).and_then(|text| {
+            pem::private_key(text.as_bytes()).map_err(|error| error.in_file(path))
+        });
+        let is_public = |text: Vec<u8>| {
+            pem::block(&text, "PUBLIC KEY").is_ok() && pem::private_key(&text).is_err()
+        };
+        if der.is_err() && path.is_file() && pem::read(path).is_ok_and(is_public) {
+            return Err(TrustError::malformed(
+                path,
+                "this is a public key; signing needs the private key",
+            ));
+        }
+        let der = der?;
         let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_der());
         pair.map(SigningKey)
             .map_err(|_| TrustError::malformed(path, "not an Ed25519 key"))

@@ -53,6 +53,11 @@ trait Described: Kind {
 
     fn write(name: &str, body: &Self::Body) -> Value;
 
+    /// A warning about how an entry is written, which its body no longer shows.
+    fn doubt(_: &Fields) -> Option<String> {
+        None
+    }
+
     /// What whoever applies it should know; it follows "the KIND rule NAME".
     fn warning(
         _: &dyn MetadataView,
@@ -181,6 +186,7 @@ fn plan<K: Described>(
         })
     };
     for entry in entries {
+        let doubt = K::doubt(&entry.fields);
         let (put, wanted, warning) = entry.read(|fields| {
             let (name, body) = K::read(fields)?;
             if !named.insert(name.clone()) {
@@ -193,7 +199,9 @@ fn plan<K: Described>(
                 warning,
             ))
         })?;
-        let warning = warning?.map(|text| format!("the {} rule {} {text}", K::NAME, put.name));
+        let warning = warning?
+            .or(doubt)
+            .map(|text| format!("the {} rule {} {text}", K::NAME, put.name));
         changes.warnings.extend(warning);
         let stored = resource::get::<K>(view, &put.name)?;
         if stored

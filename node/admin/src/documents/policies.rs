@@ -63,6 +63,16 @@ impl Described for Quotas {
         ))
     }
 
+    fn doubt(fields: &Fields) -> Option<String> {
+        let limit = fields.0.get("limit")?;
+        let bytes = limit
+            .as_f64()
+            .or_else(|| limit.as_str()?.trim().parse().ok())?;
+        (bytes > 0.0).then(|| {
+            format!("has no unit, so its limit is {bytes} bytes; write a size such as 500GiB")
+        })
+    }
+
     fn write(name: &str, quota: &Quota) -> Value {
         json!({ "repositories": name, "limit": show_size(quota.limit_bytes) })
     }
