@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use metadata::codec;
 use metadata::command::Command;
-use metadata::entry::Entry;
+use metadata::entry::{Entry, attributed};
 use metadata::ids::{LogIndex, NodeId, RequestId, Timestamp};
 use metadata::log::{Archive, LogError, MetadataLog, QuorumLoss};
 use metadata::response::{Outcome, Rejection, Response};
@@ -236,7 +236,7 @@ impl RaftNode {
             .unwrap_or_default();
         Entry {
             proposed_at: Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)),
-            subject: subject.to_owned(),
+            subject: attributed(subject, runtime::RequestScope::current_operator()),
             request: Some(RequestId {
                 node: self.options.node,
                 boot: self.boot,

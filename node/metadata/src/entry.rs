@@ -6,6 +6,14 @@ use crate::ids::{RequestId, Timestamp};
 /// The subject of what an operator does.
 pub const OPERATOR: &str = "clusterctl";
 
+/// `subject`, or `clusterctl:NAME` for an operator whose certificate has a name.
+pub fn attributed(subject: &str, operator: Option<impl std::fmt::Display>) -> String {
+    match operator.filter(|_| subject == OPERATOR) {
+        Some(name) => format!("{OPERATOR}:{name}"),
+        None => subject.to_owned(),
+    }
+}
+
 /// A command with the circumstances of its proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

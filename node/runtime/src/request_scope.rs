@@ -25,6 +25,7 @@ pub struct RequestScope {
     id: Arc<str>,
     span: Span,
     trace: Option<Arc<TraceContext>>,
+    operator: Option<Arc<str>>,
 }
 
 impl RequestScope {
@@ -50,8 +51,23 @@ impl RequestScope {
             // As important as the gravest line in it: whatever is logged at all carries the id.
             span: tracing::error_span!("request", request_id = &*id, trace_id),
             trace: trace.cloned().map(Arc::new),
+            operator: None,
             id,
         }
+    }
+
+    /// The same request, made by the operator of this name.
+    #[must_use]
+    pub fn by_operator(self, operator: Option<Arc<str>>) -> RequestScope {
+        RequestScope { operator, ..self }
+    }
+
+    /// The named operator who made the current request.
+    pub fn current_operator() -> Option<Arc<str>> {
+        CURRENT
+            .try_with(|scope| scope.as_ref()?.operator.clone())
+            .ok()
+            .flatten()
     }
 
     /// The span of the current request.

@@ -396,6 +396,12 @@ pub(crate) async fn member_channel(
 pub(super) fn mark_passed_on<T>(request: &mut Request<T>, time: Duration) {
     let mark = MetadataValue::from_static("1");
     request.metadata_mut().insert(PASSED_ON, mark);
+    if let Some(name) = runtime::RequestScope::current_operator().and_then(|name| name.parse().ok())
+    {
+        request
+            .metadata_mut()
+            .insert(super::guard::OperatorName::HEADER, name);
+    }
     request.set_timeout(time);
 }
 

@@ -8,6 +8,7 @@ use axum::response::Response;
 use runtime::trace::{Span, SpanKind, TraceContext};
 use runtime::{REQUEST_ID_HEADER, RequestScope};
 
+use super::guard::OperatorName;
 use crate::carried::carry;
 use crate::scoped;
 
@@ -16,7 +17,11 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
     let headers = call.headers();
     let header = |name: &str| headers.get(name)?.to_str().ok();
     let (id, parent) = (header(REQUEST_ID_HEADER), TraceContext::of_headers(header));
-    if id.is_none() && parent.is_none() {
+    let operator = call
+        .extensions()
+        .get::<OperatorName>()
+        .map(|name| name.0.clone());
+    if id.is_none() && parent.is_none() && operator.is_none() {
         return next.run(call).await;
     }
     let started = Instant::now();
@@ -27,7 +32,7 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
         parent,
     );
     span.set("rpc.system.name", || "grpc");
-    let scope = RequestScope::traced(id, span.context());
+    let scope = RequestScope::traced(id, span.context()).by_operator(operator);
     let response = scoped::answer(scope.clone(), call, next).await;
     let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     scope.enter(|| tracing::debug!(path, elapsed_ms, "peer request"));

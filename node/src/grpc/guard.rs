@@ -144,6 +144,9 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
     match guard.admit(call.uri().path(), call.extensions().get()) {
         Ok(Some(bearer)) => {
             call.extensions_mut().insert(bearer);
+            if let Some(operator) = OperatorName::of(&call, bearer) {
+                call.extensions_mut().insert(operator);
+            }
             let admission = guard.admission(&call, bearer);
             call.extensions_mut().insert(admission);
             next.run(call).await
@@ -158,6 +161,28 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
             tracing::debug!(path, caller = %address(&call), reason = refused.message(), "gRPC request refused");
             refused.into_http::<Body>()
         }
+    }
+}
+
+/// The name in the certificate of the operator on whose behalf a call runs.
+#[derive(Clone)]
+pub(super) struct OperatorName(pub(super) Arc<str>);
+
+impl OperatorName {
+    /// Set by a node that forwards the call, and believed only of nodes.
+    pub(super) const HEADER: &str = "argosy-operator";
+
+    fn of(call: &Request, bearer: Bearer) -> Option<OperatorName> {
+        Some(OperatorName(match bearer {
+            Bearer::Node(_) => call.headers().get(Self::HEADER)?.to_str().ok()?.into(),
+            Bearer::Operator => Bearer::operator_of(
+                call.extensions()
+                    .get()
+                    .and_then(Connection::peer_certs)?
+                    .first()?,
+            )?
+            .into(),
+        }))
     }
 }
 

@@ -69,6 +69,26 @@ impl Bearer {
         }
     }
 
+    /// The DNS name by which a certificate tells which operator holds it; `None` if `operator` cannot be part of one.
+    pub(crate) fn name_of_operator(operator: &str) -> Option<String> {
+        let name = format!("{}.{OPERATOR}", operator.to_ascii_lowercase());
+        (operator.len() <= 63 && rustls_pki_types::DnsName::try_from(name.as_str()).is_ok())
+            .then_some(name)
+    }
+
+    /// The `NAME` of a verified certificate that is also for `NAME.operator.argosy`.
+    pub fn operator_of(certificate: &CertificateDer<'_>) -> Option<String> {
+        let certificate = EndEntityCert::try_from(certificate).ok()?;
+        let mut names = certificate.valid_dns_names();
+        names.find_map(|name| {
+            Some(
+                name.strip_suffix(OPERATOR)?
+                    .strip_suffix('.')?
+                    .to_ascii_lowercase(),
+            )
+        })
+    }
+
     fn of_name(name: &str) -> Option<Bearer> {
         if name == OPERATOR {
             return Some(Bearer::Operator);

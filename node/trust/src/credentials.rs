@@ -55,6 +55,28 @@ impl Credentials {
     /// # Errors
     /// The cryptographic library failed.
     pub fn issue(secret: &ClusterSecret, bearer: Bearer) -> Result<Credentials, TrustError> {
+        Credentials::issue_with(secret, bearer, None)
+    }
+
+    /// An operator's certificate that carries their name into the audit log.
+    pub fn issue_named(secret: &ClusterSecret, operator: &str) -> Result<Credentials, TrustError> {
+        let invalid = || {
+            TrustError::Issue(
+                "an operator's name has up to 63 letters, digits, dots and hyphens".into(),
+            )
+        };
+        Credentials::issue_with(
+            secret,
+            Bearer::Operator,
+            Some(Bearer::name_of_operator(operator).ok_or_else(invalid)?),
+        )
+    }
+
+    fn issue_with(
+        secret: &ClusterSecret,
+        bearer: Bearer,
+        alias: Option<String>,
+    ) -> Result<Credentials, TrustError> {
         let failed = |error: rcgen::Error| TrustError::Issue(error.to_string());
         let mut authorities = Vec::new();
         for one in secret.each() {
@@ -66,7 +88,9 @@ impl Credentials {
             .next()
             .ok_or_else(|| TrustError::Issue("no secret".into()))?;
         let key = key_of(&rand::random()).map_err(failed)?;
-        let mut wanted = CertificateParams::new(bearer.names()).map_err(failed)?;
+        let mut wanted =
+            CertificateParams::new(Vec::from_iter(bearer.names().into_iter().chain(alias)))
+                .map_err(failed)?;
         wanted.distinguished_name = named(&bearer.name());
         // Where clocks start that nobody has set. An authority is trusted at any time, whatever its certificate says.
         wanted.not_before = date_time_ymd(1970, 1, 1);

@@ -33,6 +33,9 @@ pub(crate) enum Command {
         /// Output file for the certificate and its key, readable only by its owner.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
+        /// Its holder, whom the audit log then shows as clusterctl:NAME. Needs the cluster secret.
+        #[arg(long)]
+        name: Option<String>,
     },
     /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
     /// interrupted.
@@ -68,7 +71,22 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     match command {
         Command::New { out, if_missing } => new_secret(out.as_deref(), if_missing),
-        Command::Operator { out } => {
+        Command::Operator {
+            out,
+            name: Some(name),
+        } => {
+            let file = secret_file.ok_or_else(|| {
+                CommandError::Usage(
+                    "--name needs the cluster secret; pass it with --secret-file".into(),
+                )
+            })?;
+            let issued = ClusterSecret::load(file)
+                .and_then(|secret| Credentials::issue_named(&secret, &name));
+            issued
+                .and_then(|issued| issued.save_bundle(&out))
+                .map_err(failed)
+        }
+        Command::Operator { out, name: None } => {
             save_operator(endpoints()?.credentials(), &out).map_err(failed)
         }
         Command::Rotate => {
