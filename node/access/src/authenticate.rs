@@ -1,13 +1,12 @@
 //! From credentials to a session.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::log::{self, MetadataLog};
-use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid};
 use quick_cache::sync::Cache;
 use runtime::Clock;
@@ -17,7 +16,7 @@ use crate::cache::{self, ByteCache, Weighed};
 use crate::error::{AccessError, SourceError};
 use crate::login::{Login, Proof};
 use crate::options::AccessOptions;
-use crate::policy::{Permissions, Role, Rule};
+use crate::policy::{Permissions, Role};
 use crate::scope::Scope;
 use crate::session::{Identity, Session};
 use crate::sources::Sources;
@@ -114,7 +113,7 @@ pub struct Access {
     sources: RwLock<Arc<Sources>>,
     /// By a salted hash of the credentials.
     identities: ByteCache<[u8; 32], CachedIdentity>,
-    /// By principal, and whether it is from the htpasswd file; all tokens of a caller share them.
+    /// By principal or token ID, and whether it is from the htpasswd file; all bearer tokens of a login share them.
     permissions: ByteCache<(String, bool), CachedPermissions>,
     /// Passwords that were right the last time. They are not throttled: behind a proxy, an attacker has their address.
     pub(crate) accepted: Cache<[u8; 32], ()>,
@@ -124,6 +123,8 @@ pub struct Access {
     pub(crate) failed_logins: FailedLogins,
     requests: Option<Limiter<String>>,
     pub(crate) own_changes: Limiter<String>,
+    /// Unix milliseconds by token ID, until they are recorded.
+    pub(crate) token_uses: Mutex<HashMap<String, u64>>,
 }
 
 impl Access {
@@ -150,6 +151,7 @@ impl Access {
             hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
+            token_uses: Mutex::default(),
             own_changes: Limiter::new(OWN_CHANGE_INTERVAL, OWN_CHANGES_BURST),
             requests: (rate > 0)
                 .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
@@ -385,8 +387,10 @@ impl Access {
         identity: Arc<Identity>,
         revision: LogIndex,
     ) -> Result<Session, AccessError> {
+        self.note_use(&identity);
         let permissions = identity.login.as_ref().map(|login| {
-            let key = (identity.principal.clone(), login.proof == Proof::Htpasswd);
+            let holder = login.token_id().unwrap_or(&identity.principal).to_owned();
+            let key = (holder, login.proof == Proof::Htpasswd);
             let cached = self.permissions.get(&key);
             if let Some(cached) =
                 cached.filter(|cached| cached.revision == revision && cached.groups == login.groups)
@@ -406,25 +410,6 @@ impl Access {
             permissions: permissions.transpose()?,
             identity,
         })
-    }
-
-    fn load_permissions(&self, login: &Login) -> Result<Permissions, AccessError> {
-        let mut permissions = log::read(&*self.log, |view| {
-            Permissions::load(view, &login.subject, &login.groups)
-        })?;
-        let role = self
-            .options
-            .htpasswd_role
-            .filter(|_| login.proof == Proof::Htpasswd);
-        if let Some((role, repositories)) = role.zip(RepositoryPattern::parse("*")) {
-            let subject = login.subject.clone();
-            permissions.add(Rule {
-                subject,
-                role,
-                repositories,
-            });
-        }
-        Ok(permissions)
     }
 
     fn bearer(
@@ -458,6 +443,7 @@ impl Access {
             },
             login: None,
             scopes: Some(claims.access),
+            noted_minute: Default::default(),
         };
         self.remember(
             key,

@@ -67,6 +67,7 @@ impl Access {
     /// Refuses an entry that was removed under any of its names.
     fn directory_groups(&self, account: &Account) -> Result<Vec<Name>, AccessError> {
         for name in &account.names {
+            self.require_enabled(&Subject::User(name.clone()))?;
             if log::read(&*self.log, |view| {
                 resource::get::<Locks>(view, name.as_str())
             })?

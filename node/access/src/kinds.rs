@@ -1,12 +1,13 @@
 //! The resource kinds of accounts and permissions.
 
 use bytes::Bytes;
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::{GUARDS_LEVEL, guards_if};
 use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 
-use crate::policy::Rule;
+use crate::limit::TokenLimit;
+use crate::policy::{Role, Rule};
 use crate::subject::{Name, Subject};
 use crate::{oidc, password};
 
@@ -42,6 +43,23 @@ metadata::plain_kind! {
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(body: &pb::SsoIdentity) -> String {
         format!("{} at {}", body.subject, body.issuer)
+    }
+}
+
+metadata::plain_kind! {
+    /// When tokens were last used, by their ID.
+    pub TokenUses(pb::TokenUse) = "token-use", const IS_BOOKKEEPING: bool = true;
+}
+metadata::plain_kind! {
+    /// Accounts that cannot log in, by their subject.
+    pub Disabled(pb::DisabledAccount) = "disabled", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+}
+metadata::plain_kind! {
+    /// The requirements for new passwords.
+    pub PasswordPolicy(pb::PasswordPolicy) = "password-policy",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    fn summary(body: &pb::PasswordPolicy) -> String {
+        format!("at least {} characters", body.min_length)
     }
 }
 
@@ -100,7 +118,12 @@ impl Kind for Tokens {
 
     fn validate(_name: &str, body: &pb::AccessToken) -> Result<(), Invalid> {
         Subject::account(&body.owner)?;
+        TokenLimit::of(body)?;
         check_description(&body.description)
+    }
+
+    fn feature_level(body: &pb::AccessToken) -> u32 {
+        guards_if(!body.role.is_empty() || !body.repositories.is_empty())
     }
 
     fn redact(body: pb::AccessToken) -> pb::AccessToken {
@@ -139,7 +162,7 @@ impl Kind for Grants {
     }
 
     fn feature_level(body: &pb::Grant) -> u32 {
-        Subject::feature_level(&body.subject)
+        Subject::feature_level(&body.subject).max(guards_if(body.role.parse() == Ok(Role::Owner)))
     }
 
     fn redact(body: pb::Grant) -> pb::Grant {

@@ -7,7 +7,7 @@ use proto::resource::AccessToken;
 use serde::{Deserialize, Serialize};
 
 use crate::htpasswd::Htpasswd;
-use crate::kinds::{Locks, Logouts, Removals, Robots, SsoIdentities, Tokens, Users};
+use crate::kinds::{Disabled, Locks, Logouts, Removals, Robots, SsoIdentities, Tokens, Users};
 use crate::subject::{Name, Subject};
 
 /// What a login rests on. Bearer tokens carry it, so that they end with it.
@@ -61,6 +61,13 @@ impl Login {
             removal: removal(view, name)?,
             ..Login::new(Subject::User(name.clone()), proof)
         })
+    }
+
+    pub(crate) fn token_id(&self) -> Option<&str> {
+        match &self.proof {
+            Proof::Token(id) => Some(id),
+            _ => None,
+        }
     }
 
     /// Whether `user remove` has locked its name out.
@@ -140,6 +147,11 @@ pub(crate) fn account(
 }
 
 impl Subject {
+    /// Whether an administrator has disabled this account.
+    pub fn is_disabled(&self, view: &dyn MetadataView) -> Result<bool, ViewError> {
+        Ok(resource::get::<Disabled>(view, &self.to_string())?.is_some())
+    }
+
     /// The revision that created this local user or robot; `None` if there is none.
     pub fn created(&self, view: &dyn MetadataView) -> Result<Option<LogIndex>, ViewError> {
         Ok(account(view, self)?.map(|(created, _)| created))

@@ -24,16 +24,19 @@ pub enum Role {
     Push,
     /// Delete.
     Maintain,
+    /// Manage the grants, robots, rules, releases and webhooks within the pattern. `Admin` includes it only on `*`.
+    Owner,
     /// On every repository: administer the registry.
     Admin,
 }
 
 impl Role {
-    const NAMES: [(Role, &'static str); 5] = [
+    const NAMES: [(Role, &'static str); 6] = [
         (Role::Pull, "pull"),
         (Role::Create, "create"),
         (Role::Push, "push"),
         (Role::Maintain, "maintain"),
+        (Role::Owner, "owner"),
         (Role::Admin, "admin"),
     ];
 
@@ -44,7 +47,7 @@ impl Role {
             "delete" => Ok(Role::Maintain),
             role => role.parse().map_err(|_| {
                 Invalid(format!(
-                    "unknown action {action:?}: use pull, create, push, overwrite, delete or admin"
+                    "unknown action {action:?}: use pull, create, push, overwrite, delete, owner or admin"
                 ))
             }),
         }
@@ -59,7 +62,7 @@ impl FromStr for Role {
         let found = known.find(|(_, name)| name.eq_ignore_ascii_case(text));
         found.map(|(role, _)| role).ok_or_else(|| {
             Invalid(format!(
-                "unknown role {text:?}: use pull, create, push, maintain or admin"
+                "unknown role {text:?}: use pull, create, push, maintain, owner or admin"
             ))
         })
     }
@@ -85,21 +88,21 @@ pub struct Rule {
 impl Rule {
     /// From the three words of `clusterctl grant add`.
     pub fn parse(subject: &str, role: &str, repositories: &str) -> Result<Rule, Invalid> {
-        let pattern = RepositoryPattern::parse(repositories).ok_or_else(|| {
-            Invalid(format!(
-                "invalid repository pattern {repositories:?}: use a lower-case name, with * for any characters"
-            ))
-        });
         Ok(Rule {
             subject: Subject::parse(subject)?,
             role: role.parse()?,
-            repositories: pattern?,
+            repositories: repositories.parse()?,
         })
     }
 
     /// The rule of a stored grant.
     pub fn of(grant: &pb::Grant) -> Result<Rule, Invalid> {
         Rule::parse(&grant.subject, &grant.role, &grant.repositories)
+    }
+
+    /// Whether it makes its subject an owner of its pattern.
+    pub fn owns(&self) -> bool {
+        self.role == Role::Owner || (self.role == Role::Admin && self.repositories.matches_all())
     }
 
     /// The name of its resource.
@@ -191,7 +194,8 @@ impl Permissions {
         global.map(|rule| rule.role).max()
     }
 
-    pub(crate) fn rules(&self) -> impl Iterator<Item = &Rule> {
+    /// Every grant that applies.
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.by_prefix.values().flatten()
     }
 }

@@ -4,7 +4,7 @@ use metadata::log;
 
 use crate::login::Login;
 use crate::sources::Sources;
-use crate::{Access, AccessError, Credentials, Session};
+use crate::{Access, AccessError, Credentials, Session, Subject};
 
 impl Access {
     /// The session that `credentials` gave, by this node's state now. Expiry does not count: an upload may outlast its token.
@@ -24,11 +24,19 @@ impl Access {
         self.session(session.identity.clone(), revision)
     }
 
+    pub(crate) fn require_enabled(&self, account: &Subject) -> Result<(), AccessError> {
+        if log::read(&*self.log, |view| account.is_disabled(view))? {
+            return Err(AccessError::bad(format!("{account} is disabled")));
+        }
+        Ok(())
+    }
+
     pub(crate) fn require_unrevoked(
         &self,
         login: &Login,
         sources: &Sources,
     ) -> Result<(), AccessError> {
+        self.require_enabled(&login.subject)?;
         if log::read(&*self.log, |view| login.is_locked(view))? {
             return Err(AccessError::bad(format!(
                 "{} was removed, and is locked out until `clusterctl user unlock`",

@@ -114,7 +114,7 @@ fn action_of(role: Role) -> &'static str {
     match role {
         Role::Pull => "pull",
         Role::Create | Role::Push => "push",
-        Role::Maintain | Role::Admin => "delete",
+        Role::Maintain | Role::Owner | Role::Admin => "delete",
     }
 }
 

@@ -1,6 +1,7 @@
 //! An authenticated caller, and the decisions about them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use metadata::pattern::RepositoryPattern;
 use oci::RepositoryName;
@@ -19,6 +20,8 @@ pub(crate) struct Identity {
     pub(crate) login: Option<Login>,
     /// What the bearer token is limited to; `None` for other credentials.
     pub(crate) scopes: Option<Vec<Scope>>,
+    /// The minute of Unix time in which the use of its token was last noted.
+    pub(crate) noted_minute: AtomicU64,
 }
 
 impl Identity {
@@ -27,6 +30,7 @@ impl Identity {
             principal: login.subject.to_string(),
             login: Some(login),
             scopes,
+            noted_minute: AtomicU64::default(),
         })
     }
 
@@ -148,6 +152,18 @@ impl Session {
             .as_ref()
             .and_then(|held| held.global_role());
         self.identity.scopes.is_none() && held >= Some(role)
+    }
+
+    /// The patterns that the caller owns. A bearer token owns none.
+    pub fn owned(&self) -> Vec<RepositoryPattern> {
+        let held = self
+            .permissions
+            .iter()
+            .filter(|_| self.identity.scopes.is_none() && !self.is_anonymous());
+        let owning = held
+            .flat_map(|held| held.rules())
+            .filter(|rule| rule.owns());
+        owning.map(|rule| rule.repositories.clone()).collect()
     }
 
     /// The patterns of the repositories that the catalog shows; `None`: all.

@@ -1,30 +1,15 @@
 //! Local users, robots and their tokens.
 
-use std::time::Duration;
-
 use access::htpasswd::Htpasswd;
-use access::kinds::{Locks, Robots, Tokens, Users};
-use access::{Access, Name, Subject, personal};
+use access::kinds::{Locks, PasswordPolicy, Robots, Users};
+use access::{Access, Name, Subject};
 use metadata::command::Command;
-use metadata::resource::{self, ABSENT, Invalid, Kind};
+use metadata::resource::{self, ABSENT, Invalid, Kind, SINGLETON};
 use metadata::view::MetadataView;
 use proto::resource as pb;
-use runtime::Clock;
 
 use crate::change::Plan;
 use crate::{Admin, AdminError, Change, Principal, Result};
-
-const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-
-/// A new token, the only time that it is known.
-pub struct CreatedToken {
-    /// Names it in lists and for revocation.
-    pub id: String,
-    /// The secret.
-    pub token: String,
-    /// In Unix milliseconds; 0: never.
-    pub expires_unix_ms: u64,
-}
 
 impl Admin {
     /// Creates a local user.
@@ -68,8 +53,17 @@ impl Admin {
             principal.authorize()?;
         }
         Access::check_password(&password)?;
+        let length = password.chars().count();
         let password_hash = self.access.hash_password(password).await?;
         self.change_unchecked(principal, |view| {
+            let least = resource::get::<PasswordPolicy>(view, SINGLETON)?
+                .map_or(0, |policy| policy.body.min_length);
+            // The configured first password must not keep a node from serving.
+            if length < least as usize && !matches!(principal, Principal::Cluster) {
+                return Err(
+                    Invalid(format!("a password needs at least {least} characters")).into(),
+                );
+            }
             let subject = Subject::User(name.clone()).to_string();
             let expected = match (resource::get::<Users>(view, name.as_str())?, exists) {
                 (Some(user), true) => user.revision,
@@ -133,78 +127,6 @@ impl Admin {
                 Some(_) if !replace => Err(AdminError::Exists(subject.to_string())),
                 _ => Ok(vec![put].into()),
             }
-        })
-        .await
-    }
-
-    /// Creates a token for a local user or a robot; `None` never expires. Users, also those of OIDC, make their own.
-    pub async fn create_token(
-        &self,
-        principal: &Principal,
-        owner: &str,
-        lifetime: Option<Duration>,
-        description: String,
-    ) -> Result<CreatedToken> {
-        if !principal.is_known() {
-            principal.authorize()?;
-        }
-        let owner = Subject::account(owner)?;
-        let person = principal
-            .person()
-            .filter(|_| principal.name() == owner.to_string());
-        if person.is_none() {
-            principal.authorize()?;
-        }
-        let oidc_groups = person.and_then(|person| person.oidc_groups);
-        if oidc_groups.is_some() {
-            self.check_oidc_lifetime(lifetime)?;
-        }
-        if lifetime.is_some_and(|lifetime| lifetime > LIFETIME_MAX) {
-            return Err(
-                Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
-            );
-        }
-        let lifetime_ms = lifetime.and_then(|lifetime| u64::try_from(lifetime.as_millis()).ok());
-        let expires_unix_ms = lifetime_ms.map_or(0, |ms| Clock::system().unix_ms() + ms);
-        let new = personal::generate();
-        self.change_unchecked(principal, |view| {
-            if person.is_some() {
-                crate::self_service::check_room(view, principal.name())?;
-            }
-            let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
-            let created = created
-                .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
-            let token = pb::AccessToken {
-                owner: owner.to_string(),
-                owner_created: created.0,
-                sha256: new.sha256,
-                expires_unix_ms,
-                description,
-                groups: oidc_groups
-                    .unwrap_or_default()
-                    .iter()
-                    .map(Name::to_string)
-                    .collect(),
-            };
-            Ok(vec![resource::put::<Tokens>(&new.id, token, Some(ABSENT))?].into())
-        })
-        .await?;
-        Ok(CreatedToken {
-            id: new.id,
-            token: new.token,
-            expires_unix_ms,
-        })
-    }
-
-    /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
-    pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
-        let id = personal::id_of(id).unwrap_or(id);
-        let manages = crate::self_service::manages_tokens(principal)?;
-        self.change_unchecked(principal, |view| match resource::get::<Tokens>(view, id)? {
-            Some(token) if manages(&token.body) => {
-                Ok(vec![resource::delete::<Tokens>(id, None)].into())
-            }
-            _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
         })
         .await
     }

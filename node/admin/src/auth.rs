@@ -181,6 +181,9 @@ impl Admin {
                 return decide(true, "authentication is off".to_owned());
             }
             match (&subject, subject.created(view)?) {
+                _ if subject.is_disabled(view)? => {
+                    return decide(false, format!("{subject} is disabled"));
+                }
                 (Subject::Robot(_), None) => {
                     return decide(false, format!("{subject} does not exist"));
                 }
@@ -196,7 +199,10 @@ impl Admin {
                 _ => {}
             }
             let permissions = Permissions::load(view, &subject, &groups)?;
-            let Some(rule) = permissions.best(&repository) else {
+            let owning = permissions.rules().find(|rule| {
+                needed == Role::Owner && rule.owns() && rule.repositories.matches(&repository)
+            });
+            let Some(rule) = owning.or(permissions.best(&repository)) else {
                 return decide(false, format!("no grant of {subject} matches {repository}"));
             };
             let held = format!(
@@ -205,7 +211,7 @@ impl Admin {
                 rule.role,
                 rule.repositories.as_str()
             );
-            if rule.role >= needed {
+            if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
                 decide(true, held)
             } else {
                 decide(false, format!("{held}, but this needs {needed}"))

@@ -58,6 +58,7 @@ impl Governance {
         let planned = self.admin.read(principal, |view| {
             let mut changes = documents::changes(view, &request.document, request.prune)?;
             remotes::complete(view, &self.cache, &mut changes.command.puts)?;
+            self.admin.check_disabling(view, &mut changes)?;
             Ok(changes)
         });
         let documents::Changes {

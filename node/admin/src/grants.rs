@@ -135,6 +135,13 @@ impl Admin {
     ) -> Result<()> {
         match (subject, subject.created(view)?) {
             (Subject::Robot(_), None) => return Err(AdminError::NotFound(subject.to_string())),
+            (Subject::User(name), None)
+                if Subject::Robot(name.clone()).created(view)?.is_some() =>
+            {
+                plan.warnings.push(format!(
+                    "{subject} is no local account; for the robot, write robot:{name}"
+                ));
+            }
             (Subject::User(_), None) if self.access.options().sources().is_empty() => {
                 plan.warnings.push(format!("{subject} does not exist yet"));
             }

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use access::kinds::{Grants, Locks, Memberships, Robots, Tokens, Users};
-use access::{Name, Role, Rule, Subject};
-use metadata::changes::Overlay;
+use access::kinds::{Disabled, Grants, Locks, Memberships, Robots, Tokens, Users};
+use access::{Name, Role, Rule, Subject, TokenLimit};
 use metadata::command::{ChangeResources, Command};
-use metadata::key;
 use metadata::resource::{self, ABSENT, Kind, SINGLETON};
 use metadata::view::MetadataView;
 use proto::resource::AdminGuard;
 use runtime::Clock;
 
 use crate::change::Plan;
-use crate::{Admin, AdminError, Principal, Result};
+use crate::{Admin, AdminError, Principal, Result, documents};
 
 metadata::plain_kind! {
     Guard(AdminGuard) = "admin-guard",
@@ -43,21 +41,7 @@ impl Admin {
         let Some(mut change) = is_admin.then(|| merged(plan)).flatten() else {
             return Ok(());
         };
-        let mut after = Overlay::new(view);
-        for put in &change.puts {
-            let record = proto::record::Resource {
-                body: put.body.clone(),
-                ..Default::default()
-            };
-            after.put(
-                key::resource(&put.kind, &put.name),
-                prost::Message::encode_to_vec(&record),
-            );
-        }
-        change
-            .deletes
-            .iter()
-            .for_each(|delete| after.delete(key::resource(&delete.kind, &delete.name)));
+        let after = documents::state_after(view, &change);
         let left = self.admins(view, &after)?;
         if self.admins(view, view)?.is_subset(&left) {
             return Ok(());
@@ -99,7 +83,7 @@ impl Admin {
                 }
                 Some(Subject::Group(group)) => named.extend(members(view, &group)?),
                 Some(Subject::Authenticated) => {
-                    let users = resource::list::<Users>(view, "", None, 2)?;
+                    let users = resource::list::<Users>(view, "", None, usize::MAX)?;
                     let users = users.iter().flat_map(|user| Name::account(&user.name));
                     named.extend(users.chain(in_file.clone()).map(Subject::User));
                     admins.extend(has_directory.then_some(Subject::Authenticated));
@@ -114,6 +98,7 @@ impl Admin {
         }
         for subject in named {
             let can_log_in = match &subject {
+                _ if subject.is_disabled(view)? => false,
                 Subject::User(_) if subject.created(view)?.is_some() => true,
                 Subject::User(name) => {
                     (has_directory || options.certificate_login || in_file.contains(name))
@@ -147,10 +132,9 @@ fn merged(plan: &Plan) -> Option<ChangeResources> {
         .iter()
         .any(|delete| RELEVANT.contains(&delete.kind.as_str()));
     // A new local user hides one of the htpasswd file, and a changed robot may lose its issuer.
-    let hides = all
-        .puts
-        .iter()
-        .any(|put| [Locks::NAME, Users::NAME, Robots::NAME].contains(&put.kind.as_str()));
+    let hides = all.puts.iter().any(|put| {
+        [Disabled::NAME, Locks::NAME, Users::NAME, Robots::NAME].contains(&put.kind.as_str())
+    });
     (deletes || hides).then_some(all)
 }
 
@@ -170,6 +154,8 @@ fn has_credentials(view: &dyn MetadataView, robot: &Subject, name: &Name) -> Res
     let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?;
     Ok(stored.body.oidc.is_some()
         || tokens.iter().any(|token| {
-            token.body.owner == owner && !(1..=now_ms).contains(&token.body.expires_unix_ms)
+            token.body.owner == owner
+                && TokenLimit::of(&token.body) == Ok(None)
+                && !(1..=now_ms).contains(&token.body.expires_unix_ms)
         }))
 }

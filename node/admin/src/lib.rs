@@ -28,6 +28,7 @@ mod secrets;
 mod self_service;
 mod skipped;
 pub mod snapshot;
+mod tokens;
 mod webhooks;
 
 use std::sync::Arc;
@@ -41,7 +42,6 @@ use metadata::resource::{self, Kind, Stored};
 use metadata::view::MetadataView;
 use runtime::Shutdown;
 
-pub use accounts::CreatedToken;
 pub use audit::{EventFilter, EventPage, Verified};
 pub use auth::{AuthStatus, ClusterSources, Decision};
 pub use change::Change;
@@ -50,7 +50,7 @@ pub use error::AdminError;
 pub use governance::Governance;
 pub use principal::Principal;
 pub use remotes::Remotes;
-pub use self_service::ListedToken;
+pub use tokens::{CreatedToken, ListedToken};
 
 /// The outcome of an operation.
 pub type Result<T> = std::result::Result<T, AdminError>;
@@ -96,6 +96,9 @@ impl Admin {
         admin
             .work
             .background("maintain authentication", admin.clone().maintain());
+        admin
+            .work
+            .background("record token uses", admin.clone().record_token_uses());
         admin
     }
 

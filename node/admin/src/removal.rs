@@ -1,6 +1,8 @@
 //! Removing a user or robot, so that nothing of the account stays usable.
 
-use access::kinds::{Grants, Locks, Memberships, Removals, Robots, SsoIdentities, Tokens, Users};
+use access::kinds::{
+    Disabled, Grants, Locks, Memberships, Removals, Robots, SsoIdentities, Tokens, Users,
+};
 use access::{LoginSource, Name, Subject};
 use metadata::command::{ChangeResources, Command, DeleteResource};
 use metadata::feature_level::{self, GUARDS_LEVEL};
@@ -11,6 +13,7 @@ use policy::signature::Signatures;
 
 use crate::accounts::deletions;
 use crate::change::Plan;
+use crate::documents::{self, Changes};
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
 impl Admin {
@@ -40,10 +43,46 @@ impl Admin {
                 _ if plan.commands.is_empty() => return Err(AdminError::NotFound(owner)),
                 _ => {}
             }
+            if account.is_disabled(view)? {
+                plan.warnings.push(format!(
+                    "the name {owner} stays disabled until it is enabled"
+                ));
+            }
             plan.warnings.extend(exemptions(view, &owner)?);
             Ok(plan)
         })
         .await
+    }
+
+    /// A misspelt name must not pass for an account that is locked out.
+    pub(crate) fn check_disabling(
+        &self,
+        view: &dyn MetadataView,
+        changes: &mut Changes,
+    ) -> Result<()> {
+        let after = documents::state_after(view, &changes.command);
+        let has_sources = self
+            .access
+            .options()
+            .login_sources()
+            .into_iter()
+            .any(|source| source.admits_by_name() || source == LoginSource::Oidc);
+        for put in changes
+            .command
+            .puts
+            .iter()
+            .filter(|put| put.kind == Disabled::NAME)
+        {
+            match Subject::account(&put.name)? {
+                account if account.created(&after)?.is_some() => {}
+                Subject::User(name) if self.access.is_in_htpasswd(&name) => {}
+                Subject::User(name) if has_sources => changes.warnings.push(format!(
+                    "user:{name} is no local account, so check the spelling"
+                )),
+                account => return Err(AdminError::NotFound(account.to_string())),
+            }
+        }
+        Ok(())
     }
 
     fn plan_user_removal(

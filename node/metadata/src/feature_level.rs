@@ -27,6 +27,15 @@ pub const BUCKET_LEVEL: u32 = 3;
 /// of an imported tag.
 pub const GUARDS_LEVEL: u32 = 4;
 
+/// The level of a resource, which is higher if it sets what version 0.2.0 would ignore.
+pub fn guards_if(is_new: bool) -> u32 {
+    if is_new {
+        GUARDS_LEVEL
+    } else {
+        RESOURCES_LEVEL
+    }
+}
+
 /// Whether the cluster has activated `level`.
 pub fn is_active(view: &dyn MetadataView, level: u32) -> Result<bool, ViewError> {
     Ok(query::cluster(view)?.is_some_and(|cluster| cluster.feature_level >= level))

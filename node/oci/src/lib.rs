@@ -32,7 +32,7 @@ pub use descriptor::{Descriptor, Platform};
 pub use digest::{Algorithm, Digest, Hasher};
 pub use error::{EXCERPT_CHARS, ParseError};
 pub use error_code::ErrorCode;
-pub use glob::glob_matches;
+pub use glob::{glob_matches, globs_overlap};
 pub use manifest::{Manifest, ManifestKind};
 pub use media_type::MediaType;
 pub use page::{Page, link_next};

@@ -1,9 +1,9 @@
 //! The gRPC adapter for accounts and permissions.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use access::kinds::{Grants, Memberships, Robots, Tokens, Users};
+use access::kinds::{Disabled, Grants, Memberships, Robots, TokenUses, Tokens, Users};
 use admin::snapshot::TrustedKeys;
 use admin::{Admin, Change, Principal};
 use consensus::RaftNode;
@@ -183,17 +183,7 @@ impl Access for AccessService {
         &self,
         request: Request<wire::CreateTokenRequest>,
     ) -> Reply<wire::CreateTokenReply> {
-        let wanted = request.into_inner();
-        let lifetime = (wanted.lifetime_ms > 0).then(|| Duration::from_millis(wanted.lifetime_ms));
-        let created =
-            self.admin
-                .create_token(OPERATOR, &wanted.owner, lifetime, wanted.description);
-        let created = created.await.map_err(of_admin)?;
-        Ok(Response::new(wire::CreateTokenReply {
-            id: created.id,
-            token: created.token,
-            expires_unix_ms: created.expires_unix_ms,
-        }))
+        reply(self.admin.issue_token(OPERATOR, request.into_inner()).await)
     }
 
     async fn revoke_token(
@@ -258,6 +248,8 @@ impl Access for AccessService {
             Users::NAME => self.page::<Users>(&wanted.after).await,
             Robots::NAME => self.page::<Robots>(&wanted.after).await,
             Tokens::NAME => self.page::<Tokens>(&wanted.after).await,
+            TokenUses::NAME => self.page::<TokenUses>(&wanted.after).await,
+            Disabled::NAME => self.page::<Disabled>(&wanted.after).await,
             Memberships::NAME => self.page::<Memberships>(&wanted.after).await,
             TrustedKeys::NAME => self.page::<TrustedKeys>(&wanted.after).await,
             Grants::NAME => self.page::<Grants>(&wanted.after).await,

@@ -39,14 +39,8 @@ impl Kind for Webhooks {
                 "invalid action {action:?}: use a pattern such as manifest.push or '*.delete'"
             )));
         }
-        if let Some(pattern) = body
-            .repositories
-            .iter()
-            .find(|text| RepositoryPattern::parse(text).is_none())
-        {
-            return Err(Invalid(format!(
-                "invalid repository pattern {pattern:?}: use a lower-case name, with * for any characters"
-            )));
+        for pattern in &body.repositories {
+            pattern.parse::<RepositoryPattern>()?;
         }
         if body.actions.len().max(body.repositories.len()) > PATTERNS_MAX {
             return Err(Invalid(format!(

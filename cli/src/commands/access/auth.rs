@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::report;
 use crate::client::{self, CommandError, Endpoints, request};
+use crate::commands::policy;
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
@@ -24,13 +25,19 @@ pub(crate) enum Command {
     CanI {
         /// user:NAME, robot:NAME, group:NAME or anonymous.
         subject: String,
-        /// pull, create, push, overwrite, delete or admin.
+        /// pull, create, push, overwrite, delete, owner or admin.
         action: String,
         /// Repository name.
         repository: String,
         /// Assume that LDAP reports this group. May be repeated.
         #[arg(long = "group", value_name = "NAME")]
         groups: Vec<String>,
+    },
+    /// Set the requirements for new passwords of local users. `get password-policy` shows them.
+    PasswordPolicy {
+        /// The minimum number of characters.
+        #[arg(long, value_name = "COUNT")]
+        min_length: u32,
     },
     /// Replace the key that signs bearer tokens. This also happens daily.
     RotateKey {
@@ -70,6 +77,10 @@ pub(crate) async fn run(
                 change,
                 "authentication is off: everybody can pull, push and delete",
             );
+        }
+        Command::PasswordPolicy { min_length } => {
+            let (entry, done) = (json!({ "min_length": min_length }), "saved the policy");
+            policy::set(endpoints, format, "password-policy", entry, done).await?;
         }
         Command::RotateKey { revoke } => {
             let change = access

@@ -7,13 +7,16 @@ pub(crate) mod robot;
 pub(crate) mod token;
 pub(crate) mod user;
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::Path;
 
 use proto::admin::{AccessChange, ListAccessRequest};
+use proto::resource::DisabledAccount;
 use serde_json::json;
 use tonic::Response;
 
+use super::policy;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 
@@ -63,7 +66,11 @@ pub(super) async fn all<M: prost::Message + Default>(
                 .map(|(name, _)| name.clone())
                 .unwrap_or_default(),
         });
-        let page = access.list(request).await?.into_inner().resources;
+        let page = match access.list(request).await {
+            // An older node does not know the kind, and so has none.
+            Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
+            reply => reply?.into_inner().resources,
+        };
         if page.is_empty() {
             return Ok(found);
         }
@@ -73,6 +80,42 @@ pub(super) async fn all<M: prost::Message + Default>(
             found.push((resource.name, body));
         }
     }
+}
+
+/// The subjects of the disabled accounts.
+async fn disabled(endpoints: &Endpoints) -> Result<BTreeSet<String>, CommandError> {
+    let accounts = all::<DisabledAccount>(endpoints, "disabled").await?;
+    Ok(accounts.into_iter().map(|(subject, _)| subject).collect())
+}
+
+async fn disable(
+    endpoints: &Endpoints,
+    format: Format,
+    account: String,
+) -> Result<(), CommandError> {
+    policy::set(
+        endpoints,
+        format,
+        "disabled",
+        json!({ "account": account }),
+        &format!("disabled {account}"),
+    )
+    .await
+}
+
+async fn enable(
+    endpoints: &Endpoints,
+    format: Format,
+    account: String,
+) -> Result<(), CommandError> {
+    policy::unset(
+        endpoints,
+        format,
+        "disabled",
+        &account,
+        &format!("enabled {account}"),
+    )
+    .await
 }
 
 /// `kind:name`, whether or not `name` has the prefix already.

@@ -7,7 +7,7 @@ use proto::admin::{AddRobotRequest, RemoveAccountRequest};
 use proto::resource::{Claim, OidcTrust, Robot};
 use serde_json::{Value, json};
 
-use super::{all, bare, read_input, report, subject, token, warn};
+use super::{all, bare, disable, disabled, enable, read_input, report, subject, token, warn};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
@@ -29,6 +29,16 @@ pub(crate) enum Command {
     },
     /// Remove a robot with its grants, memberships and tokens.
     Remove {
+        /// Robot name.
+        name: String,
+    },
+    /// Refuse every login, session and token of a robot until `robot enable`. Nothing is removed.
+    Disable {
+        /// Robot name.
+        name: String,
+    },
+    /// Undo `robot disable`.
+    Enable {
         /// Robot name.
         name: String,
     },
@@ -110,7 +120,8 @@ pub(crate) async fn run(
             }
             warn(change.get_ref());
             let retry = endpoints.command(&format!("token create {subject}"));
-            let created = token::create(endpoints, format, subject, token).await;
+            let created =
+                token::create(endpoints, format, subject, token, token::Limit::default()).await;
             created.inspect_err(|_| {
                 eprintln!("clusterctl: the robot was added without a token; run: {retry}")
             })?;
@@ -127,20 +138,38 @@ pub(crate) async fn run(
                 &done,
             );
         }
-        Command::List => output::list(
-            format,
-            &all::<Robot>(endpoints, "robot").await?,
-            ["NAME", "LOGIN", "DESCRIPTION"],
-            |(name, robot)| {
-                [
-                    name.clone(),
-                    robot.oidc.as_ref().map_or("token".to_owned(), described),
-                    robot.description.clone(),
-                ]
-            },
-            |(name, robot)| json!({ "name": name, "description": robot.description, "oidc": robot.oidc.as_ref().map(as_json) }),
-        ),
+        Command::Disable { name } => disable(endpoints, format, subject("robot", &name)).await?,
+        Command::Enable { name } => enable(endpoints, format, subject("robot", &name)).await?,
+        Command::List => list(endpoints, format).await?,
     }
+    Ok(())
+}
+
+async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let disabled = disabled(endpoints).await?;
+    let is_disabled = |name: &str| disabled.contains(&subject("robot", name));
+    output::list(
+        format,
+        &all::<Robot>(endpoints, "robot").await?,
+        ["NAME", "LOGIN", "DESCRIPTION"],
+        |(name, robot)| {
+            [
+                name.clone(),
+                if is_disabled(name) {
+                    "disabled".to_owned()
+                } else {
+                    robot.oidc.as_ref().map_or("token".to_owned(), described)
+                },
+                robot.description.clone(),
+            ]
+        },
+        |(name, robot)| {
+            json!({
+                "name": name, "description": robot.description, "oidc": robot.oidc.as_ref().map(as_json),
+                "is_disabled": is_disabled(name),
+            })
+        },
+    );
     Ok(())
 }
 

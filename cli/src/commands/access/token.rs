@@ -1,8 +1,10 @@
 //! `clusterctl token`.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use proto::admin::{CreateTokenRequest, RevokeTokenRequest};
-use proto::resource::AccessToken;
+use proto::resource::{AccessToken, TokenUse};
 use serde_json::json;
 
 use super::{all, report};
@@ -17,6 +19,8 @@ pub(crate) enum Command {
         owner: String,
         #[command(flatten)]
         options: Options,
+        #[command(flatten)]
+        limit: Limit,
     },
     /// List tokens, without their secrets.
     List,
@@ -42,6 +46,16 @@ pub(crate) struct Options {
     pub(super) description: String,
 }
 
+#[derive(Debug, Default, Args)]
+pub(crate) struct Limit {
+    /// The highest role that it has, such as pull. It never has more than its owner.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    role: Option<String>,
+    /// Only these repositories, such as 'team/*'.
+    #[arg(long = "repos", value_name = "PATTERN", value_delimiter = ',')]
+    repositories: Vec<String>,
+}
+
 fn lifetime_ms(text: &str) -> Result<u64, input::DurationError> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(0);
@@ -55,7 +69,11 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
-        Command::Create { owner, options } => create(endpoints, format, owner, options).await?,
+        Command::Create {
+            owner,
+            options,
+            limit,
+        } => create(endpoints, format, owner, options, limit).await?,
         Command::Revoke { id } => {
             let change = client::access(endpoints)
                 .await?
@@ -63,28 +81,49 @@ pub(crate) async fn run(
                 .await?;
             report(format, change, "revoked the token");
         }
-        Command::List => output::list(
-            format,
-            &all::<AccessToken>(endpoints, "token").await?,
-            ["ID", "OWNER", "EXPIRES (UTC)", "DESCRIPTION"],
-            |(id, token)| {
-                [
-                    id.clone(),
-                    token.owner.clone(),
-                    expiry(token.expires_unix_ms),
-                    token.description.clone(),
-                ]
-            },
-            |(id, token)| {
-                json!({
-                    "id": id,
-                    "owner": token.owner,
-                    "expires_unix_ms": Some(token.expires_unix_ms).filter(|ms| *ms > 0),
-                    "description": token.description,
-                })
-            },
-        ),
+        Command::List => list(endpoints, format).await?,
     }
+    Ok(())
+}
+
+async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let uses = BTreeMap::from_iter(all::<TokenUse>(endpoints, "token-use").await?);
+    let used = |id: &String| uses.get(id).map(|used| used.unix_ms);
+    output::list(
+        format,
+        &all::<AccessToken>(endpoints, "token").await?,
+        [
+            "ID",
+            "OWNER",
+            "EXPIRES (UTC)",
+            "DESCRIPTION",
+            "LAST USE (UTC)",
+            "LIMIT",
+        ],
+        |(id, token)| {
+            [
+                id.clone(),
+                token.owner.clone(),
+                expiry(token.expires_unix_ms),
+                token.description.clone(),
+                used(id).map_or("-".to_owned(), output::moment),
+                format!("{} {}", token.role, token.repositories.join(","))
+                    .trim()
+                    .to_owned(),
+            ]
+        },
+        |(id, token)| {
+            json!({
+                "id": id,
+                "owner": token.owner,
+                "expires_unix_ms": Some(token.expires_unix_ms).filter(|ms| *ms > 0),
+                "description": token.description,
+                "role": token.role,
+                "repositories": token.repositories,
+                "last_used_unix_ms": used(id),
+            })
+        },
+    );
     Ok(())
 }
 
@@ -94,18 +133,27 @@ pub(super) async fn create(
     format: Format,
     owner: String,
     options: Options,
+    limit: Limit,
 ) -> Result<(), CommandError> {
     let username = owner.rsplit(':').next().unwrap_or_default().to_lowercase();
+    let is_limited = limit.role.is_some() || !limit.repositories.is_empty();
     let wanted = CreateTokenRequest {
         owner,
         lifetime_ms: options.expires,
         description: options.description,
+        role: limit.role.unwrap_or_default(),
+        repositories: limit.repositories,
     };
-    let created = client::access(endpoints)
-        .await?
-        .create_token(request(wanted))
-        .await?
-        .into_inner();
+    let mut access = client::access(endpoints).await?;
+    let created = access.create_token(request(wanted)).await?.into_inner();
+    if is_limited && !created.is_limited {
+        access
+            .revoke_token(request(RevokeTokenRequest { id: created.id }))
+            .await?;
+        return Err(CommandError::Refused(
+            "this node cannot limit tokens; upgrade every node first".to_owned(),
+        ));
+    }
     match format {
         Format::Json => println!(
             "{:#}",

@@ -4,13 +4,13 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use proto::admin::policies_client::PoliciesClient;
-use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest, RemoveRequest};
+use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
 
-use super::{all, bare, read_input, report, subject};
+use super::{all, bare, disable, disabled, enable, read_input, report, subject};
 use crate::client::{self, CommandError, Endpoints, request};
+use crate::commands::policy;
 use crate::output::{self, Format};
 
 const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
@@ -38,6 +38,16 @@ pub(crate) enum Command {
     ///
     /// The sessions and tokens of its present account end.
     Unbind {
+        /// User name.
+        name: String,
+    },
+    /// Refuse every login, session and token of a user until `user enable`. Nothing is removed.
+    Disable {
+        /// User name.
+        name: String,
+    },
+    /// Undo `user disable`.
+    Enable {
         /// User name.
         name: String,
     },
@@ -144,6 +154,8 @@ pub(crate) async fn run(
         Command::Unbind { name } => {
             release(endpoints, format, "sso-identity", &name, "unbound").await?
         }
+        Command::Disable { name } => disable(endpoints, format, subject("user", &name)).await?,
+        Command::Enable { name } => enable(endpoints, format, subject("user", &name)).await?,
         Command::List => list(endpoints, format).await?,
     }
     Ok(())
@@ -159,18 +171,7 @@ async fn release(
 ) -> Result<(), CommandError> {
     let name = bare("user", name).to_lowercase();
     let done = format!("{done} {}", subject("user", &name));
-    let wanted = request(RemoveRequest {
-        kind: kind.to_owned(),
-        name,
-    });
-    report(
-        format,
-        PoliciesClient::new(endpoints.channel().await?)
-            .remove(wanted)
-            .await?,
-        &done,
-    );
-    Ok(())
+    policy::unset(endpoints, format, kind, &name, &done).await
 }
 
 async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
@@ -190,12 +191,25 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             )
         })
         .collect();
+    let disabled = disabled(endpoints).await?;
+    let is_disabled = |name: &str| disabled.contains(&subject("user", name));
     output::list(
         format,
         &users,
-        ["NAME", "GROUPS"],
-        |(groups, name)| [name.clone(), groups.join(", ")],
-        |(groups, name)| json!({ "name": name, "groups": groups }),
+        ["NAME", "GROUPS", "STATE"],
+        |(groups, name)| {
+            [
+                name.clone(),
+                groups.join(", "),
+                if is_disabled(name) {
+                    "disabled"
+                } else {
+                    "enabled"
+                }
+                .to_owned(),
+            ]
+        },
+        |(groups, name)| json!({ "name": name, "groups": groups, "is_disabled": is_disabled(name) }),
     );
     Ok(())
 }

@@ -78,6 +78,51 @@ async fn save(client: &mut Client, format: Format, kind: &str, entry: Value) -> 
     Ok(())
 }
 
+/// Applies one entry, for the commands of other topics.
+pub(super) async fn set(
+    endpoints: &Endpoints,
+    format: Format,
+    kind: &str,
+    entry: Value,
+    done: &str,
+) -> Outcome {
+    let wanted = ApplyRequest {
+        document: json!({ kind: [entry] }).to_string(),
+        ..ApplyRequest::default()
+    };
+    let reply = Client::new(endpoints.channel().await?)
+        .apply(request(wanted))
+        .await?;
+    report(
+        format,
+        reply.map(|reply| reply.change.unwrap_or_default()),
+        done,
+    );
+    Ok(())
+}
+
+/// The inverse of [`set`].
+pub(super) async fn unset(
+    endpoints: &Endpoints,
+    format: Format,
+    kind: &str,
+    name: &str,
+    done: &str,
+) -> Outcome {
+    let wanted = RemoveRequest {
+        kind: kind.to_owned(),
+        name: name.to_lowercase(),
+    };
+    report(
+        format,
+        Client::new(endpoints.channel().await?)
+            .remove(request(wanted))
+            .await?,
+        done,
+    );
+    Ok(())
+}
+
 /// A node of version 0.2.0 refuses the key even if it is empty.
 fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
     if !exempt.is_empty() {

@@ -7,8 +7,12 @@ mod policies;
 
 use std::collections::BTreeSet;
 
-use access::kinds::{Grants, Locks, Memberships, Robots, SsoIdentities, Tokens, Users};
+use access::kinds::{
+    Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
+};
+use metadata::changes::Overlay;
 use metadata::command::{ChangeResources, DeleteResource, PutResource};
+use metadata::key;
 use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
 use metadata::resource::{self, ABSENT, Invalid, Kind, Stored};
@@ -100,7 +104,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 16] = [
+const CODECS: [Codec; 18] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -113,6 +117,8 @@ const CODECS: [Codec; 16] = [
     codec::<Memberships>(),
     codec::<Grants>(),
     codec::<Users>(),
+    codec::<Disabled>(),
+    codec::<PasswordPolicy>(),
     codec::<Locks>(),
     codec::<SsoIdentities>(),
     codec::<Tokens>(),
@@ -295,19 +301,30 @@ pub(crate) fn changes(view: &dyn MetadataView, text: &str, prunes: bool) -> Resu
 #[doc(hidden)]
 pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
     drop(crate::releases::parse(text));
-    let mut view = MemoryView::new();
-    for put in changes(&view, text, false)?.command.puts {
+    let empty = MemoryView::new();
+    get(
+        &state_after(&empty, &changes(&empty, text, false)?.command),
+        &[],
+    )
+}
+
+/// The resources as they would be after a change. Those that it writes have no revision.
+pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResources) -> Overlay<'v> {
+    let mut after = Overlay::new(view);
+    for put in &change.puts {
         let record = proto::record::Resource {
-            body: put.body,
+            body: put.body.clone(),
             ..Default::default()
         };
-        let key = metadata::key::resource(&put.kind, &put.name);
-        view.commit(
-            [(key, Some(prost::Message::encode_to_vec(&record)))].into(),
-            ABSENT,
+        after.put(
+            key::resource(&put.kind, &put.name),
+            prost::Message::encode_to_vec(&record),
         );
     }
-    get(&view, &[])
+    for delete in &change.deletes {
+        after.delete(key::resource(&delete.kind, &delete.name));
+    }
+    after
 }
 
 /// The command that removes one resource.
@@ -317,7 +334,9 @@ pub(crate) fn removal(view: &dyn MetadataView, kind: &str, name: &str) -> Result
         return Err(Invalid(format!("use `clusterctl {}` to remove it", codec.kind)).into());
     }
     let found = (codec.list)(view)?.into_iter().find(|one| one.name == name);
-    let noun = if codec.handling == Handling::Remove {
+    let noun = if codec.kind == Disabled::NAME {
+        "account"
+    } else if codec.handling == Handling::Remove {
         "of"
     } else {
         "rule"

@@ -1,8 +1,10 @@
 //! The entries of accounts, permissions and other registries. No entry has a secret.
 
-use access::kinds::{Grants, Locks, Memberships, Robots, SsoIdentities, Tokens, Users};
+use access::kinds::{
+    Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
+};
 use access::{Name, Role, Rule, Subject};
-use metadata::resource::Invalid;
+use metadata::resource::{Invalid, SINGLETON};
 use mirror::cache::Upstreams;
 use mirror::normalize_endpoint;
 use mirror::sync::Rules;
@@ -216,6 +218,36 @@ impl Described for Users {
     }
 }
 
+impl Described for Disabled {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::DisabledAccount)> {
+        Ok((
+            Subject::account(&fields.required("account")?)?.to_string(),
+            pb::DisabledAccount {},
+        ))
+    }
+
+    fn write(name: &str, _: &pb::DisabledAccount) -> Value {
+        json!({ "account": name })
+    }
+}
+
+impl Described for PasswordPolicy {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::PasswordPolicy)> {
+        let length = |text: &str| {
+            text.parse()
+                .ok()
+                .filter(|length| (1..=128).contains(length))
+        };
+        let min_length = fields.parsed("min_length", "a number from 1 to 128", length)?;
+        let min_length = min_length.ok_or_else(|| Invalid("min_length is required".to_owned()))?;
+        Ok((SINGLETON.to_owned(), pb::PasswordPolicy { min_length }))
+    }
+
+    fn write(_: &str, policy: &pb::PasswordPolicy) -> Value {
+        json!({ "min_length": policy.min_length })
+    }
+}
+
 impl Described for Locks {
     const HANDLING: Handling = Handling::Remove;
 
@@ -236,7 +268,7 @@ impl Described for Tokens {
     const HANDLING: Handling = Handling::Show;
 
     fn write(id: &str, token: &pb::AccessToken) -> Value {
-        json!({ "id": id, "owner": token.owner, "description": token.description, "expires_unix_ms": token.expires_unix_ms })
+        json!({ "id": id, "owner": token.owner, "description": token.description, "expires_unix_ms": token.expires_unix_ms, "role": token.role, "repositories": token.repositories })
     }
 }
 

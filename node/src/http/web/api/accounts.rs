@@ -1,14 +1,13 @@
 //! Users, robots, groups, grants and tokens.
 
 use std::slice::from_ref;
-use std::time::Duration;
 
 use access::kinds::{Grants, Memberships, Robots, Users};
 use admin::{Change, ListedToken};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use metadata::resource::{Kind, Stored};
-use proto::admin::{AccessChange, CreateTokenReply};
+use proto::admin::{AccessChange, CreateTokenReply, CreateTokenRequest};
 use proto::resource::{self as pb, Grant, Membership};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -76,7 +75,7 @@ struct Robot {
 struct GrantFields {
     /// `user:NAME`, `robot:NAME`, `group:NAME`, `authenticated` or `anonymous`.
     subject: String,
-    /// `pull`, `create`, `push`, `maintain` or `admin`.
+    /// `pull`, `create`, `push`, `maintain`, `owner` or `admin`.
     role: String,
     /// A pattern such as `team/*`.
     repositories: String,
@@ -97,6 +96,12 @@ struct NewToken {
     owner: Option<String>,
     /// 0: it never expires.
     lifetime_ms: u64,
+    /// The highest role that it has; its owner's by default.
+    #[serde(default)]
+    role: String,
+    /// The patterns that it is limited to; its owner's by default.
+    #[serde(default)]
+    repositories: Vec<String>,
     #[serde(default)]
     description: String,
 }
@@ -330,23 +335,16 @@ async fn create_token(
     call: Extension<Call>,
     Json(new): Json<NewToken>,
 ) -> Result<Json<CreateTokenReply>> {
-    let lifetime =
-        Some(Duration::from_millis(new.lifetime_ms)).filter(|lifetime| !lifetime.is_zero());
-    let created = call
-        .services
-        .admin
-        .create_token(
-            &call.who,
-            new.owner.as_deref().unwrap_or(call.who.name()),
-            lifetime,
-            new.description,
-        )
-        .await?;
-    Ok(Json(CreateTokenReply {
-        id: created.id,
-        token: created.token,
-        expires_unix_ms: created.expires_unix_ms,
-    }))
+    let request = CreateTokenRequest {
+        owner: new.owner.unwrap_or_else(|| call.who.name().to_owned()),
+        lifetime_ms: new.lifetime_ms,
+        description: new.description,
+        role: new.role,
+        repositories: new.repositories,
+    };
+    Ok(Json(
+        call.services.admin.issue_token(&call.who, request).await?,
+    ))
 }
 
 /// Revoke a token.

@@ -1,0 +1,102 @@
+//! Tokens that may do less than their owner.
+
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::Invalid;
+use proto::resource::AccessToken;
+
+use crate::policy::{Permissions, Role, Rule};
+use crate::subject::Subject;
+
+const PATTERNS_MAX: usize = 32;
+
+/// The most that a token may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenLimit {
+    role: Role,
+    patterns: Vec<RepositoryPattern>,
+}
+
+impl TokenLimit {
+    /// `None` for a token that may do all that its owner may.
+    pub fn of(token: &AccessToken) -> Result<Option<TokenLimit>, Invalid> {
+        if token.repositories.len() > PATTERNS_MAX {
+            return Err(Invalid(format!(
+                "a token has at most {PATTERNS_MAX} patterns"
+            )));
+        }
+        let role = if token.role.is_empty() {
+            Role::Admin
+        } else {
+            token.role.parse()?
+        };
+        let texts = token
+            .repositories
+            .iter()
+            .map(String::as_str)
+            .chain(token.repositories.is_empty().then_some("*"));
+        let patterns: Vec<RepositoryPattern> = texts.map(str::parse).collect::<Result<_, _>>()?;
+        let is_limited = role < Role::Admin || !patterns.iter().any(RepositoryPattern::matches_all);
+        Ok(is_limited.then_some(TokenLimit { role, patterns }))
+    }
+
+    /// A grant counts where its pattern contains one of the token's, or lies within it.
+    pub(crate) fn apply(&self, held: &Permissions) -> Permissions {
+        let mut limited = Permissions::default();
+        limited.subjects.clone_from(&held.subjects);
+        for rule in held.rules() {
+            // A login must not take away what needs none.
+            if rule.subject == Subject::Anonymous {
+                limited.add(rule.clone());
+                continue;
+            }
+            let ceiling = if rule.owns() {
+                Role::Owner
+            } else {
+                Role::Maintain
+            };
+            for pattern in &self.patterns {
+                let pairs = [(pattern, &rule.repositories), (&rule.repositories, pattern)];
+                if let Some((_, inner)) = pairs
+                    .into_iter()
+                    .find(|(outer, inner)| outer.contains(inner.as_str()))
+                {
+                    limited.add(Rule {
+                        subject: rule.subject.clone(),
+                        role: rule.role.min(self.role).min(ceiling),
+                        repositories: inner.clone(),
+                    });
+                }
+            }
+        }
+        limited
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oci::{RepositoryName, glob_matches};
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    const ROLE: &str = "pull|push|maintain|owner|admin";
+    const PATTERN: &str = "[ab*]{1,2}";
+
+    proptest::proptest! {
+        #![proptest_config(Config { rng_seed: RngSeed::Fixed(36), cases: 2000, ..Config::default() })]
+
+        #[test]
+        fn a_limit_only_takes_away(granted in ROLE, on in PATTERN, role in ROLE, pattern in PATTERN, name in "[ab]{1,3}") {
+            let (mut held, grant) = (Permissions::default(), Rule::parse("user:ann", &granted, &on).unwrap());
+            held.add(grant.clone());
+            let token = AccessToken { role, repositories: vec![pattern.clone()], ..AccessToken::default() };
+            if let Some(limit) = TokenLimit::of(&token).unwrap() {
+                let (limited, name) = (limit.apply(&held), RepositoryName::parse(&name).unwrap());
+                let most = held.role(&name).min(glob_matches(&pattern, name.as_str()).then_some(limit.role));
+                assert!(limited.role(&name) <= most && limited.global_role() < Some(Role::Admin));
+                assert!(grant.owns() || !limited.rules().any(Rule::owns));
+                assert!(!grant.repositories.contains(&pattern) || limited.role(&name) >= most.min(Some(Role::Maintain)));
+            }
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Personal and robot tokens.
+
+use std::time::Duration;
+
+use access::kinds::{TokenUses, Tokens};
+use access::{Name, Subject, personal};
+use metadata::command::{ChangeResources, Command};
+use metadata::resource::{self, ABSENT, Invalid};
+use metadata::view::MetadataView;
+use proto::admin::{CreateTokenReply, CreateTokenRequest};
+use proto::resource::{AccessToken, TokenUse};
+use runtime::{Clock, Job};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
+
+/// For one account, unless an administrator makes them.
+const TOKENS_MAX: usize = 100;
+const USES_INTERVAL: Duration = Duration::from_secs(5);
+/// A token in constant use costs one log entry in this time.
+const USE_PRECISION_MS: u64 = 600_000;
+const USES_AT_ONCE: usize = 1000;
+const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+
+/// A new token, the only time that it is known.
+pub struct CreatedToken {
+    /// Names it in lists and for revocation.
+    pub id: String,
+    /// The secret.
+    pub token: String,
+    /// In Unix milliseconds; 0: never.
+    pub expires_unix_ms: u64,
+}
+
+/// A personal or robot token, without its secret.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ListedToken {
+    /// Names it for revocation.
+    pub id: String,
+    /// `user:NAME` or `robot:NAME`.
+    pub owner: String,
+    /// Its purpose.
+    pub description: String,
+    /// Absent: never.
+    pub expires_unix_ms: Option<u64>,
+    /// The highest role that it has; empty: its owner's.
+    pub role: String,
+    /// The patterns that it is limited to; empty: its owner's.
+    pub repositories: Vec<String>,
+    /// Up to ten minutes before the true time; absent if no use was recorded.
+    pub last_used_unix_ms: Option<u64>,
+}
+
+fn require_any(principal: &Principal) -> Result<()> {
+    if principal.person().is_some() {
+        Ok(())
+    } else {
+        principal.authorize()
+    }
+}
+
+/// Administrators manage every token, and users their own.
+fn manages(principal: &Principal, owner: &str) -> bool {
+    principal.authorize().is_ok() || (principal.person().is_some() && principal.name() == owner)
+}
+
+fn check_room(view: &dyn MetadataView, owner: &str) -> Result<()> {
+    let all = resource::list::<Tokens>(view, "", None, usize::MAX)?;
+    if all.iter().filter(|token| token.body.owner == owner).count() >= TOKENS_MAX {
+        return Err(AdminError::Precondition(format!(
+            "{owner} has {TOKENS_MAX} tokens; revoke one first"
+        )));
+    }
+    Ok(())
+}
+
+/// Records the uses that are news, and drops those of revoked tokens.
+fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeResources> {
+    let (mut change, mut grows) = (ChangeResources::default(), false);
+    for (id, unix_ms) in uses {
+        let known = resource::get::<TokenUses>(view, id)?;
+        grows |= known.is_none();
+        if known.is_none_or(|known| known.body.unix_ms + USE_PRECISION_MS <= *unix_ms) {
+            change.puts.push(resource::put_command::<TokenUses>(
+                id,
+                TokenUse { unix_ms: *unix_ms },
+                None,
+            )?);
+        }
+    }
+    for known in resource::list::<TokenUses>(view, "", None, if grows { usize::MAX } else { 0 })? {
+        if resource::get::<Tokens>(view, &known.name)?.is_none() {
+            change.puts.retain(|put| put.name != known.name);
+            change
+                .deletes
+                .push(resource::delete_command::<TokenUses>(&known.name, None));
+        }
+    }
+    Ok(change)
+}
+
+impl Admin {
+    /// [`Admin::issue_token`] without limits; `None` never expires.
+    pub async fn create_token(
+        &self,
+        principal: &Principal,
+        owner: &str,
+        lifetime: Option<Duration>,
+        description: String,
+    ) -> Result<CreatedToken> {
+        let lifetime_ms = lifetime.map_or(0, |lifetime| {
+            u64::try_from(lifetime.as_millis())
+                .unwrap_or(u64::MAX)
+                .max(1)
+        });
+        let request = CreateTokenRequest {
+            owner: owner.to_owned(),
+            lifetime_ms,
+            description,
+            ..CreateTokenRequest::default()
+        };
+        let created = self.issue_token(principal, request).await?;
+        Ok(CreatedToken {
+            id: created.id,
+            token: created.token,
+            expires_unix_ms: created.expires_unix_ms,
+        })
+    }
+
+    /// Creates a token for a local user or a robot. Users, also those of OIDC, make their own.
+    pub async fn issue_token(
+        &self,
+        principal: &Principal,
+        request: CreateTokenRequest,
+    ) -> Result<CreateTokenReply> {
+        require_any(principal)?;
+        let owner = Subject::account(&request.owner)?;
+        let person = principal
+            .person()
+            .filter(|_| principal.name() == owner.to_string());
+        let oidc_groups = person.and_then(|person| person.oidc_groups);
+        let lifetime =
+            (request.lifetime_ms > 0).then(|| Duration::from_millis(request.lifetime_ms));
+        if oidc_groups.is_some() {
+            self.check_oidc_lifetime(lifetime)?;
+        }
+        if lifetime > Some(LIFETIME_MAX) {
+            return Err(
+                Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
+            );
+        }
+        let new = personal::generate();
+        let reply = CreateTokenReply {
+            id: new.id,
+            token: new.token,
+            expires_unix_ms: lifetime
+                .map_or(0, |_| Clock::system().unix_ms() + request.lifetime_ms),
+            is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
+        };
+        self.change_unchecked(principal, |view| {
+            if !manages(principal, &owner.to_string()) {
+                principal.authorize()?;
+            }
+            if person.is_some() || principal.authorize().is_err() {
+                check_room(view, &owner.to_string())?;
+            }
+            let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
+            let created = created
+                .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
+            let token = AccessToken {
+                owner: owner.to_string(),
+                owner_created: created.0,
+                sha256: new.sha256,
+                expires_unix_ms: reply.expires_unix_ms,
+                description: request.description,
+                groups: oidc_groups
+                    .unwrap_or_default()
+                    .iter()
+                    .map(Name::to_string)
+                    .collect(),
+                role: request.role.to_lowercase(),
+                repositories: request.repositories,
+            };
+            Ok(vec![resource::put::<Tokens>(&reply.id, token, Some(ABSENT))?].into())
+        })
+        .await?;
+        Ok(reply)
+    }
+
+    fn check_oidc_lifetime(&self, lifetime: Option<Duration>) -> Result<()> {
+        let longest = self
+            .access
+            .options()
+            .sso
+            .as_ref()
+            .map_or(Duration::ZERO, |sso| sso.token_max_lifetime);
+        if lifetime.is_some_and(|lifetime| lifetime <= longest) {
+            return Ok(());
+        }
+        Err(Invalid(format!(
+            "a token of an OIDC user lives at most {} hours",
+            longest.as_secs() / 3600
+        ))
+        .into())
+    }
+
+    /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
+    pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
+        require_any(principal)?;
+        let id = personal::id_of(id).unwrap_or(id);
+        self.change_unchecked(principal, |view| match resource::get::<Tokens>(view, id)? {
+            Some(token) if manages(principal, &token.body.owner) => {
+                Ok(vec![resource::delete::<Tokens>(id, None)].into())
+            }
+            _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
+        })
+        .await
+    }
+
+    /// A page of the tokens that the principal manages, after the ID `after`.
+    pub async fn tokens(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+    ) -> Result<Vec<ListedToken>> {
+        require_any(principal)?;
+        self.read_unchecked(|view| list(view, after, |owner| Ok(manages(principal, owner))))
+            .await
+    }
+
+    /// The principal's own tokens.
+    pub async fn own_tokens(&self, principal: &Principal) -> Result<Vec<ListedToken>> {
+        require_any(principal)?;
+        self.read_unchecked(|view| list(view, None, |owner| Ok(owner == principal.name())))
+            .await
+    }
+
+    pub(crate) async fn record_token_uses(self) {
+        let mut job = Job::new(
+            &self.work,
+            "token-uses",
+            "record the use of tokens",
+            USES_INTERVAL,
+        )
+        .retrying(USES_INTERVAL, USES_INTERVAL);
+        loop {
+            job.run(self.record_pending_uses()).await;
+        }
+    }
+
+    async fn record_pending_uses(&self) -> Result<()> {
+        let uses = self.access.pending_token_uses(USES_AT_ONCE);
+        let change = self.look(|view| plan_uses(view, &uses))?;
+        if !change.puts.is_empty() {
+            match self.propose(Command::ChangeResources(change), "").await {
+                // Another node dropped the same records. The next run plans again.
+                Err(AdminError::Conflict) => return Ok(()),
+                outcome => outcome?,
+            };
+        }
+        self.access.settle_token_uses(&uses);
+        Ok(())
+    }
+}
+
+/// A page of the tokens whose owner is wanted.
+pub(crate) fn list(
+    view: &dyn MetadataView,
+    after: Option<&str>,
+    is_wanted: impl Fn(&str) -> Result<bool>,
+) -> Result<Vec<ListedToken>> {
+    let mut page = Vec::new();
+    for token in resource::list::<Tokens>(view, "", after, usize::MAX)? {
+        if page.len() < PAGE && is_wanted(&token.body.owner)? {
+            page.push(ListedToken {
+                last_used_unix_ms: resource::get::<TokenUses>(view, &token.name)?
+                    .map(|used| used.body.unix_ms),
+                id: token.name,
+                owner: token.body.owner,
+                description: token.body.description,
+                expires_unix_ms: Some(token.body.expires_unix_ms).filter(|ms| *ms > 0),
+                role: token.body.role,
+                repositories: token.body.repositories,
+            });
+        }
+    }
+    Ok(page)
+}
