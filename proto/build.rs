@@ -97,6 +97,14 @@ fn main() -> Result<(), Box<dyn Error>> {
             builder.message_attribute(format!(".argosy.{name}"), derive)
         })
         .field_attribute(".argosy.record.v1.Event.hash", "#[serde(skip)]")
+        .field_attribute(
+            ".argosy.resource.v1.Grant.by_owner",
+            "#[serde(default, skip_serializing_if = \"std::ops::Not::not\")]",
+        )
+        .field_attribute(
+            ".argosy.record.v1.Event.team",
+            "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
+        )
         .message_attribute(
             ".argosy.admin.v1.AddWebhookRequest",
             "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]",

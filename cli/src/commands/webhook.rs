@@ -7,6 +7,7 @@ use proto::admin::{AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest,
 use serde_json::json;
 
 use super::access::{read_text, report};
+use super::policy;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
@@ -20,6 +21,16 @@ pub(crate) enum Command {
     Remove {
         /// Webhook name.
         name: String,
+    },
+    /// Let owners use a host for webhooks, and as the OIDC issuer of robots. `get allowed-host` lists the hosts.
+    Allow {
+        /// Such as ci.example.com, '*.example.com' or 10.0.0.5:8080.
+        host: String,
+    },
+    /// Undo `webhook allow`. Owners' webhooks to the host stop.
+    Disallow {
+        /// As it was allowed.
+        host: String,
     },
 }
 
@@ -82,6 +93,14 @@ pub(crate) async fn run(
                     println!("{secret}");
                 }
             }
+        }
+        Command::Allow { host } => {
+            let (entry, done) = (json!({ "host": host }), format!("allowed {host}"));
+            policy::set(endpoints, format, "allowed-host", entry, &done).await?;
+        }
+        Command::Disallow { host } => {
+            let done = format!("disallowed {host}");
+            policy::unset(endpoints, format, "allowed-host", &host, &done).await?;
         }
         Command::List => {
             let webhooks = events

@@ -33,6 +33,7 @@ const HASHERS_MAX: usize = 4;
 const LDAP_CONNECTIONS: usize = 16;
 const OWN_CHANGE_INTERVAL: Duration = Duration::from_secs(60);
 const OWN_CHANGES_BURST: u32 = 30;
+const TEAM_CHANGES_BURST: u32 = 1000;
 
 /// What a request presents.
 pub enum Credentials {
@@ -123,6 +124,7 @@ pub struct Access {
     pub(crate) failed_logins: FailedLogins,
     requests: Option<Limiter<String>>,
     pub(crate) own_changes: Limiter<String>,
+    pub(crate) team_changes: Limiter<String>,
     /// Unix milliseconds by token ID, until they are recorded.
     pub(crate) token_uses: Mutex<HashMap<String, u64>>,
 }
@@ -152,6 +154,7 @@ impl Access {
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
             token_uses: Mutex::default(),
+            team_changes: Limiter::new(OWN_CHANGE_INTERVAL, TEAM_CHANGES_BURST),
             own_changes: Limiter::new(OWN_CHANGE_INTERVAL, OWN_CHANGES_BURST),
             requests: (rate > 0)
                 .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),

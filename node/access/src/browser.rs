@@ -52,6 +52,17 @@ impl Access {
         })
     }
 
+    /// Counts the resources that a team's owners write, for the same reason.
+    pub fn count_team_changes(&self, team: &str, count: usize) -> Result<(), AccessError> {
+        let taken = self
+            .team_changes
+            .take_many(&team.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
+        taken.map_err(|retry_after| AccessError::Throttled {
+            reason: "too many changes by this team",
+            retry_after,
+        })
+    }
+
     pub(crate) fn verify_session(&self, token: &str) -> Result<Login, AccessError> {
         Ok(self.verify_signed(ISSUER, token)?.0)
     }

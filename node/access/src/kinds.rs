@@ -94,7 +94,14 @@ impl Kind for Robots {
     fn validate(name: &str, body: &pb::Robot) -> Result<(), Invalid> {
         is_named(name, Name::account(name)?.as_str())?;
         check_description(&body.description)?;
+        if !body.team.is_empty() {
+            body.team.parse::<metadata::pattern::RepositoryPattern>()?;
+        }
         body.oidc.iter().try_for_each(oidc::validate)
+    }
+
+    fn team(body: &pb::Robot) -> &str {
+        &body.team
     }
 
     fn redact(body: pb::Robot) -> pb::Robot {
@@ -124,6 +131,10 @@ impl Kind for Tokens {
 
     fn feature_level(body: &pb::AccessToken) -> u32 {
         guards_if(!body.role.is_empty() || !body.repositories.is_empty())
+    }
+
+    fn team(body: &pb::AccessToken) -> &str {
+        &body.team
     }
 
     fn redact(body: pb::AccessToken) -> pb::AccessToken {
@@ -162,7 +173,9 @@ impl Kind for Grants {
     }
 
     fn feature_level(body: &pb::Grant) -> u32 {
-        Subject::feature_level(&body.subject).max(guards_if(body.role.parse() == Ok(Role::Owner)))
+        Subject::feature_level(&body.subject).max(guards_if(
+            body.by_owner || body.role.parse() == Ok(Role::Owner),
+        ))
     }
 
     fn redact(body: pb::Grant) -> pb::Grant {

@@ -95,6 +95,14 @@ impl Rule {
         })
     }
 
+    /// Refuses a new grant that would let everybody administer.
+    pub fn check_new(&self) -> Result<(), Invalid> {
+        if self.subject == Subject::Anonymous && self.role >= Role::Owner {
+            return Err(Invalid(format!("anonymous cannot be an {}", self.role)));
+        }
+        Ok(())
+    }
+
     /// The rule of a stored grant.
     pub fn of(grant: &pb::Grant) -> Result<Rule, Invalid> {
         Rule::parse(&grant.subject, &grant.role, &grant.repositories)
@@ -121,6 +129,7 @@ impl Rule {
             subject: self.subject.to_string(),
             role: self.role.to_string(),
             repositories: self.repositories.as_str().to_owned(),
+            by_owner: false,
         }
     }
 }

@@ -37,8 +37,13 @@ impl<K: Hash + Eq + Clone> Limiter<K> {
 
     /// Takes a token, or says how long until there is one.
     pub(crate) fn take(&self, key: &K) -> Result<(), Duration> {
+        self.take_many(key, 1)
+    }
+
+    /// Takes all of them, or none.
+    pub(crate) fn take_many(&self, key: &K, count: u32) -> Result<(), Duration> {
         let (mut buckets, now) = (self.lock(), Instant::now());
-        let full_at = buckets.get(key).map_or(now, |at| now.max(*at)) + self.interval;
+        let full_at = buckets.get(key).map_or(now, |at| now.max(*at)) + self.interval * count;
         let wait = (full_at - now).saturating_sub(self.interval * self.burst);
         if !wait.is_zero() {
             return Err(wait);

@@ -4,12 +4,12 @@ use access::htpasswd::Htpasswd;
 use access::kinds::{Locks, PasswordPolicy, Robots, Users};
 use access::{Access, Name, Subject};
 use metadata::command::Command;
-use metadata::resource::{self, ABSENT, Invalid, Kind, SINGLETON};
+use metadata::resource::{self, ABSENT, Invalid, Kind, SINGLETON, Stored};
 use metadata::view::MetadataView;
 use proto::resource as pb;
 
 use crate::change::Plan;
-use crate::{Admin, AdminError, Change, Principal, Result};
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
 impl Admin {
     /// Creates a local user.
@@ -116,19 +116,47 @@ impl Admin {
         &self,
         principal: &Principal,
         name: &str,
-        robot: pb::Robot,
+        mut robot: pb::Robot,
         replace: bool,
     ) -> Result<Change> {
         let name = Name::account(name)?;
-        self.change(principal, |view| {
-            let put = resource::put::<Robots>(name.as_str(), robot, (!replace).then_some(ABSENT))?;
-            let subject = Subject::Robot(name);
-            match subject.created(view)? {
-                Some(_) if !replace => Err(AdminError::Exists(subject.to_string())),
-                _ => Ok(vec![put].into()),
-            }
+        let authority = principal.authority()?;
+        self.change_unchecked(principal, |view| {
+            authority.admit::<Robots>(view, name.as_str(), &mut robot)?;
+            let expected = match resource::get::<Robots>(view, name.as_str())? {
+                Some(_) if !replace => {
+                    return Err(AdminError::Exists(Subject::Robot(name).to_string()));
+                }
+                Some(stored) => {
+                    if robot.team.is_empty() {
+                        robot.team = stored.body.team;
+                    }
+                    stored.revision
+                }
+                None => {
+                    authority.check_room::<Robots>(view, 1)?;
+                    ABSENT
+                }
+            };
+            Ok(vec![resource::put::<Robots>(
+                name.as_str(),
+                robot,
+                Some(expected),
+            )?]
+            .into())
         })
         .await
+    }
+
+    /// A page of the robots that the principal manages, after the name `after`.
+    pub async fn robots(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+    ) -> Result<Vec<Stored<pb::Robot>>> {
+        let authority = principal.authority()?;
+        self.read_unchecked(|view| authority.list::<Robots>(view, after, PAGE))
+            .await
     }
 }
 
@@ -140,7 +168,5 @@ pub(crate) fn deletions<K: Kind>(
 ) -> Result<Vec<Command>> {
     let all = resource::list::<K>(view, prefix, None, usize::MAX)?;
     let chosen = all.iter().filter(|stored| is_chosen(&stored.body));
-    Ok(chosen
-        .map(|stored| resource::delete::<K>(&stored.name, None))
-        .collect())
+    Ok(chosen.map(resource::delete_stored::<K>).collect())
 }

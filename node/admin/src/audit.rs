@@ -23,6 +23,8 @@ pub struct EventFilter {
     pub target: String,
     /// Not before this time, in Unix milliseconds.
     pub since_unix_ms: u64,
+    /// Leave out the reports that the scanner stores.
+    pub hides_scanner: bool,
 }
 
 impl EventFilter {
@@ -32,6 +34,17 @@ impl EventFilter {
             && matches(&self.action, &event.action)
             && matches(&self.target, &event.target)
             && event.unix_ms >= self.since_unix_ms
+            && !(self.hides_scanner && event.principal == metadata::apply::SCANNER)
+    }
+}
+
+/// The repository or pattern whose owners may read an event; empty if only administrators may.
+fn scope(event: &Event) -> &str {
+    match event.action.split('.').next().unwrap_or_default() {
+        "blob" | "manifest" | "tag" | "description" | "immutable" | "retention" | "scan"
+        | "signature" | "quota" => metadata::policy::patterns(&event.target).0,
+        "grant" => event.target.rsplit(':').next().unwrap_or_default(),
+        _ => &event.team,
     }
 }
 
@@ -62,7 +75,8 @@ impl Admin {
         before: Option<u64>,
         limit: usize,
     ) -> Result<EventPage> {
-        self.read(principal, |view| {
+        let authority = principal.authority()?;
+        self.read_unchecked(|view| {
             let chain = event::chain(view)?;
             let before = before.unwrap_or(u64::MAX).min(chain.last + 1);
             let recent = (chain.removed + 1..before)
@@ -70,13 +84,18 @@ impl Admin {
                 .filter_map(|sequence| event::get(view, sequence).transpose());
             let mut page = EventPage::default();
             for (scanned, event) in (0..).zip(recent.chain(event::kept::before(view, before)?)) {
-                let event = event?;
+                let mut event = event?;
+                if !authority.is_admin() {
+                    event::hide_source(&mut event);
+                }
                 if page.events.len() >= limit.clamp(1, PAGE_MAX) || scanned >= SCANNED_MAX {
                     page.next = Some(event.sequence + 1);
                     break;
                 }
-                page.events
-                    .extend(Some(event).filter(|event| filter.matches(event)));
+                page.events.extend(
+                    Some(event)
+                        .filter(|event| filter.matches(event) && authority.owns(scope(event))),
+                );
             }
             Ok(page)
         })

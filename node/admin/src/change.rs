@@ -74,7 +74,8 @@ impl Admin {
         principal: &Principal,
         plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
     ) -> Result<Change> {
-        if principal.authorize().is_err() {
+        let authority = principal.authority().ok();
+        if authority.is_none() {
             self.access.count_own_change(principal.name())?;
         }
         let planned = self.read_unchecked(|view| {
@@ -84,6 +85,23 @@ impl Admin {
             Ok((plan, changed, resource::revision(view)?))
         });
         let (plan, changed, revision) = planned.await?;
+        if let Some(team) = authority
+            .as_ref()
+            .and_then(|authority| authority.patterns().first())
+        {
+            // Only writes count, so that a revocation always works.
+            let writes = plan
+                .commands
+                .iter()
+                .chain(&plan.last)
+                .map(|command| match command {
+                    Command::PutResource(_) => 1,
+                    Command::ChangeResources(change) => change.puts.len(),
+                    _ => 0,
+                });
+            let namespace = team.prefix().split('/').next().unwrap_or_default();
+            self.access.count_team_changes(namespace, writes.sum())?;
+        }
         let (admin, name) = (self.clone(), principal.name().to_owned());
         self.tracked(async move {
             let mut revision = stream::iter(plan.commands)

@@ -48,15 +48,18 @@ impl Governance {
         principal: &Principal,
         kinds: &[String],
     ) -> Result<Vec<DescribedResource>> {
+        let authority = principal.authority()?;
         self.admin
-            .read(principal, |view| documents::get(view, kinds))
+            .read_unchecked(|view| documents::get(view, &authority, kinds))
             .await
     }
 
     /// Makes the resources what the document says. A new quota has counted what exists when this returns.
     pub async fn apply(&self, principal: &Principal, request: &ApplyRequest) -> Result<ApplyReply> {
-        let planned = self.admin.read(principal, |view| {
-            let mut changes = documents::changes(view, &request.document, request.prune)?;
+        let authority = principal.authority()?;
+        let planned = self.admin.read_unchecked(|view| {
+            let mut changes =
+                documents::changes(view, &authority, &request.document, request.prune)?;
             remotes::complete(view, &self.cache, &mut changes.command.puts)?;
             self.admin.check_disabling(view, &mut changes)?;
             Ok(changes)
@@ -78,11 +81,12 @@ impl Governance {
             return Ok(ApplyReply {
                 resources: listed,
                 change: None,
+                warnings: plan.warnings,
             });
         }
         let mut change = Change {
             changed,
-            ..self.admin.change(principal, |_| Ok(plan)).await?
+            ..self.admin.change_unchecked(principal, |_| Ok(plan)).await?
         };
         if listed.iter().any(|one| one.kind == Quotas::NAME)
             && self.policies.count_quotas().await.is_err()
@@ -103,14 +107,16 @@ impl Governance {
         Ok(ApplyReply {
             resources: listed,
             change: Some(change.into()),
+            warnings: Vec::new(),
         })
     }
 
     /// Removes a rule, a grant, a membership or a trusted key.
     pub async fn remove(&self, principal: &Principal, kind: &str, name: &str) -> Result<Change> {
+        let authority = principal.authority()?;
         self.admin
-            .change(principal, |view| {
-                let delete = documents::removal(view, kind, name)?;
+            .change_unchecked(principal, |view| {
+                let delete = documents::removal(view, &authority, kind, name)?;
                 Ok(Plan::from(vec![if delete.kind == SsoIdentities::NAME {
                     removal::unbinding(view, delete)?
                 } else {
@@ -127,18 +133,26 @@ impl Governance {
         pattern: &str,
         dry_run: bool,
     ) -> Result<RetainReply> {
-        principal.authorize()?;
+        let authority = principal.authority()?;
+        let patterns = if !pattern.is_empty() {
+            authority.require(pattern)?;
+            vec![pattern.to_owned()]
+        } else if authority.is_admin() {
+            vec!["*".to_owned()]
+        } else {
+            principal.teams()
+        };
         if !dry_run && !matches!(principal, Principal::Operator) {
             self.registry.require_deletes()?;
         }
         let (policies, subject) = (self.policies.clone(), principal.name().to_owned());
-        let pattern = if pattern.is_empty() { "*" } else { pattern }.to_owned();
+
         let run = self
             .admin
             .work
             .token()
             .run_until_cancelled_owned(async move {
-                policies.retain(&pattern, dry_run, &subject).await
+                policies.retain_all(&patterns, dry_run, &subject).await
             });
         self.admin
             .tracked(async move {

@@ -1,14 +1,15 @@
 //! Grants and local groups. Adding what exists changes nothing.
 
-use access::kinds::{Grants, Locks, Memberships};
+use access::kinds::{Grants, Locks, Memberships, Robots};
 use access::{Name, Role, Rule, Subject};
-use metadata::resource::{self, Invalid, Kind};
-use metadata::view::MetadataView;
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Kind, Stored};
+use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 
 use crate::accounts::deletions;
 use crate::change::Plan;
-use crate::{Admin, AdminError, Change, Principal, Result};
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
 impl Admin {
     /// Gives a subject a role on each of the patterns.
@@ -20,18 +21,33 @@ impl Admin {
         patterns: &[String],
     ) -> Result<Change> {
         let (rules, subject) = (rules(subject, role, patterns)?, Subject::parse(subject)?);
-        if subject == Subject::Anonymous && role.parse::<Role>()? == Role::Admin {
-            return Err(Invalid("anonymous cannot be an admin".to_owned()).into());
-        }
-        self.change(principal, |view| {
+        rules.iter().try_for_each(Rule::check_new)?;
+        let authority = principal.authority()?;
+        self.change_unchecked(principal, |view| {
             let mut plan = Plan::default();
-            self.check_known(view, &subject, &mut plan)?;
-            for rule in rules {
-                add_missing::<Grants>(view, &rule.name(), rule.grant(), &mut plan)?;
+            for rule in &rules {
+                let mut grant = rule.grant();
+                authority.admit::<Grants>(view, &rule.name(), &mut grant)?;
+                plan.warnings
+                    .extend(beyond_team(view, &grant)?.map(|text| format!("the grant {text}")));
+                add_missing::<Grants>(view, &rule.name(), grant, &mut plan)?;
             }
+            authority.check_room::<Grants>(view, plan.commands.len())?;
+            self.check_known(view, &subject, &mut plan)?;
             Ok(plan)
         })
         .await
+    }
+
+    /// A page of the grants that the principal sees, after the name `after`.
+    pub async fn grants(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+    ) -> Result<Vec<Stored<pb::Grant>>> {
+        let authority = principal.authority()?;
+        self.read_unchecked(|view| authority.list::<Grants>(view, after, PAGE))
+            .await
     }
 
     /// Removes grants, each named as it was added.
@@ -42,8 +58,8 @@ impl Admin {
         role: &str,
         patterns: &[String],
     ) -> Result<Change> {
-        let rules = rules(subject, role, patterns)?;
-        self.change(principal, |view| {
+        let (rules, authority) = (rules(subject, role, patterns)?, principal.authority()?);
+        self.change_unchecked(principal, |view| {
             let mut plan = Plan::default();
             for rule in rules {
                 let described = format!(
@@ -52,7 +68,12 @@ impl Admin {
                     rule.repositories.as_str(),
                     rule.subject
                 );
-                remove_existing::<Grants>(view, &rule.name(), described, &mut plan)?;
+                authority.require(rule.repositories.as_str())?;
+let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
+plan.commands.push(resource::delete_stored::<Grants>(&stored));
+if rule.role == Role::Owner {
+plan.warnings.push(format!("the grants, robot tokens and webhooks that {} made stay; the audit log lists them", rule.subject));
+}
             }
             Ok(plan)
         })
@@ -156,6 +177,25 @@ impl Admin {
         }
         Ok(())
     }
+}
+
+/// The warning for a grant that lets a team's robot out of its pattern.
+pub(crate) fn beyond_team(
+    view: &dyn MetadataView,
+    grant: &pb::Grant,
+) -> std::result::Result<Option<String>, ViewError> {
+    let Ok(Subject::Robot(name)) = Subject::parse(&grant.subject) else {
+        return Ok(None);
+    };
+    let team = resource::get::<Robots>(view, name.as_str())?
+        .and_then(|robot| RepositoryPattern::parse(&robot.body.team));
+    let team = team.filter(|team| !team.contains(&grant.repositories));
+    Ok(team.map(|team| {
+        format!(
+            "also serves the owners of {}, who make the tokens of robot:{name}",
+            team.as_str()
+        )
+    }))
 }
 
 fn group_name(text: &str) -> Result<Name> {

@@ -28,6 +28,7 @@ mod secrets;
 mod self_service;
 mod skipped;
 pub mod snapshot;
+mod teams;
 mod tokens;
 mod webhooks;
 
@@ -50,6 +51,7 @@ pub use error::AdminError;
 pub use governance::Governance;
 pub use principal::Principal;
 pub use remotes::Remotes;
+pub use teams::name_prefix;
 pub use tokens::{CreatedToken, ListedToken};
 
 /// The outcome of an operation.

@@ -14,19 +14,21 @@ use policy::signature::Signatures;
 use crate::accounts::deletions;
 use crate::change::Plan;
 use crate::documents::{self, Changes};
+use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
 impl Admin {
     /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
     /// inherit. A user's sessions end whatever their source, and the name is locked where another source may know it.
     pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
-        principal.authorize()?;
+        let authority = principal.authority()?;
         let account = Subject::account(account)?;
+        authority.require_delegated(matches!(account, Subject::Robot(_)))?;
         let sources = match account {
             Subject::User(_) => self.cluster_sources(principal).await?,
             _ => ClusterSources::default(),
         };
-        self.change(principal, |view| {
+        self.change_unchecked(principal, |view| {
             let (owner, prefix) = (account.to_string(), account.prefix());
             let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
             plan.commands
@@ -37,8 +39,9 @@ impl Admin {
                 (Subject::User(name), created) => {
                     self.plan_user_removal(view, name, created.is_some(), &sources, &mut plan)?
                 }
-                (Subject::Robot(name), Some(_)) => {
-                    plan.last = Some(resource::delete::<Robots>(name.as_str(), None))
+                (Subject::Robot(name), created) if created.is_some() || !authority.is_admin() => {
+                    let robot = authority.managed::<Robots>(view, name.as_str(), owner.clone())?;
+                    plan.last = Some(resource::delete_stored::<Robots>(&robot));
                 }
                 _ if plan.commands.is_empty() => return Err(AdminError::NotFound(owner)),
                 _ => {}
@@ -48,7 +51,7 @@ impl Admin {
                     "the name {owner} stays disabled until it is enabled"
                 ));
             }
-            plan.warnings.extend(exemptions(view, &owner)?);
+            plan.warnings.extend(exemptions(view, &authority, &owner)?);
             Ok(plan)
         })
         .await
@@ -163,6 +166,7 @@ pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Res
     let tokens = tokens.map(|token| DeleteResource {
         kind: Tokens::NAME.to_owned(),
         name: token.name,
+        expected: None,
         ..binding.clone()
     });
     Ok(Command::ChangeResources(ChangeResources {
@@ -176,9 +180,15 @@ pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Res
 }
 
 /// They are not removed: a rule without any would believe the `User-Agent` again.
-fn exemptions(view: &dyn MetadataView, owner: &String) -> Result<Vec<String>> {
-    let scans = resource::list::<Scans>(view, "", None, usize::MAX)?.into_iter();
-    let signatures = resource::list::<Signatures>(view, "", None, usize::MAX)?.into_iter();
+fn exemptions(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    owner: &String,
+) -> Result<Vec<String>> {
+    let scans = authority.list::<Scans>(view, None, usize::MAX)?.into_iter();
+    let signatures = authority
+        .list::<Signatures>(view, None, usize::MAX)?
+        .into_iter();
     let rules = scans
         .map(|rule| ("scan", rule.name, rule.body.exempt))
         .chain(signatures.map(|rule| ("signature", rule.name, rule.body.exempt)));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use access::kinds::{TokenUses, Tokens};
+use access::kinds::{Robots, TokenUses, Tokens};
 use access::{Name, Subject, personal};
 use metadata::command::{ChangeResources, Command};
 use metadata::resource::{self, ABSENT, Invalid};
@@ -56,13 +56,27 @@ fn require_any(principal: &Principal) -> Result<()> {
     if principal.person().is_some() {
         Ok(())
     } else {
-        principal.authorize()
+        principal.authority().map(drop)
     }
 }
 
-/// Administrators manage every token, and users their own.
-fn manages(principal: &Principal, owner: &str) -> bool {
-    principal.authorize().is_ok() || (principal.person().is_some() && principal.name() == owner)
+/// Empty unless `owner` is a team's robot.
+pub(crate) fn team_of(view: &dyn MetadataView, owner: &str) -> Result<String> {
+    let Ok(Subject::Robot(name)) = Subject::parse(owner) else {
+        return Ok(String::new());
+    };
+    Ok(resource::get::<Robots>(view, name.as_str())?
+        .map(|robot| robot.body.team)
+        .unwrap_or_default())
+}
+
+/// Administrators manage every token, owners those of their robots, and users their own.
+fn manages(view: &dyn MetadataView, principal: &Principal, owner: &str) -> Result<bool> {
+    let team = team_of(view, owner)?;
+    Ok((principal.person().is_some() && principal.name() == owner)
+        || principal
+            .authority()
+            .is_ok_and(|authority| authority.owns(&team)))
 }
 
 fn check_room(view: &dyn MetadataView, owner: &str) -> Result<()> {
@@ -159,7 +173,7 @@ impl Admin {
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
         };
         self.change_unchecked(principal, |view| {
-            if !manages(principal, &owner.to_string()) {
+            if !manages(view, principal, &owner.to_string())? {
                 principal.authorize()?;
             }
             if person.is_some() || principal.authorize().is_err() {
@@ -171,6 +185,7 @@ impl Admin {
             let token = AccessToken {
                 owner: owner.to_string(),
                 owner_created: created.0,
+                team: team_of(view, &owner.to_string())?,
                 sha256: new.sha256,
                 expires_unix_ms: reply.expires_unix_ms,
                 description: request.description,
@@ -210,8 +225,8 @@ impl Admin {
         require_any(principal)?;
         let id = personal::id_of(id).unwrap_or(id);
         self.change_unchecked(principal, |view| match resource::get::<Tokens>(view, id)? {
-            Some(token) if manages(principal, &token.body.owner) => {
-                Ok(vec![resource::delete::<Tokens>(id, None)].into())
+            Some(token) if manages(view, principal, &token.body.owner)? => {
+                Ok(vec![resource::delete_stored::<Tokens>(&token)].into())
             }
             _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
         })
@@ -225,7 +240,7 @@ impl Admin {
         after: Option<&str>,
     ) -> Result<Vec<ListedToken>> {
         require_any(principal)?;
-        self.read_unchecked(|view| list(view, after, |owner| Ok(manages(principal, owner))))
+        self.read_unchecked(|view| list(view, after, |owner| manages(view, principal, owner)))
             .await
     }
 

@@ -4,15 +4,36 @@ use access::Name;
 use access::vault::Vault;
 use metadata::event;
 use metadata::resource::{self, ABSENT};
+use metadata::view::MetadataView;
 use prost::Message as _;
 use proto::admin::{AddWebhookRequest, WebhookStatus};
 use proto::resource::{WebhookProgress, WebhookSecret};
 use webhook::{Progress, Webhooks};
 
 use crate::change::Plan;
+use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 const WEBHOOKS_MAX: usize = 64;
+/// Of all teams together. They do not count against the administrators'.
+const TEAM_WEBHOOKS_MAX: usize = 256;
+
+fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
+    let (most, whose) = if authority.is_admin() {
+        (WEBHOOKS_MAX, "")
+    } else {
+        (TEAM_WEBHOOKS_MAX, " of teams")
+    };
+    let held = resource::select::<Webhooks, _>(view, None, most, |one| {
+        (one.body.team.is_empty() == authority.is_admin()).then_some(())
+    })?;
+    if held.len() == most {
+        return Err(AdminError::Precondition(format!(
+            "a cluster has at most {most} webhooks{whose}"
+        )));
+    }
+    authority.check_room::<Webhooks>(view, 1)
+}
 
 impl Admin {
     /// Sends events from now on. Returns the signing secret, unless a replaced webhook keeps its own.
@@ -21,24 +42,22 @@ impl Admin {
         principal: &Principal,
         request: &AddWebhookRequest,
     ) -> Result<Option<String>> {
-        principal.authorize()?;
+        let authority = principal.authority()?;
         let name = Name::account(&request.name)?;
         let (name, vault) = (name.as_str(), self.access.vault());
-        let (definition, secret_name) = (webhook::definition(request)?, webhook::secret_name(name));
+        let (mut definition, secret_name) =
+            (webhook::definition(request)?, webhook::secret_name(name));
         let mut secret = webhook::new_secret(&request.url, &request.headers)?;
         let mut shown = Some(webhook::signing_secret(&secret));
-        self.change(principal, |view| {
+        self.change_unchecked(principal, |view| {
+            authority.admit::<Webhooks>(view, name, &mut definition)?;
             let mut plan = Plan::default();
             let existing = resource::get::<Webhooks>(view, name)?;
             let slot = vault.get(&secret_name)?;
             if existing.is_some() && !request.replace {
                 return Err(AdminError::Exists(format!("the webhook {name}")));
-            } else if existing.is_none()
-                && resource::list::<Webhooks>(view, "", None, WEBHOOKS_MAX)?.len() == WEBHOOKS_MAX
-            {
-                return Err(AdminError::Precondition(format!(
-                    "a cluster has at most {WEBHOOKS_MAX} webhooks"
-                )));
+            } else if existing.is_none() {
+                check_room(view, &authority)?;
             }
             if existing.is_none() || resource::get::<Progress>(view, name)?.is_none() {
                 let progress = WebhookProgress {
@@ -69,13 +88,13 @@ impl Admin {
 
     /// Removes a webhook, and with it the events that it has not been sent.
     pub async fn remove_webhook(&self, principal: &Principal, name: &str) -> Result<Change> {
-        let name = Name::account(name)?;
-        self.change(principal, |view| {
+        let (name, authority) = (Name::account(name)?, principal.authority()?);
+        self.change_unchecked(principal, |view| {
             let name = name.as_str();
-            resource::get::<Webhooks>(view, name)?
-                .ok_or_else(|| AdminError::NotFound(format!("the webhook {name}")))?;
+            let stored =
+                authority.managed::<Webhooks>(view, name, format!("the webhook {name}"))?;
             Ok(Plan {
-                last: Some(resource::delete::<Webhooks>(name, None)),
+                last: Some(resource::delete_stored::<Webhooks>(&stored)),
                 ..Plan::from(vec![
                     resource::delete::<Progress>(name, None),
                     Vault::delete_command(&webhook::secret_name(name)),
@@ -85,9 +104,13 @@ impl Admin {
         .await
     }
 
-    /// Every webhook with its progress.
+    /// The webhooks that the principal manages, with their progress.
     pub async fn webhooks(&self, principal: &Principal) -> Result<Vec<WebhookStatus>> {
-        self.read(principal, |view| Ok(webhook::statuses(view)?))
-            .await
+        let authority = principal.authority()?;
+        let mut all = self
+            .read_unchecked(|view| Ok(webhook::statuses(view)?))
+            .await?;
+        all.retain(|one| authority.owns(&one.team));
+        Ok(all)
     }
 }

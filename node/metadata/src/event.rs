@@ -103,6 +103,13 @@ pub fn repository(event: &Event) -> Option<RepositoryName> {
         .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
 }
 
+/// Removes the source of a mount, which may be another team's repository.
+pub fn hide_source(event: &mut Event) {
+    if event.action == "blob.mount" {
+        event.detail.clear();
+    }
+}
+
 /// Events in order, and where the next read continues.
 pub struct Selection {
     /// Those that were wanted.

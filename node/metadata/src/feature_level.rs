@@ -65,6 +65,7 @@ impl Command {
                 BUCKET_LEVEL
             }
             Command::Publish(publish) if publish.needs_guards() => GUARDS_LEVEL,
+            Command::ExpireTags(expire) if expire.overrides_owners => GUARDS_LEVEL,
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
             Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),

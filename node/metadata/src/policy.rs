@@ -29,7 +29,10 @@ macro_rules! plain_kind {
 
 plain_kind! {
     /// Immutable tags, named by their repository pattern and their tag pattern.
-    pub Immutables(ImmutableRule) = "immutable"
+    pub Immutables(ImmutableRule) = "immutable",
+    fn feature_level(rule: &ImmutableRule) -> u32 {
+        crate::feature_level::guards_if(rule.by_owner)
+    }
 }
 plain_kind! {
     /// Quotas, by repository pattern.

@@ -7,7 +7,7 @@ use proto::record as pb;
 
 use crate::codec::CodecError;
 use crate::command::{Command, DeleteResource, PutResource};
-use crate::feature_level::RESOURCES_LEVEL;
+use crate::feature_level::{RESOURCES_LEVEL, guards_if};
 use crate::ids::LogIndex;
 use crate::key::{self, Reader, Table};
 use crate::log::{self, MetadataLog};
@@ -47,6 +47,11 @@ pub trait Kind {
     /// The level that this body needs: a higher one if it sets a field that a released version would ignore.
     fn feature_level(_body: &Self::Body) -> u32 {
         Self::FEATURE_LEVEL
+    }
+
+    /// The pattern of the team that it belongs to, where its name does not tell. Needs feature level 4.
+    fn team(_body: &Self::Body) -> &str {
+        ""
     }
 
     /// Runs before a resource is proposed.
@@ -112,7 +117,8 @@ pub fn put_command<K: Kind>(
         name: name.to_owned(),
         expected,
         body: body.encode_to_vec().into(),
-        feature_level: K::feature_level(&body),
+        feature_level: K::feature_level(&body).max(guards_if(!K::team(&body).is_empty())),
+        team: K::team(&body).to_owned(),
         summary: K::summary(&K::redact(body)),
         in_backups: K::IN_BACKUPS,
         is_bookkeeping: K::IS_BOOKKEEPING,
@@ -131,7 +137,16 @@ pub fn delete_command<K: Kind>(name: &str, expected: Option<LogIndex>) -> Delete
         name: name.to_owned(),
         expected,
         is_bookkeeping: K::IS_BOOKKEEPING,
+        team: String::new(),
     }
+}
+
+/// [`delete`] with an event that the resource's team may read.
+pub fn delete_stored<K: Kind>(stored: &Stored<K::Body>) -> Command {
+    Command::DeleteResource(DeleteResource {
+        team: K::team(&stored.body).to_owned(),
+        ..delete_command::<K>(&stored.name, None)
+    })
 }
 
 /// One resource.
@@ -156,6 +171,23 @@ pub fn list<K: Kind>(
     scan::page(view, &prefix, after.as_deref(), limit, |key, value| {
         Ok(Some(decode(key, value)?))
     })
+}
+
+/// Up to `limit` items that `make` derives from the resources after the name `after`. It holds one body at a time.
+pub fn select<K: Kind, T>(
+    view: &dyn MetadataView,
+    after: Option<&str>,
+    limit: usize,
+    mut make: impl FnMut(Stored<K::Body>) -> Option<T>,
+) -> Result<Vec<T>, ViewError> {
+    let after = after.map(|after| key::resource(K::NAME, after));
+    scan::page(
+        view,
+        &key::resource(K::NAME, ""),
+        after.as_deref(),
+        limit,
+        |key, value| Ok(make(decode(key, value)?)),
+    )
 }
 
 /// A name with a revision: a changed resource has another.

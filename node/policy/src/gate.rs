@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use metadata::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
+use metadata::feature_level::guards_if;
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
 use metadata::{event, policy, query};
@@ -71,12 +71,8 @@ impl<'a> Requester<'a> {
 }
 
 /// Older nodes would ignore exemptions, and go on believing the `User-Agent`.
-pub(crate) fn feature_level(exempt: &[String]) -> u32 {
-    if exempt.is_empty() {
-        RESOURCES_LEVEL
-    } else {
-        GUARDS_LEVEL
-    }
+pub(crate) fn feature_level(exempt: &[String], by_owner: bool) -> u32 {
+    guards_if(by_owner || !exempt.is_empty())
 }
 
 /// For the audit log.

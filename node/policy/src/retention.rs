@@ -25,9 +25,39 @@ const LISTED_MAX: usize = 10_000;
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
 
+fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
+    let mut commands = Vec::new();
+    for overrides_owners in [false, true] {
+        let doomed = plan
+            .decisions
+            .iter()
+            .filter(|one| one.is_deleted && one.overrides_owners == overrides_owners);
+        for tags in
+            Vec::from_iter(doomed.map(|one| one.tag.clone())).chunks(MAX_EXPIRED_PER_COMMAND)
+        {
+            commands.push(ExpireTags {
+                overrides_owners,
+                ..ExpireTags::new(name.clone(), tags.to_vec(), plan.at)
+            });
+        }
+    }
+    commands
+}
+
 impl Policies {
     /// Applies the rules to the repositories that match `pattern`, on behalf of `subject`.
     pub async fn retain(&self, pattern: &str, dry_run: bool, subject: &str) -> Result<RetainReply> {
+        self.retain_all(&[pattern.to_owned()], dry_run, subject)
+            .await
+    }
+
+    /// [`Policies::retain`] for the repositories that match any of `patterns`.
+    pub async fn retain_all(
+        &self,
+        patterns: &[String],
+        dry_run: bool,
+        subject: &str,
+    ) -> Result<RetainReply> {
         let (mut reply, mut kept, mut after) =
             (RetainReply::default(), Vec::new(), None::<RepositoryName>);
         self.local.barrier().await?;
@@ -44,7 +74,10 @@ impl Policies {
             .pop()
         {
             after = Some(name.clone());
-            if !glob_matches(pattern, name.as_str()) {
+            if !patterns
+                .iter()
+                .any(|pattern| glob_matches(pattern, name.as_str()))
+            {
                 continue;
             }
             let plan = self.retain_in(&name, dry_run, subject).await?;
@@ -90,42 +123,34 @@ impl Policies {
             let mut plan = local
                 .scan(move |view| plan(view, &repository, times))
                 .await?;
-            let doomed: Vec<Tag> = plan
-                .decisions
-                .iter()
-                .filter(|one| one.is_deleted && !dry_run)
-                .map(|one| one.tag.clone())
-                .collect();
-            let (rules, planned_at) = (&plan.rules, plan.at);
-            let batches: Vec<Vec<Tag>> = doomed
-                .chunks(MAX_EXPIRED_PER_COMMAND)
-                .map(<[Tag]>::to_vec)
-                .collect();
-            let steps = stream::iter(batches).map(|tags| async move {
-                let command = Command::ExpireTags(ExpireTags {
-                    repository: name.clone(),
-                    tags: tags.clone(),
-                    planned_at,
-                });
+            let commands = if dry_run {
+                Vec::new()
+            } else {
+                commands(name, &plan)
+            };
+            let (rules, planned) = (&plan.rules, commands.len());
+            let steps = stream::iter(commands).map(|command| async move {
                 let is_done = local.look(|view| policy::matching::<Retentions>(view, name))?
                     == *rules
-                    && local.propose(command).await?.is_ok();
-                Ok::<_, MirrorError>(if is_done { tags } else { Vec::new() })
+                    && local
+                        .propose(Command::ExpireTags(command.clone()))
+                        .await?
+                        .is_ok();
+                Ok::<_, MirrorError>(Vec::from_iter(is_done.then_some(command)))
             });
-            let done: HashSet<Tag> = steps
+            let done = steps
                 .buffer_unordered(COMMANDS_AT_ONCE)
                 .try_concat()
-                .await?
-                .into_iter()
-                .collect();
-            if done.len() == doomed.len() {
+                .await?;
+            if done.len() == planned {
                 plan.decisions.extend(earlier);
                 return Ok(plan);
             }
+            let tags: HashSet<&Tag> = done.iter().flat_map(|one| &one.tags).collect();
             earlier.extend(
                 plan.decisions
                     .into_iter()
-                    .filter(|one| done.contains(&one.tag)),
+                    .filter(|one| tags.contains(&one.tag)),
             );
         }
         // The rest is left to the next run.

@@ -38,6 +38,7 @@ struct State {
     status: JobStatus,
     tolerated_until: Option<Instant>,
     is_standing_by: bool,
+    is_advisory: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -56,7 +57,7 @@ impl Jobs {
             (!state.is_standing_by).then(|| JobStatus {
                 is_failing: state
                     .tolerated_until
-                    .is_some_and(|until| until <= Instant::now()),
+                    .is_some_and(|until| until <= Instant::now() && !state.is_advisory),
                 ..state.status.clone()
             })
         };
@@ -179,6 +180,13 @@ impl Job {
     #[must_use]
     pub fn critical(mut self) -> Job {
         self.tolerance = Duration::ZERO;
+        self
+    }
+
+    /// Its failures stay warnings: they are for somebody other than the operator to fix.
+    #[must_use]
+    pub fn advisory(self, is_advisory: bool) -> Job {
+        self.state().is_advisory = is_advisory;
         self
     }
 

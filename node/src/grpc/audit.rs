@@ -49,6 +49,7 @@ impl Audit for AuditService {
             action: wanted.action,
             target: wanted.target,
             since_unix_ms: wanted.since_unix_ms,
+            hides_scanner: false,
         };
         let before = Some(wanted.before).filter(|before| *before > 0);
         let page = self

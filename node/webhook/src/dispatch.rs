@@ -15,6 +15,7 @@ use runtime::{Clock, Job, Shutdown};
 
 use crate::endpoint::{DeliveryError, Endpoint};
 use crate::envelope::{Format, Message, Source};
+use crate::hosts::AllowedHosts;
 use crate::kinds::{self, Progress, Webhooks};
 
 /// A cursor is committed after this many events or this long. At most so much is sent again by the next leader.
@@ -96,6 +97,7 @@ impl Worker {
             "deliver an event",
             PAUSE,
         )
+        .advisory(!self.webhook.body.team.is_empty())
         .on_leader(log::leading_original(&self.dispatcher.log));
         loop {
             job.run(self.step()).await;
@@ -119,7 +121,15 @@ impl Worker {
             event::wait(&*log, end, Instant::now() + IDLE_WAIT).await;
             return Ok(());
         }
-        let outcome = self.deliver(&messages, end, &mut progress).await;
+        let webhook = &self.webhook.body;
+        let outcome = if webhook.team.is_empty()
+            || messages.is_empty()
+            || log::read(&*log, |view| AllowedHosts::allow(view, &webhook.url))?
+        {
+            self.deliver(&messages, end, &mut progress).await
+        } else {
+            Err(DeliveryError::HostNotAllowed)
+        };
         if let Err(error) = &outcome {
             (progress.failures, progress.last_error) = (progress.failures + 1, error.to_string());
         }
@@ -141,9 +151,12 @@ impl Worker {
             .max(chain.last - kinds::backlog(webhook, &progress, chain.last));
         progress.dropped += oldest.saturating_sub(progress.cursor);
         progress.cursor = progress.cursor.max(oldest);
-        let selected = event::after(view, progress.cursor, BATCH_EVENTS, |event| {
+        let mut selected = event::after(view, progress.cursor, BATCH_EVENTS, |event| {
             kinds::wants(webhook, event) && format.can_express(event)
         })?;
+        if !webhook.team.is_empty() {
+            selected.events.iter_mut().for_each(event::hide_source);
+        }
         let cluster_id = query::cluster(view)?
             .map(|cluster| cluster.cluster_id)
             .unwrap_or_default();

@@ -37,6 +37,8 @@ pub(crate) enum DeliveryError {
         "its secret cannot be read with this cluster's key; add the webhook again with --replace"
     )]
     NoSecret,
+    #[error("its host is no longer allowed for the webhooks of teams")]
+    HostNotAllowed,
     #[error(transparent)]
     Invalid(#[from] Invalid),
 }

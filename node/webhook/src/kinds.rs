@@ -50,6 +50,10 @@ impl Kind for Webhooks {
         endpoint::authorities(body).map(drop)
     }
 
+    fn team(body: &Webhook) -> &str {
+        &body.team
+    }
+
     fn redact(body: Webhook) -> Webhook {
         body
     }
@@ -88,6 +92,7 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
             .filter(|events| *events > 0)
             .unwrap_or(DEFAULT_BACKLOG),
         ca_pem: request.ca_pem.clone(),
+        team: String::new(),
     })
 }
 
@@ -129,6 +134,7 @@ pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError
         Ok(WebhookStatus {
             name: stored.name,
             url: webhook.url,
+            team: webhook.team,
             format: webhook.format,
             actions: webhook.actions,
             repositories: webhook.repositories,

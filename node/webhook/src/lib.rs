@@ -8,8 +8,10 @@
 mod dispatch;
 mod endpoint;
 mod envelope;
+mod hosts;
 mod kinds;
 
 pub use dispatch::Dispatcher;
 pub use endpoint::{new_secret, signing_secret};
+pub use hosts::AllowedHosts;
 pub use kinds::{Progress, Webhooks, definition, secret_name, statuses};

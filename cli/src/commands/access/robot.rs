@@ -26,6 +26,9 @@ pub(crate) enum Command {
         /// Replace an existing robot's OIDC settings, and keep its grants.
         #[arg(long, requires = "oidc_issuer")]
         replace: bool,
+        /// Let the owners of this pattern manage it and make its tokens.
+        #[arg(long, value_name = "PATTERN")]
+        team: Option<String>,
     },
     /// Remove a robot with its grants, memberships and tokens.
     Remove {
@@ -99,10 +102,12 @@ pub(crate) async fn run(
             token,
             oidc,
             replace,
+            team,
         } => {
             let robot = Robot {
                 description: token.description.clone(),
                 oidc: oidc.trust()?,
+                team: team.unwrap_or_default(),
             };
             let (has_token, subject) = (robot.oidc.is_none(), subject("robot", &name));
             let wanted = AddRobotRequest {
@@ -151,7 +156,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     output::list(
         format,
         &all::<Robot>(endpoints, "robot").await?,
-        ["NAME", "LOGIN", "DESCRIPTION"],
+        ["NAME", "LOGIN", "DESCRIPTION", "TEAM"],
         |(name, robot)| {
             [
                 name.clone(),
@@ -161,12 +166,13 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
                     robot.oidc.as_ref().map_or("token".to_owned(), described)
                 },
                 robot.description.clone(),
+                robot.team.clone(),
             ]
         },
         |(name, robot)| {
             json!({
                 "name": name, "description": robot.description, "oidc": robot.oidc.as_ref().map(as_json),
-                "is_disabled": is_disabled(name),
+                "is_disabled": is_disabled(name), "team": robot.team,
             })
         },
     );

@@ -75,6 +75,10 @@ impl Fields {
         })
     }
 
+    pub(super) fn by_owner(&mut self) -> Parsed<bool> {
+        Ok(self.flag("by_owner")?.unwrap_or(false))
+    }
+
     pub(super) fn size(&mut self, key: &str) -> Parsed<Option<u64>> {
         self.parsed(key, "a size such as 500GiB", |text| {
             parse_size::parse_size(text).ok()

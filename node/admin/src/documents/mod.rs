@@ -4,6 +4,8 @@ mod fields;
 mod others;
 pub(crate) mod parse;
 mod policies;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,7 @@ use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
 use metadata::changes::Overlay;
-use metadata::command::{ChangeResources, DeleteResource, PutResource};
+use metadata::command::{ChangeResources, DeleteResource};
 use metadata::key;
 use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
@@ -27,6 +29,7 @@ use serde_json::Value;
 use self::fields::{Fields, Parsed};
 use self::parse::{Document, Entry};
 use crate::snapshot::TrustedKeys;
+use crate::teams::{Authority, Delegated};
 use crate::{AdminError, Result};
 
 /// Of each kind.
@@ -44,7 +47,7 @@ enum Handling {
 }
 
 /// A kind that has entries in documents.
-trait Described: Kind {
+trait Described: Delegated {
     const HANDLING: Handling = Handling::ApplyAndRemove;
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
@@ -90,21 +93,40 @@ pub(crate) struct Changes {
 /// [`Described`] without its type.
 struct Codec {
     kind: &'static str,
-    handling: Handling,
-    list: fn(&dyn MetadataView) -> Result<Vec<DescribedResource>>,
-    plan: fn(&dyn MetadataView, Vec<Entry>, bool, &mut Changes) -> Result<()>,
+    list: fn(&dyn MetadataView, &Authority) -> Result<Vec<DescribedResource>>,
+    plan: fn(Target<'_>, Vec<Entry>, &mut Changes) -> Result<()>,
+    remove: fn(&dyn MetadataView, &Authority, &str) -> Result<DeleteResource>,
+}
+
+/// The state that a document is applied to, and by whom.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    view: &'a dyn MetadataView,
+    authority: &'a Authority,
+    prunes: bool,
+}
+
+impl Changes {
+    fn note<K: Kind>(&mut self, name: &str, action: &str) {
+        self.listed.push(AppliedResource {
+            kind: K::NAME.to_owned(),
+            name: name.to_owned(),
+            action: action.to_owned(),
+        });
+    }
 }
 
 const fn codec<K: Described>() -> Codec {
     Codec {
         kind: K::NAME,
-        handling: K::HANDLING,
+
         list: list::<K>,
         plan: plan::<K>,
+        remove: remove::<K>,
     }
 }
 
-const CODECS: [Codec; 18] = [
+const CODECS: [Codec; 19] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -123,6 +145,7 @@ const CODECS: [Codec; 18] = [
     codec::<SsoIdentities>(),
     codec::<Tokens>(),
     codec::<webhook::Webhooks>(),
+    codec::<webhook::AllowedHosts>(),
 ];
 
 fn codec_of(kind: &str) -> Result<&'static Codec> {
@@ -141,6 +164,9 @@ fn codec_of(kind: &str) -> Result<&'static Codec> {
 /// Without what is empty.
 fn entry_of<K: Described>(name: &str, body: &K::Body) -> Value {
     let mut entry = K::write(name, body);
+    if K::is_by_owner(body) {
+        entry["by_owner"] = true.into();
+    }
     if let Some(fields) = entry.as_object_mut() {
         fields.retain(|_, value| {
             !value.is_null()
@@ -156,12 +182,16 @@ fn entry_of<K: Described>(name: &str, body: &K::Body) -> Value {
     entry
 }
 
-fn list<K: Described>(view: &dyn MetadataView) -> Result<Vec<DescribedResource>> {
+fn list<K: Described>(
+    view: &dyn MetadataView,
+    authority: &Authority,
+) -> Result<Vec<DescribedResource>> {
     let describe = |stored: Stored<K::Body>| {
         let (status, is_applicable) = (
             K::status(view, &stored)?,
             matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove),
         );
+        let is_read_only = !authority.manages::<K>(&stored);
         let json = entry_of::<K>(&stored.name, &K::redact(stored.body)).to_string();
         Ok(DescribedResource {
             kind: K::NAME.to_owned(),
@@ -169,80 +199,118 @@ fn list<K: Described>(view: &dyn MetadataView) -> Result<Vec<DescribedResource>>
             json,
             status,
             is_applicable,
+            is_read_only,
         })
     };
-    resource::list::<K>(view, "", None, usize::MAX)?
+    authority
+        .list::<K>(view, None, usize::MAX)?
         .into_iter()
         .map(describe)
         .collect()
 }
 
 fn plan<K: Described>(
-    view: &dyn MetadataView,
+    target: Target<'_>,
     entries: Vec<Entry>,
-    prunes: bool,
     changes: &mut Changes,
 ) -> Result<()> {
-    let (mut named, mut count) = (BTreeSet::new(), 0);
-    let mut note = |name: &str, action: &str| {
-        changes.listed.push(AppliedResource {
-            kind: K::NAME.to_owned(),
-            name: name.to_owned(),
-            action: action.to_owned(),
-        })
-    };
+    let Target {
+        view, authority, ..
+    } = target;
+    authority.require_delegated(K::OWNER_MAX > 0)?;
+    let (mut named, mut added) = (BTreeSet::new(), 0_usize);
     for entry in entries {
-        let doubt = K::doubt(&entry.fields);
-        let (put, wanted, warning) = entry.read(|fields| {
-            let (name, body) = K::read(fields)?;
-            if !named.insert(name.clone()) {
-                return Err(Invalid(format!("the {} {name} is listed twice", K::NAME)));
-            }
-            let (wanted, warning) = (entry_of::<K>(&name, &body), K::warning(view, &name, &body));
-            Ok((
-                resource::put_command::<K>(&name, body, None)?,
-                wanted,
-                warning,
-            ))
-        })?;
-        let warning = warning?
-            .or(doubt)
-            .map(|text| format!("the {} rule {} {text}", K::NAME, put.name));
-        changes.warnings.extend(warning);
-        let stored = resource::get::<K>(view, &put.name)?;
+        let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());
+        let (name, mut body) = entry.read(K::read)?;
+        if !named.insert(name.clone()) {
+            return Err(Invalid(format!("{place}: the {} {name} is listed twice", K::NAME)).into());
+        }
+        authority.admit::<K>(view, &name, &mut body)?;
+        let warning = K::warning(view, &name, &body)?.or(doubt);
+        changes
+            .warnings
+            .extend(warning.map(|text| format!("the {} rule {name} {text}", K::NAME)));
+        let (stored, wanted) = (
+            resource::get::<K>(view, &name)?,
+            entry_of::<K>(&name, &body),
+        );
+        let expected = stored.as_ref().map_or(ABSENT, |stored| stored.revision);
+        let put = resource::put_command::<K>(&name, body, Some(expected))
+            .map_err(|error| Invalid(format!("{place}: {error}")))?;
         if stored
             .as_ref()
-            .is_some_and(|stored| entry_of::<K>(&stored.name, &stored.body) == wanted)
+            .is_some_and(|stored| entry_of::<K>(&name, &stored.body) == wanted)
         {
-            note(&put.name, "keep");
+            changes.note::<K>(&name, "keep");
             continue;
         }
-        note(
-            &put.name,
-            if stored.is_some() { "update" } else { "create" },
-        );
-        changes.command.puts.push(PutResource {
-            expected: Some(stored.map_or(ABSENT, |stored| stored.revision)),
-            ..put
-        });
+        added += usize::from(stored.is_none());
+        changes.note::<K>(&name, if stored.is_some() { "update" } else { "create" });
+        changes.command.puts.push(put);
     }
-    for other in resource::list::<K>(view, "", None, usize::MAX)?
-        .into_iter()
-        .filter(|stored| !named.contains(&stored.name))
-    {
-        if prunes && K::HANDLING == Handling::ApplyAndRemove {
-            note(&other.name, "delete");
-            changes.command.deletes.push(DeleteResource {
-                kind: K::NAME.to_owned(),
-                name: other.name,
-                expected: Some(other.revision),
-                is_bookkeeping: false,
-            });
-        } else {
-            count += 1;
+    let (left, pruned) = prune::<K>(target, &named, changes)?;
+    authority.check_room::<K>(view, added.saturating_sub(pruned))?;
+    check_count::<K>(left + named.len())
+}
+
+/// Counts the resources that the document leaves out: those that stay, and those that go.
+fn prune<K: Described>(
+    target: Target<'_>,
+    named: &BTreeSet<String>,
+    changes: &mut Changes,
+) -> Result<(usize, usize)> {
+    let Target {
+        view,
+        authority,
+        prunes,
+    } = target;
+    let (mut pruned, mut spared) = (0, 0);
+    let others = resource::select::<K, _>(view, None, usize::MAX, |stored| {
+        (!named.contains(&stored.name)).then_some(stored)
+    })?;
+    for other in others.iter().filter(|other| {
+        prunes && K::HANDLING == Handling::ApplyAndRemove && authority.manages::<K>(other)
+    }) {
+        if K::is_by_owner(&other.body) == authority.is_admin() {
+            spared += 1;
+            continue;
         }
+        pruned += 1;
+        changes.note::<K>(&other.name, "delete");
+        changes.command.deletes.push(resource::delete_command::<K>(
+            &other.name,
+            Some(other.revision),
+        ));
     }
-    check_count::<K>(count + named.len())
+    let side = if authority.is_admin() {
+        "owners"
+    } else {
+        "administrators"
+    };
+    changes.warnings.extend((spared > 0).then(|| {
+        format!(
+            "not pruned, because {side} made them: {spared} of the kind {}",
+            K::NAME
+        )
+    }));
+    Ok((others.len() - pruned, pruned))
+}
+
+fn remove<K: Described>(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    name: &str,
+) -> Result<DeleteResource> {
+    let noun = match K::HANDLING {
+        Handling::Show | Handling::Apply => {
+            return Err(Invalid(format!("use `clusterctl {}` to remove it", K::NAME)).into());
+        }
+        Handling::Remove => "of",
+        Handling::ApplyAndRemove if K::NAME == Disabled::NAME => "account",
+        Handling::ApplyAndRemove => "rule",
+    };
+    let stored = authority.managed::<K>(view, name, format!("the {} {noun} {name}", K::NAME))?;
+    Ok(resource::delete_command::<K>(name, Some(stored.revision)))
 }
 
 fn check_count<K: Kind>(count: usize) -> Result<()> {
@@ -256,7 +324,11 @@ fn check_count<K: Kind>(count: usize) -> Result<()> {
 }
 
 /// The resources of these kinds, or of all.
-pub(crate) fn get(view: &dyn MetadataView, kinds: &[String]) -> Result<Vec<DescribedResource>> {
+pub(crate) fn get(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    kinds: &[String],
+) -> Result<Vec<DescribedResource>> {
     let mut codecs = kinds
         .iter()
         .map(|kind| codec_of(kind))
@@ -266,12 +338,17 @@ pub(crate) fn get(view: &dyn MetadataView, kinds: &[String]) -> Result<Vec<Descr
     }
     Ok(codecs
         .into_iter()
-        .map(|codec| (codec.list)(view))
+        .map(|codec| (codec.list)(view, authority))
         .collect::<Result<Vec<_>>>()?
         .concat())
 }
 
-pub(crate) fn changes(view: &dyn MetadataView, text: &str, prunes: bool) -> Result<Changes> {
+pub(crate) fn changes(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    text: &str,
+    prunes: bool,
+) -> Result<Changes> {
     let (Document { lists, rest }, mut changes, mut kinds) =
         (Document::parse(text)?, Changes::default(), BTreeSet::new());
     if let Some(key) = rest.0.keys().next() {
@@ -291,7 +368,15 @@ pub(crate) fn changes(view: &dyn MetadataView, text: &str, prunes: bool) -> Resu
             ))
             .into());
         }
-        (codec.plan)(view, entries, prunes, &mut changes)?;
+        (codec.plan)(
+            Target {
+                view,
+                authority,
+                prunes,
+            },
+            entries,
+            &mut changes,
+        )?;
     }
     Ok(changes)
 }
@@ -303,7 +388,11 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
     drop(crate::releases::parse(text));
     let empty = MemoryView::new();
     get(
-        &state_after(&empty, &changes(&empty, text, false)?.command),
+        &state_after(
+            &empty,
+            &changes(&empty, &Authority::Admin, text, false)?.command,
+        ),
+        &Authority::Admin,
         &[],
     )
 }
@@ -328,26 +417,11 @@ pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResourc
 }
 
 /// The command that removes one resource.
-pub(crate) fn removal(view: &dyn MetadataView, kind: &str, name: &str) -> Result<DeleteResource> {
-    let codec = codec_of(kind)?;
-    if matches!(codec.handling, Handling::Show | Handling::Apply) {
-        return Err(Invalid(format!("use `clusterctl {}` to remove it", codec.kind)).into());
-    }
-    let found = (codec.list)(view)?.into_iter().find(|one| one.name == name);
-    let noun = if codec.kind == Disabled::NAME {
-        "account"
-    } else if codec.handling == Handling::Remove {
-        "of"
-    } else {
-        "rule"
-    };
-    let name = found
-        .ok_or_else(|| AdminError::NotFound(format!("the {} {noun} {name}", codec.kind)))?
-        .name;
-    Ok(DeleteResource {
-        kind: codec.kind.to_owned(),
-        name,
-        expected: None,
-        is_bookkeeping: false,
-    })
+pub(crate) fn removal(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    kind: &str,
+    name: &str,
+) -> Result<DeleteResource> {
+    (codec_of(kind)?.remove)(view, authority, name)
 }

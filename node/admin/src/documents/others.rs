@@ -3,19 +3,21 @@
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
-use access::{Name, Role, Rule, Subject};
+use access::{Name, Rule, Subject};
 use metadata::resource::{Invalid, SINGLETON};
+use metadata::view::{MetadataView, ViewError};
 use mirror::cache::Upstreams;
 use mirror::normalize_endpoint;
 use mirror::sync::Rules;
 use proto::resource as pb;
 use serde_json::{Value, json};
 use trust::signing::PublicKey;
-use webhook::Webhooks;
+use webhook::{AllowedHosts, Webhooks};
 
 use super::fields::{Fields, Parsed, show_duration, show_size};
 use super::{Described, Handling};
 use crate::snapshot::TrustedKeys;
+use crate::teams::Delegated;
 
 impl Described for Grants {
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Grant)> {
@@ -24,10 +26,22 @@ impl Described for Grants {
             &fields.required("role")?,
             &fields.repositories()?,
         )?;
-        if rule.subject == Subject::Anonymous && rule.role == Role::Admin {
-            return Err(Invalid("anonymous cannot be an admin".to_owned()));
-        }
-        Ok((rule.name(), rule.grant()))
+        rule.check_new()?;
+        Ok((
+            rule.name(),
+            pb::Grant {
+                by_owner: fields.by_owner()?,
+                ..rule.grant()
+            },
+        ))
+    }
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        grant: &pb::Grant,
+    ) -> Result<Option<String>, ViewError> {
+        crate::grants::beyond_team(view, grant)
     }
 
     fn write(_: &str, grant: &pb::Grant) -> Value {
@@ -54,6 +68,8 @@ impl Described for Memberships {
         json!(membership)
     }
 }
+
+impl Delegated for TrustedKeys {}
 
 impl Described for TrustedKeys {
     fn read(fields: &mut Fields) -> Parsed<(String, pb::TrustedKey)> {
@@ -91,6 +107,7 @@ impl Described for Robots {
         };
         let robot = pb::Robot {
             description: fields.text("description")?,
+            team: fields.text("team")?,
             oidc: Some(oidc).filter(|oidc| *oidc != pb::OidcTrust::default()),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), robot))
@@ -103,7 +120,7 @@ impl Described for Robots {
                 .iter()
                 .map(|claim| format!("{}={}", claim.name, claim.pattern)),
         );
-        json!({ "name": name, "description": robot.description, "issuer": oidc.issuer, "audience": oidc.audience, "claims": claims, "jwks": oidc.jwks })
+        json!({ "name": name, "description": robot.description, "team": robot.team, "issuer": oidc.issuer, "audience": oidc.audience, "claims": claims, "jwks": oidc.jwks })
     }
 }
 
@@ -276,6 +293,16 @@ impl Described for Webhooks {
     const HANDLING: Handling = Handling::Show;
 
     fn write(name: &str, one: &pb::Webhook) -> Value {
-        json!({ "name": name, "url": one.url, "format": one.format, "actions": one.actions, "repositories": one.repositories })
+        json!({ "name": name, "url": one.url, "format": one.format, "actions": one.actions, "repositories": one.repositories, "team": one.team })
+    }
+}
+
+impl Described for AllowedHosts {
+    fn read(fields: &mut Fields) -> Parsed<(String, pb::AllowedHost)> {
+        Ok((fields.required("host")?.to_lowercase(), pb::AllowedHost {}))
+    }
+
+    fn write(name: &str, _: &pb::AllowedHost) -> Value {
+        json!({ "host": name })
     }
 }

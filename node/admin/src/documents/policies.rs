@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::Described;
 use super::fields::{Fields, Parsed, show_duration, show_size, tag_pattern};
+use crate::teams::overlapping;
 
 fn nonzero(ms: u64) -> Option<String> {
     (ms > 0).then(|| show_duration(ms))
@@ -33,17 +34,42 @@ fn all_warning(name: &str) -> Option<String> {
         .then(|| format!("covers only the {what} named all; * matches every {what}"))
 }
 
+/// For an owner's rule about tags.
+fn overruled(
+    view: &dyn MetadataView,
+    name: &str,
+    by_owner: bool,
+) -> Result<Option<String>, ViewError> {
+    let first = if by_owner {
+        overlapping::<Retentions>(view, name, false)?
+    } else {
+        None
+    };
+    Ok(first.map(|rule| {
+        format!("yields to the administrator's retention rule {rule} where both apply")
+    }))
+}
+
 impl Described for Immutables {
     fn read(fields: &mut Fields) -> Parsed<(String, ImmutableRule)> {
-        Ok((fields.repositories_and_tags()?, ImmutableRule {}))
+        Ok((
+            fields.repositories_and_tags()?,
+            ImmutableRule {
+                by_owner: fields.by_owner()?,
+            },
+        ))
     }
 
     fn warning(
-        _: &dyn MetadataView,
+        view: &dyn MetadataView,
         name: &str,
-        _: &ImmutableRule,
+        rule: &ImmutableRule,
     ) -> Result<Option<String>, ViewError> {
-        Ok(all_warning(name))
+        Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
+    }
+
+    fn status(view: &dyn MetadataView, rule: &Stored<ImmutableRule>) -> Result<String, ViewError> {
+        Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
 
     fn write(name: &str, _: &ImmutableRule) -> Value {
@@ -94,6 +120,14 @@ impl Described for Quotas {
     }
 }
 
+fn keeps_nothing(rule: &RetentionRule) -> bool {
+    *rule
+        == RetentionRule {
+            by_owner: rule.by_owner,
+            ..RetentionRule::default()
+        }
+}
+
 impl Described for Retentions {
     fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
         let (name, keep_last) = (
@@ -102,6 +136,7 @@ impl Described for Retentions {
         );
         let rule = RetentionRule {
             keep_last: keep_last.unwrap_or(0),
+            by_owner: fields.by_owner()?,
             pushed_within_ms: fields.period("pushed_within")?.unwrap_or(0),
             pulled_within_ms: fields.period("pulled_within")?.unwrap_or(0),
             keep_tags: fields
@@ -110,7 +145,7 @@ impl Described for Retentions {
                 .map(|pattern| tag_pattern("keep_tags", pattern))
                 .collect::<Parsed<_>>()?,
         };
-        if keep_last.is_none() && rule == RetentionRule::default() && fields.0.is_empty() {
+        if keep_last.is_none() && keeps_nothing(&rule) && fields.0.is_empty() {
             return Err(Invalid(
                 "the rule keeps nothing; set keep_last, pushed_within, pulled_within or keep_tags"
                     .to_owned(),
@@ -120,11 +155,24 @@ impl Described for Retentions {
     }
 
     fn warning(
-        _: &dyn MetadataView,
+        view: &dyn MetadataView,
         name: &str,
-        _: &RetentionRule,
+        rule: &RetentionRule,
     ) -> Result<Option<String>, ViewError> {
-        Ok(all_warning(name))
+        if !rule.by_owner
+            && let Some(owners) =
+                overlapping::<Immutables>(view, name, true)?
+                    .or(overlapping::<Retentions>(view, name, true)?)
+        {
+            return Ok(Some(format!(
+                "overrides the rules of owners, such as {owners}, and may delete what they keep"
+            )));
+        }
+        Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
+    }
+
+    fn status(view: &dyn MetadataView, rule: &Stored<RetentionRule>) -> Result<String, ViewError> {
+        Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
 
     fn write(name: &str, rule: &RetentionRule) -> Value {
@@ -132,7 +180,7 @@ impl Described for Retentions {
         json!({
             "repositories": repositories,
             "tags": tags,
-            "keep_last": (rule.keep_last > 0 || *rule == RetentionRule::default()).then_some(rule.keep_last),
+            "keep_last": (rule.keep_last > 0 || keeps_nothing(rule)).then_some(rule.keep_last),
             "pushed_within": nonzero(rule.pushed_within_ms),
             "pulled_within": nonzero(rule.pulled_within_ms),
             "keep_tags": rule.keep_tags,
@@ -213,6 +261,7 @@ impl Described for Scans {
                 )
             })?,
             exempt: exempt(fields)?,
+            by_owner: fields.by_owner()?,
         };
         Ok((name, rule))
     }
@@ -246,6 +295,7 @@ impl Described for Signatures {
                 keys_pem: fields.required("keys")?.replace('\r', ""),
                 is_required: fields.flag("required")?.unwrap_or(false),
                 exempt: exempt(fields)?,
+                by_owner: fields.by_owner()?,
             },
         ))
     }

@@ -232,15 +232,21 @@ fn published(command: &Publish) -> Vec<Event> {
 }
 
 fn put_resource(command: &PutResource) -> Event {
-    about(
-        &format!("{}.put", command.kind),
-        &command.name,
-        &command.summary,
-    )
+    Event {
+        team: command.team.clone(),
+        ..about(
+            &format!("{}.put", command.kind),
+            &command.name,
+            &command.summary,
+        )
+    }
 }
 
 fn delete_resource(command: &DeleteResource) -> Event {
-    about(&format!("{}.delete", command.kind), &command.name, "")
+    Event {
+        team: command.team.clone(),
+        ..about(&format!("{}.delete", command.kind), &command.name, "")
+    }
 }
 
 fn of_content(command: &Command, response: &Response) -> Option<Event> {

@@ -25,7 +25,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
             }
             .into());
         }
-        immutable::check_tag(scope, &command.repository, name)?;
+        immutable::check_tag_by(scope, &command.repository, name, !command.overrides_owners)?;
     }
     for name in &command.tags {
         if let Some(record) = tag::load(scope, repository, name)? {

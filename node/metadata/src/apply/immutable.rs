@@ -16,7 +16,18 @@ pub(super) fn check_tag(
     name: &RepositoryName,
     tag: &Tag,
 ) -> Result<(), Refusal> {
-    let rules = policy::matching::<Immutables>(scope.state, name)?;
+    check_tag_by(scope, name, tag, true)
+}
+
+/// [`check_tag`] by the administrators' rules, and optionally the owners'.
+pub(super) fn check_tag_by(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    tag: &Tag,
+    with_owners: bool,
+) -> Result<(), Refusal> {
+    let mut rules = policy::matching::<Immutables>(scope.state, name)?;
+    rules.retain(|rule| with_owners || !rule.body.by_owner);
     policy::immutable_by(&rules, tag).map_or(Ok(()), |rule| Err(refusal(tag, rule)))
 }
 

@@ -33,6 +33,7 @@ pub(super) fn encode_expire(command: &ExpireTags) -> pb::ExpireTags {
         repository: command.repository.to_string(),
         tags: command.tags.iter().map(ToString::to_string).collect(),
         planned_at: command.planned_at.0,
+        overrides_owners: command.overrides_owners,
     }
 }
 
@@ -45,5 +46,6 @@ pub(super) fn decode_expire(message: &pb::ExpireTags) -> Result<ExpireTags, Code
             .map(|text| tag(text))
             .collect::<Result<_, _>>()?,
         planned_at: LogIndex(message.planned_at),
+        overrides_owners: message.overrides_owners,
     })
 }

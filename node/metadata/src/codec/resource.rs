@@ -12,6 +12,7 @@ pub(super) fn encode_put(command: &PutResource) -> pb::PutResource {
         name: command.name.clone(),
         expected_revision: command.expected.map(|revision| revision.0),
         is_bookkeeping: command.is_bookkeeping,
+        team: command.team.clone(),
         body: command.body.clone(),
         summary: command.summary.clone(),
         in_backups: command.in_backups,
@@ -25,6 +26,7 @@ pub(super) fn decode_put(message: pb::PutResource) -> PutResource {
         name: message.name,
         expected: message.expected_revision.map(LogIndex),
         is_bookkeeping: message.is_bookkeeping,
+        team: message.team,
         body: message.body,
         summary: message.summary,
         in_backups: message.in_backups,
@@ -38,6 +40,7 @@ pub(super) fn encode_delete(command: &DeleteResource) -> pb::DeleteResource {
         name: command.name.clone(),
         expected_revision: command.expected.map(|revision| revision.0),
         is_bookkeeping: command.is_bookkeeping,
+        team: command.team.clone(),
     }
 }
 
@@ -47,6 +50,7 @@ pub(super) fn decode_delete(message: pb::DeleteResource) -> DeleteResource {
         name: message.name,
         expected: message.expected_revision.map(LogIndex),
         is_bookkeeping: message.is_bookkeeping,
+        team: message.team,
     }
 }
 

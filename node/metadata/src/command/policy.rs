@@ -23,4 +23,18 @@ pub struct ExpireTags {
     pub tags: Vec<Tag>,
     /// The state that the proposer decided on.
     pub planned_at: LogIndex,
+    /// An administrator's rule deletes these tags, so owners' immutability does not keep them. Needs feature level 4.
+    pub overrides_owners: bool,
+}
+
+impl ExpireTags {
+    /// The command as feature level 3 has it.
+    pub fn new(repository: RepositoryName, tags: Vec<Tag>, planned_at: LogIndex) -> ExpireTags {
+        ExpireTags {
+            repository,
+            tags,
+            planned_at,
+            overrides_owners: false,
+        }
+    }
 }

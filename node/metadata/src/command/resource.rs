@@ -23,6 +23,8 @@ pub struct PutResource {
     pub feature_level: u32,
     /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
     pub is_bookkeeping: bool,
+    /// [`Kind::team`](crate::resource::Kind::team), for the event.
+    pub team: String,
 }
 
 /// The body may hold password hashes.
@@ -43,6 +45,8 @@ pub struct DeleteResource {
     pub expected: Option<LogIndex>,
     /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
     pub is_bookkeeping: bool,
+    /// [`Kind::team`](crate::resource::Kind::team), for the event.
+    pub team: String,
 }
 
 /// Records an administrative action that has no command of its own.

@@ -264,11 +264,7 @@ impl Worker {
         }
         let (repository, tag) = (name.clone(), tag.clone());
         let command = if self.is_image_gone(copier, name, current.digest).await? {
-            Command::ExpireTags(ExpireTags {
-                repository,
-                tags: vec![tag],
-                planned_at,
-            })
+            Command::ExpireTags(ExpireTags::new(repository, vec![tag], planned_at))
         } else {
             Command::DeleteTag(DeleteTag {
                 repository,

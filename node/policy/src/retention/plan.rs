@@ -18,6 +18,9 @@ type Read<T> = Result<T, ViewError>;
 metadata::plain_kind! {
     /// Retention rules, named by their repository pattern and their tag pattern.
     pub Retentions(RetentionRule) = "retention",
+    fn feature_level(rule: &RetentionRule) -> u32 {
+        metadata::feature_level::guards_if(rule.by_owner)
+    }
     fn summary(rule: &RetentionRule) -> String {
         format!("last {}, pushed {} ms, pulled {} ms, tags {:?}", rule.keep_last, rule.pushed_within_ms, rule.pulled_within_ms, rule.keep_tags)
     }
@@ -28,6 +31,8 @@ pub(super) struct Decision {
     pub(super) digest: Digest,
     pub(super) is_deleted: bool,
     pub(super) reason: String,
+    /// An administrator's rule covers it, and an owner has made it immutable.
+    pub(super) overrides_owners: bool,
 }
 
 #[derive(Default)]
@@ -115,10 +120,23 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
         age::newest_first(view, name, times.now_ms)?
     };
     let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
+    let binding = Vec::from_iter(immutable.iter().filter(|rule| !rule.body.by_owner).cloned());
     for aged in tags {
         let tag = &aged.tag;
-        let mut kept = policy::immutable_by(&immutable, tag)
-            .map(|rule| format!("immutable by the rule {rule}"));
+        let covers = |rule: &Stored<RetentionRule>| {
+            glob_matches(policy::patterns(&rule.name).1, tag.as_str())
+        };
+        // Both keeping and deleting more would weaken an administrator's rule.
+        let is_administered = rules.iter().any(|rule| !rule.body.by_owner && covers(rule));
+        let mut kept = policy::immutable_by(
+            if is_administered {
+                &binding
+            } else {
+                &immutable
+            },
+            tag,
+        )
+        .map(|rule| format!("immutable by the rule {rule}"));
         let mut deleted = None;
         if let Some((subject, _)) = tag.attachment() {
             // While its image can be restored, so must its signature be.
@@ -130,8 +148,8 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
                 .then(|| "its image was deleted".to_owned());
         } else {
             let covering = rules.iter().zip(&mut ranks);
-            for (rule, ranking) in covering
-                .filter(|(rule, _)| glob_matches(policy::patterns(&rule.name).1, tag.as_str()))
+            for (rule, ranking) in
+                covering.filter(|(rule, _)| covers(rule) && rule.body.by_owner != is_administered)
             {
                 let rank = ranking.next(&aged);
                 if kept.is_none() {
@@ -141,6 +159,7 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
             }
         }
         decisions.push(Decision {
+            overrides_owners: is_administered && policy::immutable_by(&immutable, tag).is_some(),
             digest: aged.record.digest,
             tag: aged.tag,
             is_deleted: kept.is_none() && deleted.is_some(),

@@ -90,6 +90,45 @@ fn deleted(images: &Images, rule: RetentionRule) -> Vec<String> {
     deleted
 }
 
+/// Carries out the plan, and returns the tags that are left.
+fn run(images: &Images) -> Vec<Tag> {
+    let times = Times {
+        now_ms: TODAY * DAY_MS,
+        pulls_known_since_ms: 0,
+    };
+    for command in commands(
+        &images.name,
+        &plan(&images.log.snapshot(), &images.name, times).unwrap(),
+    ) {
+        images.apply(Command::ExpireTags(command));
+    }
+    query::tags(&images.log.snapshot(), &images.name, None, 99)
+        .unwrap()
+        .unwrap()
+}
+
+#[test]
+fn owners_decide_only_the_tags_that_no_administrator_covers() {
+    for (owner_keeps, left) in [(0, &["pr-2", "v1"][..]), (9, &["pr-2", "v1", "v2"])] {
+        let images = Images::new("app");
+        for name in ["pr-1", "pr-2", "v1", "v2"] {
+            push(&images, 1, name);
+        }
+        let owners = RetentionRule {
+            by_owner: true,
+            ..rule(owner_keeps, 0, 0)
+        };
+        let immutable = proto::resource::ImmutableRule { by_owner: true };
+        images.apply(resource::put::<Retentions>("* pr-*", rule(1, 0, 0), None).unwrap());
+        images.apply(resource::put::<Retentions>("app *", owners, None).unwrap());
+        images.apply(resource::put::<policy::Immutables>("app *1", immutable, None).unwrap());
+        assert_eq!(
+            run(&images),
+            Vec::from_iter(left.iter().map(|name| tag(name)))
+        );
+    }
+}
+
 #[test]
 fn imported_tags_keep_their_times_and_those_of_one_moment_stay_together() {
     let images = Images::new("app");
@@ -137,11 +176,11 @@ fn a_restored_tag_stays_and_pushes_out_nothing() {
     let images = Images::new("app");
     (1..=3).for_each(|day| push(&images, day, &format!("v{day}")));
     let (repository, planned_at) = (images.name.clone(), LogIndex(u64::MAX));
-    images.apply(Command::ExpireTags(ExpireTags {
-        repository: repository.clone(),
-        tags: vec![tag("v1")],
+    images.apply(Command::ExpireTags(ExpireTags::new(
+        repository.clone(),
+        vec![tag("v1")],
         planned_at,
-    }));
+    )));
     on(4, &images).apply(Command::RestoreTag(RestoreTag {
         repository,
         tag: tag("v1"),
@@ -178,7 +217,7 @@ proptest::proptest! {
         pulls.iter().for_each(|(platform, day)| pull(&images, *day, &format!("p{platform}")));
         let doomed = deleted(&images, rule(keep_last, pushed_days, pulled_days));
         let tags = doomed.iter().map(|name| tag(name)).collect();
-        images.apply(Command::ExpireTags(ExpireTags { repository: images.name.clone(), tags, planned_at: LogIndex(u64::MAX) }));
+        images.apply(Command::ExpireTags(ExpireTags::new(images.name.clone(), tags, LogIndex(u64::MAX))));
         let within = |day: u64, days: u64| days > 0 && TODAY - day <= days;
         for (number, (platforms, _, day)) in pushes.iter().enumerate() {
             let is_kept = (pushes.len() - number) as u64 <= keep_last

@@ -36,7 +36,7 @@ metadata::plain_kind! {
         format!("block {}, allow {:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
     }
     fn feature_level(rule: &ScanRule) -> u32 {
-        gate::feature_level(&rule.exempt)
+        gate::feature_level(&rule.exempt, rule.by_owner)
     }
 }
 metadata::plain_kind! {

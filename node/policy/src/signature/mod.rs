@@ -30,7 +30,7 @@ metadata::plain_kind! {
         format!("keys {keys}{}{}", if rule.is_required { ", required" } else { "" }, gate::exempt_summary(&rule.exempt))
     }
     fn feature_level(rule: &SignatureRule) -> u32 {
-        gate::feature_level(&rule.exempt)
+        gate::feature_level(&rule.exempt, rule.by_owner)
     }
 }
 

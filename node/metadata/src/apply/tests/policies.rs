@@ -17,7 +17,7 @@ use crate::view::MetadataView as _;
 use crate::{query, resource};
 
 fn immutable(name: &str) -> Command {
-    resource::put::<Immutables>(name, ImmutableRule {}, None).unwrap()
+    resource::put::<Immutables>(name, ImmutableRule::default(), None).unwrap()
 }
 
 fn quota(name: &str, limit_bytes: u64) -> Command {
@@ -147,11 +147,11 @@ fn retention_takes_no_tag_that_moved_or_became_immutable_since_its_plan() {
     world.push(manifest("a", "old", &[], &["moved", "pinned", "stale"]));
     let planned_at = world.view.applied();
     let expire = |tags: &[&str]| {
-        Command::ExpireTags(ExpireTags {
-            repository: repository("a"),
-            tags: tags.iter().map(|name| tag(name)).collect(),
+        Command::ExpireTags(ExpireTags::new(
+            repository("a"),
+            tags.iter().map(|name| tag(name)).collect(),
             planned_at,
-        })
+        ))
     };
     world.push(manifest("a", "new", &[], &["moved"]));
     world.done(immutable("a pinned"));

@@ -2,11 +2,11 @@
 
 use std::slice::from_ref;
 
-use access::kinds::{Grants, Memberships, Robots, Users};
+use access::kinds::{Memberships, Users};
 use admin::{Change, ListedToken};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
-use metadata::resource::{Kind, Stored};
+use metadata::resource::Stored;
 use proto::admin::{AccessChange, CreateTokenReply, CreateTokenRequest};
 use proto::resource::{self as pb, Grant, Membership};
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,9 @@ struct Caller {
     /// Such as `user:ann`, or `anonymous`; absent while authentication is off.
     principal: Option<String>,
     is_admin: bool,
+    /// The patterns that they own, unless they are an administrator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    owns: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -66,6 +69,9 @@ struct NewPassword {
 #[derive(Serialize, Deserialize, ToSchema)]
 struct Robot {
     name: String,
+    /// The pattern whose owners manage it. For an owner, by default the one that its name starts with.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    team: String,
     #[serde(default)]
     description: String,
 }
@@ -106,16 +112,7 @@ struct NewToken {
     description: String,
 }
 
-async fn page<K: Kind, T>(
-    call: &Call,
-    page: After,
-    item: impl Fn(Stored<K::Body>) -> T,
-) -> Result<Json<Page<T>>> {
-    let listed = call
-        .services
-        .admin
-        .list::<K>(&call.who, page.after.as_deref())
-        .await?;
+fn page<B, T>(listed: Vec<Stored<B>>, item: impl Fn(Stored<B>) -> T) -> Result<Json<Page<T>>> {
     let next = listed.get(admin::PAGE - 1).map(|last| last.name.clone());
     Ok(Json(Page {
         items: listed.into_iter().map(item).collect(),
@@ -137,13 +134,20 @@ async fn get_caller(call: Extension<Call>) -> Json<Caller> {
     Json(Caller {
         principal,
         is_admin: call.who.authorize().is_ok(),
+        owns: call.who.teams(),
     })
 }
 
 /// List local users.
 #[utoipa::path(get, path = "/users", tag = "accounts", params(After), responses((status = OK, body = inline(Page<User>))))]
 async fn list_users(call: Extension<Call>, Query(after): Query<After>) -> Result<Json<Page<User>>> {
-    page::<Users, _>(&call, after, |stored| User { name: stored.name }).await
+    page(
+        call.services
+            .admin
+            .list::<Users>(&call.who, after.after.as_deref())
+            .await?,
+        |stored| User { name: stored.name },
+    )
 }
 
 /// Add a local user.
@@ -192,11 +196,17 @@ async fn list_robots(
     call: Extension<Call>,
     Query(after): Query<After>,
 ) -> Result<Json<Page<Robot>>> {
-    page::<Robots, _>(&call, after, |stored| Robot {
-        name: stored.name,
-        description: stored.body.description,
-    })
-    .await
+    page(
+        call.services
+            .admin
+            .robots(&call.who, after.after.as_deref())
+            .await?,
+        |stored| Robot {
+            name: stored.name,
+            description: stored.body.description,
+            team: stored.body.team,
+        },
+    )
 }
 
 /// Add a robot. It logs in with a token that is created for it.
@@ -205,6 +215,7 @@ async fn add_robot(call: Extension<Call>, Json(robot): Json<Robot>) -> Result<Js
     let body = pb::Robot {
         description: robot.description,
         oidc: None,
+        team: robot.team,
     };
     changed(
         call.services
@@ -234,7 +245,13 @@ async fn list_memberships(
     call: Extension<Call>,
     Query(after): Query<After>,
 ) -> Result<Json<Page<Membership>>> {
-    page::<Memberships, _>(&call, after, |stored| stored.body).await
+    page(
+        call.services
+            .admin
+            .list::<Memberships>(&call.who, after.after.as_deref())
+            .await?,
+        |stored| stored.body,
+    )
 }
 
 /// Add a member to a local group.
@@ -271,7 +288,13 @@ async fn list_grants(
     call: Extension<Call>,
     Query(after): Query<After>,
 ) -> Result<Json<Page<Grant>>> {
-    page::<Grants, _>(&call, after, |stored| stored.body).await
+    page(
+        call.services
+            .admin
+            .grants(&call.who, after.after.as_deref())
+            .await?,
+        |stored| stored.body,
+    )
 }
 
 /// Give a subject a role.
@@ -312,7 +335,7 @@ async fn remove_grant(
     )
 }
 
-/// List tokens: all as an administrator, or else one's own.
+/// List tokens: all as an administrator, or else one's own and those of one's teams' robots.
 #[utoipa::path(get, path = "/tokens", tag = "accounts", params(After), responses((status = OK, body = inline(Page<ListedToken>))))]
 async fn list_tokens(
     call: Extension<Call>,

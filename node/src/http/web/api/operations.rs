@@ -201,7 +201,7 @@ async fn list_audit_events(
         principal,
         action,
         target,
-        since_unix_ms: 0,
+        ..EventFilter::default()
     };
     let page = call
         .services

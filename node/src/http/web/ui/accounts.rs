@@ -125,7 +125,7 @@ async fn change_robot(call: Extension<Call>, Form(fields): Form<Fields>) -> Resu
     } else {
         let robot = pb::Robot {
             description: fields.description,
-            oidc: None,
+            ..pb::Robot::default()
         };
         described(
             admin.add_robot(who, name, robot, false).await,

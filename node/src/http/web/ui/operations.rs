@@ -191,7 +191,7 @@ async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Resu
         principal: pattern(&wanted.principal),
         action: pattern(&wanted.action),
         target: pattern(&wanted.target),
-        since_unix_ms: 0,
+        ..EventFilter::default()
     };
     let list = call
         .services

@@ -51,6 +51,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                     name: "n".to_owned(),
                     expected,
                     is_bookkeeping: false,
+                    team: String::new(),
                 }],
             }),
         ),
@@ -73,11 +74,11 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ("count_quota", Command::CountQuota("7".to_owned())),
         (
             "expire_tags",
-            Command::ExpireTags(ExpireTags {
-                repository: repository("a"),
-                tags: vec![tag("v1")],
-                planned_at: LogIndex(7),
-            }),
+            Command::ExpireTags(ExpireTags::new(
+                repository("a"),
+                vec![tag("v1")],
+                LogIndex(7),
+            )),
         ),
     ]
 }

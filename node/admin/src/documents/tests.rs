@@ -1,0 +1,133 @@
+use metadata::command::Command;
+use metadata::testing::images::Images;
+use proptest::test_runner::{Config, RngSeed};
+
+use super::*;
+
+fn owner(patterns: &[&str]) -> Authority {
+    Authority::Owner {
+        name: "user:ann".to_owned(),
+        patterns: patterns.iter().map(|text| text.parse().unwrap()).collect(),
+    }
+}
+
+fn apply(state: &Images, who: &Authority, text: &str, prunes: bool) -> Result<Vec<String>> {
+    let planned = changes(&state.log.snapshot(), who, text, prunes)?;
+    state.apply(Command::ChangeResources(planned.command));
+    Ok(planned.warnings)
+}
+
+fn names(state: &Images, who: &Authority, kind: &str) -> Vec<String> {
+    get(&state.log.snapshot(), who, &[kind.to_owned()])
+        .unwrap()
+        .into_iter()
+        .map(|one| one.name)
+        .collect()
+}
+
+fn administered() -> Images {
+    let state = Images::new("shop/app");
+    let text = "
+        scan = [{repositories='shop/*', block='high', exempt='robot:shop.signer'}, {repositories='bank/*'}]
+        quota = [{repositories='shop/*', limit='1GB'}, {repositories='bank/*', limit='1GB'}]
+        robot = [{name='shop.global'}]
+        membership = [{member='robot:shop.member', group='admins'}]
+        grant = [{subject='robot:shop.later', role='push', repositories='*'}, {subject='user:ann', role='owner', repositories='shop/*'}]";
+    apply(&state, &Authority::Admin, text, false).unwrap();
+    state
+}
+
+#[test]
+fn an_owner_changes_nothing_of_the_administrators() {
+    let (state, ann) = (administered(), owner(&["shop/*"]));
+    for text in [
+        "scan = [{repositories='shop/*'}]",
+        "scan = [{repositories='shop/*', by_owner=true}]",
+        "immutable = [{repositories='shop*'}]",
+        "quota = [{repositories='shop/a', limit='9GB'}]",
+        "quota = []",
+        "grant = [{subject='user:ann', role='admin', repositories='shop/*'}]",
+        "grant = [{subject='anonymous', role='push', repositories='shop/*'}]",
+        "membership = [{member='ann', group='admins'}]",
+        "allowed-host = [{host='a.test'}]",
+        "robot = [{name='shop.global'}]",
+        "robot = [{name='shop.later'}]",
+        "robot = [{name='shop.member'}]",
+        "robot = [{name='shop.signer'}]",
+        "robot = [{name='bank.ci', team='bank/*'}]",
+        "robot = [{name='shop.ci', issuer='https://a.test', audience='a', claims='sub=b'}]",
+    ] {
+        let refusal = apply(&state, &ann, text, true);
+        assert!(
+            matches!(
+                refusal,
+                Err(AdminError::Forbidden(_) | AdminError::Denied(_))
+            ),
+            "{text}: {refusal:?}"
+        );
+    }
+    for kind in ["scan", "quota"] {
+        assert_eq!(names(&state, &ann, kind), ["shop/*"]);
+        assert!(removal(&state.log.snapshot(), &ann, kind, "shop/*").is_err());
+    }
+    assert!(names(&state, &owner(&["*"]), "robot").is_empty());
+}
+
+#[test]
+fn each_side_prunes_only_its_own() {
+    let (state, ann) = (administered(), owner(&["shop/*"]));
+    let grant =
+        |user| format!("grant = [{{subject='user:{user}', role='pull', repositories='shop/a'}}]");
+    apply(&state, &ann, &grant("bob"), true).unwrap();
+    apply(&state, &ann, &grant("eve"), true).unwrap();
+    assert_eq!(
+        names(&state, &ann, "grant"),
+        ["user:ann:owner:shop/*", "user:eve:pull:shop/a"]
+    );
+    let warnings = apply(&state, &Authority::Admin, "grant = []", true).unwrap();
+    assert!(warnings[0].contains("not pruned"));
+    assert_eq!(
+        names(&state, &Authority::Admin, "grant"),
+        ["user:eve:pull:shop/a"]
+    );
+}
+
+#[test]
+fn owning_more_of_the_same_gives_no_more_room() {
+    let (state, ann) = (administered(), owner(&["shop/*", "shop/**", "shop/a*"]));
+    let robots = |count| {
+        Vec::from_iter((0..count).map(|n| format!("[[robot]]\nname='shop.r{n}'\n"))).concat()
+    };
+    apply(&state, &ann, &robots(100), false).unwrap();
+    assert!(matches!(
+        apply(&state, &ann, &robots(101), false),
+        Err(AdminError::Precondition(_))
+    ));
+}
+
+#[test]
+fn a_quota_without_a_unit_draws_a_warning() {
+    for (limit, warnings) in [("500", 1), ("'500'", 1), ("'500B'", 0), ("0", 0)] {
+        let text = format!("quota = [{{repositories='a', limit={limit}}}]");
+        assert_eq!(
+            apply(&administered(), &Authority::Admin, &text, false)
+                .unwrap()
+                .len(),
+            warnings
+        );
+    }
+}
+
+proptest::proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(36), cases: 1000, ..Config::default() })]
+
+    #[test]
+    fn nothing_that_an_owner_writes_reaches_further(owned in "[a/*]{1,3}", wanted in "[a/*]{1,4}", filler in "[az/]{0,3}") {
+        for (kind, rest) in [("immutable", ""), ("scan", ""), ("retention", ", keep_last=1"), ("grant", ", subject='user:b', role='owner'")] {
+            let text = format!("{kind} = [{{repositories='{wanted}'{rest}}}]");
+            let is_accepted = changes(&MemoryView::new(), &owner(&[&owned]), &text, false).is_ok();
+            assert!(!is_accepted || oci::glob_matches(&owned, &wanted.replace('*', &filler)));
+            assert!(is_accepted || !oci::glob_matches(&owned, &wanted.replace('*', "z")));
+        }
+    }
+}

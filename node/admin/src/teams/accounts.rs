@@ -1,0 +1,124 @@
+//! A team's grants, robots and webhooks.
+
+use access::kinds::{Grants, Memberships, Robots};
+use access::{Name, Role, Rule, Subject};
+use metadata::resource::{self, Invalid};
+use metadata::view::MetadataView;
+use proto::resource::{Grant, Robot, Webhook};
+use webhook::{AllowedHosts, Webhooks};
+
+use super::{Authority, Delegated};
+use crate::{AdminError, Result};
+
+fn require_allowed(view: &dyn MetadataView, url: &str) -> Result<()> {
+    if AllowedHosts::allow(view, url)? {
+        return Ok(());
+    }
+    Err(AdminError::Forbidden(format!(
+        "teams may not use {url}; an administrator can allow its host with `clusterctl webhook allow`"
+    )))
+}
+
+impl Delegated for Grants {
+    const OWNER_MAX: usize = 500;
+
+    fn scope<'a>(_: &'a str, grant: &'a Grant) -> Option<&'a str> {
+        (grant.role.parse::<Role>().ok()? <= Role::Owner).then_some(&grant.repositories)
+    }
+
+    fn concerns(authority: &Authority, _: &str, grant: &Grant) -> bool {
+        authority.owns(&grant.repositories)
+    }
+
+    fn is_by_owner(grant: &Grant) -> bool {
+        grant.by_owner
+    }
+
+    fn adopt(view: &dyn MetadataView, _: &Authority, name: &str, grant: &mut Grant) -> Result<()> {
+        let (rule, stored) = (Rule::of(grant)?, resource::get::<Grants>(view, name)?);
+        if stored.is_none() && rule.subject == Subject::Anonymous && rule.role > Role::Pull {
+            return Err(AdminError::Forbidden(
+                "only an administrator can let anonymous do more than pull".to_owned(),
+            ));
+        }
+        grant.by_owner = stored.is_none_or(|stored| stored.body.by_owner);
+        Ok(())
+    }
+}
+
+impl Delegated for Robots {
+    const OWNER_MAX: usize = 100;
+
+    fn scope<'a>(_: &'a str, robot: &'a Robot) -> Option<&'a str> {
+        Some(&robot.team)
+    }
+
+    fn adopt(
+        view: &dyn MetadataView,
+        authority: &Authority,
+        name: &str,
+        robot: &mut Robot,
+    ) -> Result<()> {
+        let stored = resource::get::<Robots>(view, name)?
+            .filter(|stored| authority.manages::<Robots>(stored));
+        if let Some(trust) = &robot.oidc
+            && stored
+                .as_ref()
+                .is_none_or(|stored| stored.body.oidc != robot.oidc)
+        {
+            require_allowed(view, &trust.issuer)?;
+        }
+        if let Some(stored) = stored {
+            robot.team = stored.body.team;
+            return Ok(());
+        }
+        robot.team = authority.team_named(name, &robot.team)?;
+        // Documents and rules can name a robot before it exists.
+        let subject = Subject::Robot(Name::account(name)?);
+        if !Grants::of(view, &subject)?
+            .iter()
+            .all(|grant| authority.manages::<Grants>(grant))
+            || !resource::list::<Memberships>(view, &subject.prefix(), None, 1)?.is_empty()
+            || super::rules::is_exempt_elsewhere(view, authority, &subject.to_string())?
+            || subject.is_disabled(view)?
+        {
+            return Err(AdminError::Forbidden(format!(
+                "the name {subject} is in use outside the team; choose another"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Delegated for Webhooks {
+    const OWNER_MAX: usize = 8;
+
+    fn scope<'a>(_: &'a str, webhook: &'a Webhook) -> Option<&'a str> {
+        Some(&webhook.team)
+    }
+
+    fn adopt(
+        view: &dyn MetadataView,
+        authority: &Authority,
+        name: &str,
+        webhook: &mut Webhook,
+    ) -> Result<()> {
+        webhook.team = authority.team_named(name, "")?;
+        // Without a pattern it would get every event of the cluster.
+        if webhook.repositories.is_empty() {
+            webhook.repositories.push(webhook.team.clone());
+        }
+        let team: metadata::pattern::RepositoryPattern = webhook.team.parse()?;
+        for pattern in &webhook.repositories {
+            authority.require(pattern)?;
+            if !team.contains(pattern) {
+                return Err(Invalid(format!(
+                    "the webhook belongs to {}, which does not contain {pattern}",
+                    webhook.team
+                ))
+                .into());
+            }
+        }
+        require_allowed(view, &webhook.url)
+    }
+}

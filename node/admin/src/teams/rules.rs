@@ -1,0 +1,84 @@
+//! A team's rules. Each adds to those of the administrators, which owners see but cannot change.
+
+use ::policy::retention::Retentions;
+use ::policy::scan::Scans;
+use ::policy::signature::Signatures;
+use metadata::policy::{Immutables, patterns};
+use metadata::resource::{self, Invalid};
+use metadata::view::{MetadataView, ViewError};
+use oci::globs_overlap;
+use proto::resource::ScanRule;
+
+use super::{Authority, Delegated};
+use crate::Result;
+
+/// All teams share the scanner.
+const SCAN_INTERVAL_MIN_MS: u64 = 3_600_000;
+
+macro_rules! delegated_rule {
+    ($kind:ty $(, $check:ident)?) => {
+        impl Delegated for $kind {
+            const OWNER_MAX: usize = 100;
+
+            fn scope<'a>(name: &'a str, rule: &'a Self::Body) -> Option<&'a str> {
+                rule.by_owner.then(|| patterns(name).0)
+            }
+
+            fn concerns(authority: &Authority, name: &str, _: &Self::Body) -> bool {
+                authority.overlaps(patterns(name).0)
+            }
+
+            fn is_by_owner(rule: &Self::Body) -> bool {
+                rule.by_owner
+            }
+
+            fn adopt(_: &dyn MetadataView, _: &Authority, _: &str, rule: &mut Self::Body) -> Result<()> {
+                $($check(rule)?;)?
+                rule.by_owner = true;
+                Ok(())
+            }
+        }
+    };
+}
+delegated_rule!(Immutables);
+delegated_rule!(Retentions);
+delegated_rule!(Scans, check_interval);
+delegated_rule!(Signatures);
+
+fn check_interval(rule: &ScanRule) -> Result<()> {
+    if (1..SCAN_INTERVAL_MIN_MS).contains(&rule.interval_ms) {
+        return Err(Invalid("every: a team's rule scans at most once an hour".to_owned()).into());
+    }
+    Ok(())
+}
+
+/// Whether a rule that the owner cannot change exempts `subject`.
+pub(super) fn is_exempt_elsewhere(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    subject: &String,
+) -> Result<bool> {
+    let scans = resource::select::<Scans, _>(view, None, 1, |rule| {
+        (rule.body.exempt.contains(subject) && !authority.manages::<Scans>(&rule)).then_some(())
+    })?;
+    let signatures = resource::select::<Signatures, _>(view, None, 1, |rule| {
+        (rule.body.exempt.contains(subject) && !authority.manages::<Signatures>(&rule))
+            .then_some(())
+    })?;
+    Ok(!scans.is_empty() || !signatures.is_empty())
+}
+
+/// The first retention or immutability rule of the kind `K`, made by the given side, that shares tags with the rule `name`.
+pub(crate) fn overlapping<K: Delegated>(
+    view: &dyn MetadataView,
+    name: &str,
+    by_owner: bool,
+) -> std::result::Result<Option<String>, ViewError> {
+    let (repositories, tags) = patterns(name);
+    let mut found = resource::select::<K, _>(view, None, 1, |rule| {
+        let other = patterns(&rule.name);
+        let is_shared = globs_overlap(repositories, other.0) && globs_overlap(tags, other.1);
+        (is_shared && K::is_by_owner(&rule.body) == by_owner).then_some(rule.name)
+    })?;
+    Ok(found.pop())
+}

@@ -1,0 +1,76 @@
+//! The hosts that owners may make the cluster contact.
+
+use metadata::feature_level::GUARDS_LEVEL;
+use metadata::resource::{self, Invalid};
+use metadata::view::{MetadataView, ViewError};
+use proto::resource::AllowedHost;
+use reqwest::Url;
+
+metadata::plain_kind! {
+    /// By `HOST` or `HOST:PORT`, where `*.` stands for any subdomain.
+    pub AllowedHosts(AllowedHost) = "allowed-host",
+    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    fn validate(name: &str, _: &AllowedHost) -> Result<(), Invalid> {
+        let example = name.strip_prefix("*.").map_or(name.to_owned(), |domain| format!("a.{domain}"));
+        if example.contains('*') || !allows(name, &format!("https://{example}")) {
+            return Err(Invalid("host: expected ci.example.com, *.example.com or 10.0.0.5:8080, without a scheme or path".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// Without a port, only the default one of the URL's scheme.
+fn allows(entry: &str, url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else {
+        return false;
+    };
+    let Some((host, port)) = url.host_str().zip(url.port_or_known_default()) else {
+        return false;
+    };
+    let matches = |text: &str| oci::glob_matches(entry, text);
+    matches(&format!("{host}:{port}")) || (url.port().is_none() && matches(host))
+}
+
+impl AllowedHosts {
+    /// Whether an administrator has allowed the host of `url`.
+    pub fn allow(view: &dyn MetadataView, url: &str) -> Result<bool, ViewError> {
+        let entries = resource::list::<AllowedHosts>(view, "", None, usize::MAX)?;
+        Ok(entries.iter().any(|entry| allows(&entry.name, url)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::resource::Kind as _;
+
+    use super::*;
+
+    #[test]
+    fn only_the_host_and_port_count() {
+        for (entry, url, expected) in [
+            ("ci.test", "https://CI.test:443/a", true),
+            ("*.ci.test", "http://a.b.ci.test", true),
+            ("[::1]:81", "http://[::1]:81", true),
+            ("ci.test", "https://ci.test:22", false),
+            ("ci.test", "https://ci.test@other.test", false),
+            ("*.ci.test", "https://other.test/.ci.test", false),
+            ("*.ci.test", "https://otherci.test", false),
+        ] {
+            assert_eq!(AllowedHosts::validate(entry, &AllowedHost {}), Ok(()));
+            assert_eq!(allows(entry, url), expected, "{entry} {url}");
+        }
+        for entry in [
+            "*",
+            "ci.*",
+            "*.0.0.1",
+            "https://ci.test",
+            "ci.test/a",
+            "a@ci.test",
+        ] {
+            assert!(
+                AllowedHosts::validate(entry, &AllowedHost {}).is_err(),
+                "{entry}"
+            );
+        }
+    }
+}
