@@ -42,6 +42,8 @@ const JSON: &[&str] = &[
     "admin.v1.RepositoryPage",
     "admin.v1.RestoreTagReply",
     "admin.v1.RetainReply",
+    "admin.v1.RewindReply",
+    "admin.v1.RewindRequest",
     "admin.v1.ShownFinding",
     "admin.v1.SignatureCheck",
     "admin.v1.SkippedImages",
@@ -60,6 +62,7 @@ const JSON: &[&str] = &[
     "resource.v1.Release",
     "resource.v1.ReleasedTag",
     "resource.v1.RemoteEndpoint",
+    "resource.v1.Rewind",
     "resource.v1.SnapshotRecord",
     "resource.v1.SkippedImage",
     "resource.v1.SyncProgress",
@@ -107,6 +110,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         )
         .message_attribute(
             ".argosy.admin.v1.AddWebhookRequest",
+            "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]",
+        )
+        .message_attribute(
+            ".argosy.admin.v1.RewindRequest",
             "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]",
         )
         .bytes(".")

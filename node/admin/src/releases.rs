@@ -1,8 +1,10 @@
 //! Releases: many tags of many repositories move in one log entry, and move back in one.
 
 mod file;
+mod past;
+mod records;
+mod rewind;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use access::{Name, Role};
@@ -18,16 +20,12 @@ use metadata::view::MetadataView;
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::admin::{ApplyRequest, NamedRelease};
 use proto::resource::{Release, ReleasedTag};
-use runtime::Clock;
 
 use self::file::Move;
 pub(crate) use self::file::parse;
-use crate::{AdminError, Governance, Principal, Result, deadline};
+use crate::{AdminError, Governance, Principal, Result, blocking, deadline};
 
 const MANIFESTS_MAX: usize = 5000;
-/// Older ones are forgotten, and can no longer be rolled back.
-const RELEASES_MAX: usize = 1000;
-const LISTED: usize = 100;
 const ATTEMPTS: usize = 5;
 
 /// A manifest that leaves its repository.
@@ -224,35 +222,43 @@ impl Governance {
             Box::pin(self.cache.fetch_attachments(&one.source.0, &one.source.1)).await?;
         }
         let released = self.publish(principal, &name, request.dry_run, |draft| {
-            if resource::get::<Releases>(draft.view, &name)?.is_some() {
-                return Err(AdminError::Exists(format!("the release {name}")));
-            }
-            let mut release = Release {
-                principal: principal.name().to_owned(),
-                unix_ms: Clock::system().unix_ms(),
-                ..Release::default()
-            };
-            for one in &moves {
-                release.tags.push(draft.add(one)?);
-            }
+            let targets = moves.iter().map(|one| ReleasedTag {
+                repository: one.target.0.to_string(),
+                ..ReleasedTag::default()
+            });
+            let mut release = records::complete(
+                draft.view,
+                principal,
+                Release {
+                    tags: targets.collect(),
+                    ..Release::default()
+                },
+            )?;
+            records::check_free(draft.view, &name, &release)?;
+            release.tags = moves
+                .iter()
+                .map(|one| draft.add(one))
+                .collect::<Result<_>>()?;
             Ok((release, ABSENT))
         });
         let released = released.await?;
-        for old in self
-            .admin
-            .look(newest_first)?
-            .into_iter()
-            .skip(RELEASES_MAX)
-            .filter(|_| !request.dry_run)
-        {
-            // The next release tries again.
+        if let Some(release) = released.release.as_ref().filter(|_| !request.dry_run) {
+            self.forget_old(release.team.clone()).await;
+        }
+        Ok(released)
+    }
+
+    /// After a failure, the next release tries again.
+    async fn forget_old(&self, team: String) {
+        let admin = self.admin.clone();
+        let surplus = blocking(move || admin.look(|view| records::surplus(view, &team))).await;
+        for key in surplus.unwrap_or_default() {
             drop(
                 self.admin
-                    .propose(resource::delete::<Releases>(&old.name, None), "")
+                    .propose(resource::delete::<Releases>(&key, None), "")
                     .await,
             );
         }
-        Ok(released)
     }
 
     /// Points every tag of a release to what it was before, if none has moved since.
@@ -261,18 +267,26 @@ impl Governance {
         principal: &Principal,
         name: &str,
     ) -> Result<NamedRelease> {
+        self.roll_back_team_release(principal, name, "").await
+    }
+
+    /// [`Governance::roll_back_release`] where several teams have the name. `*` chooses the release of no team.
+    pub async fn roll_back_team_release(
+        &self,
+        principal: &Principal,
+        name: &str,
+        team: &str,
+    ) -> Result<NamedRelease> {
         let name = Name::account(name)?.to_string();
+        let found = self
+            .admin
+            .read_unchecked(|view| records::find(view, principal, &name, team))
+            .await?;
+        if found.body.rewind.is_some() {
+            return self.undo_rewind(principal, name, found).await;
+        }
         self.publish(principal, &name, false, |draft| {
-            let stored = resource::get::<Releases>(draft.view, &name)?
-                .ok_or_else(|| principal.not_found(format!("the release {name}")))?;
-            for one in &stored.body.tags {
-                if principal
-                    .require(&RepositoryName::parse(&one.repository)?, Role::Pull)
-                    .is_err()
-                {
-                    return Err(principal.not_found(format!("the release {name}")));
-                }
-            }
+            let stored = records::find(draft.view, principal, &name, team)?;
             for one in &stored.body.tags {
                 let (repository, before) = (
                     RepositoryName::parse(&one.repository)?,
@@ -316,13 +330,9 @@ impl Governance {
 
     /// The newest releases.
     pub async fn releases(&self, principal: &Principal) -> Result<Vec<NamedRelease>> {
-        Ok(self
-            .admin
-            .read(principal, newest_first)
-            .await?
-            .into_iter()
-            .take(LISTED)
-            .collect())
+        let (authority, admin) = (principal.authority()?, self.admin.clone());
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        blocking(move || admin.look(|view| records::list(view, &authority))).await
     }
 
     /// By digest, after planning: a source tag may move, and a refused image may be attached to an accepted one.
@@ -371,63 +381,57 @@ impl Governance {
                     tags: BTreeMap::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
-                let record =
-                    resource::put_command::<Releases>(name, release.clone(), Some(revision))?;
+                let record = resource::put_command::<Releases>(
+                    &records::key(name, &release),
+                    release.clone(),
+                    Some(revision),
+                )?;
                 let promoted = std::mem::take(&mut draft.promoted);
                 let publish = draft.finish(record);
-                let trial = dry_run
-                    .then(|| metadata::apply::try_out(view, Command::Publish(publish.clone())));
-                let trial = trial
-                    .transpose()
-                    .map_err(|error| AdminError::Internal(error.to_string()))?;
-                Ok((release, (publish, promoted), trial))
+                Ok((release, publish, promoted))
             });
-            let ((release, (publish, promoted), trial), log, subject) = (
-                planned.await?,
-                self.admin.log.clone(),
-                principal.name().to_owned(),
-            );
+            let (release, publish, promoted) = planned.await?;
             self.check_pull_rules(promoted).await?;
-            let response = match trial {
-                Some(response) => response,
-                None => {
-                    let propose = async move {
-                        Ok(log
-                            .propose(Command::Publish(publish), &subject, deadline())
-                            .await?)
-                    };
-                    self.admin.tracked(propose).await?.response
-                }
-            };
-            match response {
-                Response::Rejected(
-                    Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
-                ) => {}
-                Response::Rejected(Rejection::OutOfBounds) => {
-                    let message = "the release does not fit one log entry; split it";
-                    return Err(Invalid(message.to_owned()).into());
-                }
-                Response::Rejected(rejection) => return Err(rejection.into()),
-                _ => {
-                    return Ok(NamedRelease {
-                        name: name.to_owned(),
-                        release: Some(release),
-                    });
-                }
+            if self.commit(principal, publish, dry_run).await? {
+                return Ok(NamedRelease {
+                    name: name.to_owned(),
+                    release: Some(release),
+                });
             }
         }
         Err(AdminError::Conflict)
     }
-}
 
-fn newest_first(view: &dyn MetadataView) -> Result<Vec<NamedRelease>> {
-    let mut all = resource::list::<Releases>(view, "", None, usize::MAX)?;
-    all.sort_by_key(|stored| Reverse(stored.created));
-    Ok(all
-        .into_iter()
-        .map(|stored| NamedRelease {
-            name: stored.name,
-            release: Some(stored.body),
-        })
-        .collect())
+    /// False if a concurrent change calls for a new plan.
+    async fn commit(&self, principal: &Principal, publish: Publish, dry_run: bool) -> Result<bool> {
+        let (admin, command, subject) = (
+            self.admin.clone(),
+            Command::Publish(publish),
+            principal.name().to_owned(),
+        );
+        let response = if dry_run {
+            let trial = |view: &dyn MetadataView| {
+                metadata::apply::try_out(view, command)
+                    .map_err(|error| AdminError::Internal(error.to_string()))
+            };
+            blocking(move || admin.look(trial)).await?
+        } else {
+            let propose =
+                async move { Ok(admin.log.propose(command, &subject, deadline()).await?) };
+            self.admin.tracked(propose).await?.response
+        };
+        match response {
+            Response::Rejected(
+                Rejection::PreconditionFailed { .. }
+                | Rejection::StaleResource { .. }
+                | Rejection::NotDeleted
+                | Rejection::ManifestUnknown,
+            ) => Ok(false),
+            Response::Rejected(Rejection::OutOfBounds) => {
+                Err(Invalid("the release does not fit one log entry; split it".to_owned()).into())
+            }
+            Response::Rejected(rejection) => Err(rejection.into()),
+            _ => Ok(true),
+        }
+    }
 }

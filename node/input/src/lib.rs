@@ -8,11 +8,13 @@ pub mod cloud;
 mod duration;
 mod limits;
 mod measure;
+mod moment;
 mod print;
 mod rate;
 mod toml;
 
 pub use duration::{DurationError, duration, period};
 pub use limits::{InputError, Limits};
+pub use moment::moment;
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;

@@ -44,7 +44,8 @@ impl RepositoryId {
         RepositoryId(number << RepositoryId::INDEX_BITS | at.0)
     }
 
-    pub(crate) fn created_at(self) -> LogIndex {
+    /// The entry that created the repository.
+    pub fn created_at(self) -> LogIndex {
         LogIndex(self.0 % (1 << RepositoryId::INDEX_BITS))
     }
 }

@@ -59,8 +59,15 @@ plain_kind! {
 plain_kind! {
     /// Releases, by name.
     pub Releases(Release) = "release",
+    fn team(release: &Release) -> &str {
+        &release.team
+    }
+    fn feature_level(release: &Release) -> u32 {
+        crate::feature_level::guards_if(release.rewind.is_some())
+    }
     fn summary(release: &Release) -> String {
-        format!("{} tags{}", release.tags.len(), if release.is_rolled_back { ", rolled back" } else { "" })
+        let tags = release.rewind.as_ref().map_or(release.tags.len() as u64, |rewind| rewind.moved_tags);
+        format!("{tags} tags{}", if release.is_rolled_back { ", rolled back" } else { "" })
     }
 }
 

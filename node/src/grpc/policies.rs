@@ -99,9 +99,13 @@ impl Policies for PoliciesService {
     ) -> Reply<wire::NamedRelease> {
         reply(
             self.0
-                .roll_back_release(OPERATOR, &request.get_ref().name)
+                .roll_back_team_release(OPERATOR, &request.get_ref().name, &request.get_ref().team)
                 .await,
         )
+    }
+
+    async fn rewind(&self, request: Request<wire::RewindRequest>) -> Reply<wire::RewindReply> {
+        reply(self.0.rewind(OPERATOR, request.get_ref()).await)
     }
 
     async fn list_releases(&self, _: Request<wire::ListReleasesRequest>) -> Reply<wire::Releases> {

@@ -59,6 +59,9 @@ pub(super) async fn apply(client: &mut Client, format: Format, apply: Apply) -> 
             output::printable(&one.name)
         );
     }
+    for warning in &reply.warnings {
+        eprintln!("clusterctl: warning: {}", output::printable(warning));
+    }
     match reply.change {
         Some(change) => report(format, tonic::Response::new(change), "applied"),
         None => println!("dry run: nothing was changed"),

@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
-use proto::admin::{ApplyRequest, ListReleasesRequest, NamedRelease, RollBackRequest};
+use clap::{Args, Subcommand};
+use proto::admin::{
+    ApplyRequest, ListReleasesRequest, NamedRelease, RewindRequest, RollBackRequest,
+};
 use proto::resource::ReleasedTag;
 use serde_json::json;
 
 use super::{Client, Outcome, documents};
-use crate::client::request;
+use crate::client::{CommandError, request};
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
@@ -25,9 +27,28 @@ pub(crate) enum Command {
     Rollback {
         /// Release name.
         name: String,
+        /// Its team's pattern, if several teams have the name; '*' for the release of no team.
+        #[arg(long, value_name = "PATTERN")]
+        team: Option<String>,
     },
+    /// Point all matching tags to where they were at a time, in one step that can be rolled back. Exits with 1 if any cannot go back.
+    ///
+    /// Images that were deleted since are restored, and tags that were created since are deleted.
+    Rewind(Rewind),
     /// List the newest releases.
     List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Rewind {
+    /// Repository pattern, such as 'prod/*'.
+    repositories: String,
+    /// Such as '2026-12-27 14:05' (UTC), 2026-12-27T15:05:00+01:00 or '2h ago'.
+    #[arg(long, value_name = "TIME")]
+    to: String,
+    /// Show what would change, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
@@ -43,9 +64,13 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 if dry_run { "would release" } else { "released" },
             )
         }
-        Command::Rollback { name } => (
+        Command::Rewind(wanted) => return rewind(client, format, wanted).await,
+        Command::Rollback { name, team } => (
             client
-                .roll_back_release(request(RollBackRequest { name }))
+                .roll_back_release(request(RollBackRequest {
+                    name,
+                    team: team.unwrap_or_default(),
+                }))
                 .await?,
             "rolled back",
         ),
@@ -58,7 +83,7 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             output::list(
                 format,
                 &releases,
-                ["NAME", "WHEN", "BY", "TAGS", "STATE"],
+                ["NAME", "WHEN", "BY", "TAGS", "STATE", "TEAM"],
                 row,
                 |one| json!(one),
             );
@@ -71,8 +96,67 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
         return Ok(());
     }
     let release = done.release.unwrap_or_default();
+    print_moves(&release.tags, release.is_rolled_back);
+    println!("{verb} {}", done.name);
+    if release
+        .rewind
+        .is_some_and(|rewind| rewind.restored_manifests > 0)
+    {
+        println!("the images that it restored stay; `manifest list` shows those without a tag");
+    }
+    Ok(())
+}
+
+async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome {
+    let Rewind {
+        repositories,
+        to,
+        dry_run,
+    } = wanted;
+    // No deadline: it reads every tag under the pattern.
+    let done = client
+        .rewind(RewindRequest {
+            repositories,
+            to,
+            dry_run,
+        })
+        .await?
+        .into_inner();
+    let rewind = done.rewind.clone().unwrap_or_default();
+    let time = output::moment(rewind.to_unix_ms);
+    if format == Format::Json {
+        println!("{:#}", json!(done));
+    } else if rewind.moved_tags + rewind.restored_manifests == 0 {
+        println!("nothing to rewind since {time} UTC");
+    } else {
+        print_moves(&done.tags, false);
+        let verb = if dry_run { "would rewind" } else { "rewound" };
+        println!(
+            "{verb} {} to {time} UTC; tags: {}, restored manifests: {}",
+            rewind.repositories, rewind.moved_tags, rewind.restored_manifests
+        );
+        if !dry_run {
+            println!("`release rollback {}` undoes it", done.name);
+        }
+    }
+    for warning in &done.warnings {
+        eprintln!("clusterctl: warning: {warning}");
+    }
+    for one in &done.skipped {
+        eprintln!("clusterctl: skipped {}: {}", one.name, one.reason);
+    }
+    if done.skipped_count > 0 {
+        return Err(CommandError::Refused(format!(
+            "the rewind is incomplete: {} skipped",
+            done.skipped_count
+        )));
+    }
+    Ok(())
+}
+
+fn print_moves(tags: &[ReleasedTag], is_rolled_back: bool) {
     let row = |one: &ReleasedTag| {
-        let (was, is) = if release.is_rolled_back {
+        let (was, is) = if is_rolled_back {
             (&one.after, &one.before)
         } else {
             (&one.before, &one.after)
@@ -90,14 +174,12 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             short(is),
         ]
     };
-    output::list(format, &release.tags, ["TAG", "FROM", "TO"], row, |one| {
+    output::list(Format::Table, tags, ["TAG", "FROM", "TO"], row, |one| {
         json!(one)
     });
-    println!("{verb} {}", done.name);
-    Ok(())
 }
 
-fn row(one: &NamedRelease) -> [String; 5] {
+fn row(one: &NamedRelease) -> [String; 6] {
     let release = one.release.clone().unwrap_or_default();
     let state = if release.is_rolled_back {
         "rolled back"
@@ -108,7 +190,11 @@ fn row(one: &NamedRelease) -> [String; 5] {
         one.name.clone(),
         output::moment(release.unix_ms),
         release.principal,
-        release.tags.len().to_string(),
+        release
+            .rewind
+            .map_or(release.tags.len() as u64, |rewind| rewind.moved_tags)
+            .to_string(),
         state.to_owned(),
+        release.team,
     ]
 }

@@ -37,6 +37,7 @@ impl Snapshots {
             let command = Publish {
                 manifests: manifests.clone(),
                 removed: Vec::new(),
+                restored: Vec::new(),
                 repositories: tags::updates(&verdict.tags),
                 planned_at: verdict.planned_at,
                 record: verdict

@@ -225,7 +225,14 @@ fn published(command: &Publish) -> Vec<Event> {
         .removed
         .iter()
         .map(|one| content("manifest.delete", &one.repository, Some(&one.digest), &[]));
-    tags.chain(removed)
+    let restored = command
+        .restored
+        .iter()
+        .take(TAG_EVENTS_MAX)
+        .map(|one| content("manifest.restore", &one.repository, Some(&one.digest), &[]));
+    restored
+        .chain(tags)
+        .chain(removed)
         .chain([about("content.publish", "", counts)])
         .chain(record)
         .collect()

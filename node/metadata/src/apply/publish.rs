@@ -1,6 +1,6 @@
 //! `Publish`: many changes that become visible together.
 
-use super::{Refusal, Scope, immutable, index, manifest, resource, review, tag};
+use super::{Refusal, Scope, immutable, index, manifest, resource, restore, review, tag};
 use crate::command::{DeleteManifest, Publish, PutManifest, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key;
@@ -24,6 +24,9 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
             return Err(Rejection::StaleResource { current }.into());
         }
         resource::put(scope, record)?;
+    }
+    for one in &command.restored {
+        restore::without_tags(scope, one)?;
     }
     for put in &command.manifests {
         link_blobs(scope, put)?;

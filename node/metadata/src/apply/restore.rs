@@ -31,10 +31,11 @@ pub(super) fn references(
     )
 }
 
-pub(super) fn manifest(
+/// Returns its repository and the tags that it had.
+fn undelete(
     scope: &mut Scope<'_, '_>,
     command: &RestoreManifest,
-) -> Result<Response, Refusal> {
+) -> Result<(RepositoryId, Vec<Tag>), Refusal> {
     let repository = scope.known_repository(&command.repository)?;
     if scope.exists(&key::manifest(repository, &command.digest))? {
         return Err(Rejection::NotDeleted.into());
@@ -43,8 +44,24 @@ pub(super) fn manifest(
     let references = check(scope, repository, &command.digest, &deleted)?;
     quota::check_stored(scope, &command.repository, &references.blobs)?;
     bring_back(scope, repository, &command.digest, &deleted, references)?;
+    Ok((repository, deleted.tags))
+}
+
+pub(super) fn without_tags(
+    scope: &mut Scope<'_, '_>,
+    command: &RestoreManifest,
+) -> Result<(), Refusal> {
+    let (repository, _) = undelete(scope, command)?;
+    Ok(review::manifest_pushed(scope, repository, &command.digest)?)
+}
+
+pub(super) fn manifest(
+    scope: &mut Scope<'_, '_>,
+    command: &RestoreManifest,
+) -> Result<Response, Refusal> {
+    let (repository, former) = undelete(scope, command)?;
     let mut tags = Vec::new();
-    for tag in deleted.tags {
+    for tag in former {
         if !scope.exists(&key::tag(repository, &tag))? {
             index::put_tag(scope, repository, &tag, None, Some(command.digest))?;
             tags.push(tag);

@@ -4,7 +4,7 @@ use proto::log as pb;
 
 use super::command::{decode_put_manifest, encode_put_manifest};
 use super::{CodecError, optional_digest, optional_digest_bytes, repository, resource, tag};
-use crate::command::{DeleteManifest, Publish, TagUpdate, TagUpdates};
+use crate::command::{DeleteManifest, Publish, RestoreManifest, TagUpdate, TagUpdates};
 use crate::ids::{LogIndex, Timestamp};
 
 pub(super) fn encode(command: &Publish) -> pb::Publish {
@@ -26,6 +26,14 @@ pub(super) fn encode(command: &Publish) -> pb::Publish {
             .removed
             .iter()
             .map(|one| pb::DeleteManifest {
+                repository: one.repository.to_string(),
+                digest: one.digest.to_key().into(),
+            })
+            .collect(),
+        restored: command
+            .restored
+            .iter()
+            .map(|one| pb::RestoreManifest {
                 repository: one.repository.to_string(),
                 digest: one.digest.to_key().into(),
             })
@@ -59,7 +67,14 @@ pub(super) fn decode(message: pb::Publish) -> Result<Publish, CodecError> {
             digest: super::digest("digest", &one.digest)?,
         })
     });
+    let restored = message.restored.iter().map(|one| {
+        Ok(RestoreManifest {
+            repository: repository(&one.repository)?,
+            digest: super::digest("digest", &one.digest)?,
+        })
+    });
     Ok(Publish {
+        restored: restored.collect::<Result<_, CodecError>>()?,
         removed: removed.collect::<Result<_, CodecError>>()?,
         repositories: repositories.collect::<Result<_, CodecError>>()?,
         manifests: message

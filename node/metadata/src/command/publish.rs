@@ -2,7 +2,7 @@
 
 use oci::{Digest, RepositoryName, Tag};
 
-use super::{DeleteManifest, PutManifest, PutResource};
+use super::{DeleteManifest, PutManifest, PutResource, RestoreManifest};
 use crate::ids::{LogIndex, Timestamp};
 
 /// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
@@ -18,12 +18,16 @@ pub struct Publish {
     pub record: Option<PutResource>,
     /// Deleted last, in this order. No tag or index may need them. Needs feature level 4.
     pub removed: Vec<DeleteManifest>,
+    /// Restored before the tags change, in this order and without their tags. Needs feature level 4.
+    pub restored: Vec<RestoreManifest>,
 }
 
 impl Publish {
     pub(crate) fn needs_guards(&self) -> bool {
         let mut tags = self.repositories.iter().flat_map(|one| &one.tags);
-        !self.removed.is_empty() || tags.any(|tag| tag.source_time.is_some())
+        !self.removed.is_empty()
+            || !self.restored.is_empty()
+            || tags.any(|tag| tag.source_time.is_some())
     }
 }
 

@@ -42,34 +42,46 @@ pub fn tags_deleted_by(
     name: &RepositoryName,
     subject: &str,
 ) -> Result<Vec<(Tag, Digest)>, ViewError> {
+    let mut deleted = Vec::new();
+    tag_histories(view, name, |tag, changes| {
+        if let [last, before, ..] = changes
+            && last.digest.is_none()
+            && last.subject == subject
+        {
+            deleted.extend(before.digest.map(|digest| (tag, digest)));
+        }
+    })?;
+    Ok(deleted)
+}
+
+/// Visits the history of every tag that a repository has or had, each newest first.
+pub fn tag_histories(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    mut visit: impl FnMut(Tag, &[TagChange]),
+) -> Result<(), ViewError> {
     let Some(repository) = repository(view, name)? else {
-        return Ok(Vec::new());
+        return Ok(());
     };
-    // The changes of a tag come newest first.
-    let (mut current, mut is_deleted) = (None, false);
-    scan::page(
+    let (mut current, mut changes) = (None::<Tag>, Vec::new());
+    scan::visit(
         view,
         &key::of_repository(Table::TagHistory, repository),
         None,
-        usize::MAX,
-        |key, value| {
-            let (mut parts, change) = (
-                Reader::new(Table::TagHistory, key)?,
-                TagChange::decode(key, value)?,
-            );
+        &mut |key, value| {
+            let mut parts = Reader::new(Table::TagHistory, key)?;
             parts.number()?;
             let tag = codec::tag(parts.counted_text()?)?;
-            let is_newest = current.replace(tag.clone()).is_none_or(|last| last != tag);
-            let was_deleted = std::mem::replace(
-                &mut is_deleted,
-                is_newest && change.digest.is_none() && change.subject == subject,
-            );
-            Ok(change
-                .digest
-                .filter(|_| was_deleted && !is_newest)
-                .map(|digest| (tag, digest)))
+            if let Some(finished) = current.take_if(|last| *last != tag) {
+                visit(finished, &std::mem::take(&mut changes));
+            }
+            current = Some(tag);
+            changes.push(TagChange::decode(key, value)?);
+            Ok(std::ops::ControlFlow::Continue(()))
         },
-    )
+    )?;
+    current.into_iter().for_each(|last| visit(last, &changes));
+    Ok(())
 }
 
 /// Every manifest of a repository, or only the referrers of `subject`.

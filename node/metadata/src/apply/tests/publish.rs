@@ -29,6 +29,7 @@ fn publish(world: &World) -> Publish {
     };
     Publish {
         removed: Vec::new(),
+        restored: Vec::new(),
         manifests: ["a", "b"]
             .map(|name| manifest(name, "m", &["layer"], &[]))
             .into(),

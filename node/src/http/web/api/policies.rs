@@ -4,7 +4,7 @@ use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use proto::admin::{
     AccessChange, AffectedImages, ApplyReply, ApplyRequest, ImageVerdict, NamedRelease, Releases,
-    RetainReply,
+    RetainReply, RewindReply, RewindRequest,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,6 +26,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(find_vulnerability))
         .routes(routes!(list_releases, apply_release))
         .routes(routes!(roll_back_release))
+        .routes(routes!(rewind))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -66,6 +67,18 @@ struct Paged {
     after: Option<String>,
 }
 
+#[derive(Deserialize, IntoParams)]
+struct OfTeam {
+    /// Its pattern, if several teams have the name; `*` for the release of no team.
+    team: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct DryRun {
+    /// Change nothing.
+    dry_run: Option<bool>,
+}
+
 #[derive(Serialize, ToSchema)]
 struct Resources {
     resources: Vec<Resource>,
@@ -79,6 +92,9 @@ struct Resource {
     entry: Value,
     /// For people, such as how much of a quota is used.
     status: String,
+    /// The caller may not change it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_read_only: bool,
 }
 
 /// Apply a document of resources, in TOML or JSON: all of it, or nothing.
@@ -112,6 +128,7 @@ async fn list_resources(
         entry: serde_json::from_str(&one.json).unwrap_or_default(),
         name: one.name,
         status: one.status,
+        is_read_only: one.is_read_only,
     });
     Ok(Json(Resources {
         resources: resources.collect(),
@@ -218,15 +235,29 @@ async fn apply_release(
 }
 
 /// Undo a release.
-#[utoipa::path(post, path = "/releases/{name}/rollback", tag = "policies", responses((status = OK, body = NamedRelease)))]
+#[utoipa::path(post, path = "/releases/{name}/rollback", tag = "policies", params(OfTeam), responses((status = OK, body = NamedRelease)))]
 async fn roll_back_release(
     call: Extension<Call>,
     Path(name): Path<String>,
+    Query(of): Query<OfTeam>,
 ) -> Result<Json<NamedRelease>> {
     Ok(Json(
         call.services
             .governance
-            .roll_back_release(&call.who, &name)
+            .roll_back_team_release(&call.who, &name, &of.team.unwrap_or_default())
             .await?,
+    ))
+}
+
+/// Point all tags under a pattern to where they were at a time. Those in `skipped` stay as they are.
+#[utoipa::path(post, path = "/releases/rewind", tag = "policies", params(DryRun), responses((status = OK, body = RewindReply)))]
+async fn rewind(
+    call: Extension<Call>,
+    Query(flags): Query<DryRun>,
+    Json(mut request): Json<RewindRequest>,
+) -> Result<Json<RewindReply>> {
+    request.dry_run |= flags.dry_run.unwrap_or(false);
+    Ok(Json(
+        call.services.governance.rewind(&call.who, &request).await?,
     ))
 }

@@ -92,6 +92,7 @@ fn publish() -> Publish {
     };
     Publish {
         removed: Vec::new(),
+        restored: Vec::new(),
         manifests: vec![manifest("a", "m", &["l"], &[])],
         repositories: vec![TagUpdates {
             repository: repository("a"),

@@ -1,0 +1,330 @@
+//! The changes that take repositories back: a function of the state.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::apply::{SCANNER, TAG_HISTORY_MAX};
+use metadata::command::{Publish, RestoreManifest, TagUpdate, TagUpdates};
+use metadata::event;
+use metadata::ids::LogIndex;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::{self, Immutables};
+use metadata::query::{self, DeleteReason};
+use metadata::resource::Invalid;
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, Tag};
+use proto::resource::{ReleasedTag, SkippedImage};
+
+use crate::Result;
+
+/// Tags and manifests in one log entry.
+const CHANGES_MAX: usize = 50_000;
+const PAGE: usize = 1000;
+
+struct Move {
+    tag: Tag,
+    from: Option<Digest>,
+    to: Option<Digest>,
+}
+
+/// The way back.
+#[derive(Default)]
+pub(super) struct Past {
+    pub(super) publish: Publish,
+    pub(super) tags: Vec<ReleasedTag>,
+    pub(super) skipped: Vec<SkippedImage>,
+    /// Some tag existed then.
+    pub(super) had_tags: bool,
+    /// The principals whose changes are undone.
+    pub(super) undone: BTreeSet<String>,
+}
+
+/// What the audit log adds to the histories of tags.
+#[derive(Default)]
+pub(super) struct Since {
+    /// The first entry that is known to be later.
+    first: Option<LogIndex>,
+    /// The repositories in which tags or manifests were deleted, each with the first such entry.
+    emptied: BTreeMap<RepositoryName, LogIndex>,
+    /// Deletions may be missing, because the log no longer reaches back.
+    pub(super) is_partial: bool,
+}
+
+impl Since {
+    pub(super) fn read(
+        view: &dyn MetadataView,
+        pattern: &RepositoryPattern,
+        unix_ms: u64,
+    ) -> Result<Since> {
+        let (chain, mut since) = (event::chain(view)?, Since::default());
+        for sequence in (chain.removed + 1..=chain.last).rev() {
+            let Some(event) = event::get(view, sequence)?.filter(|event| event.unix_ms > unix_ms)
+            else {
+                return Ok(since);
+            };
+            let at = *since.first.insert(LogIndex(event.revision));
+            if matches!(event.action.as_str(), "tag.delete" | "manifest.delete") {
+                since.emptied.extend(
+                    event::repository(&event)
+                        .filter(|name| pattern.matches(name))
+                        .map(|name| (name, at)),
+                );
+            }
+        }
+        Ok(Since {
+            is_partial: chain.removed > 0,
+            ..since
+        })
+    }
+}
+
+/// The manifests of one repository that come back, children first.
+struct Restores<'a> {
+    view: &'a dyn MetadataView,
+    name: &'a RepositoryName,
+    ordered: Vec<Digest>,
+    planned: BTreeSet<Digest>,
+}
+
+impl<'a> Restores<'a> {
+    fn new(view: &'a dyn MetadataView, name: &'a RepositoryName) -> Self {
+        Restores {
+            view,
+            name,
+            ordered: Vec::new(),
+            planned: BTreeSet::new(),
+        }
+    }
+
+    /// Plans all that `root` needs, or nothing and returns what is gone for good.
+    fn add(&mut self, root: Digest) -> Result<Option<Digest>> {
+        let (view, name) = (self.view, self.name);
+        // Each with whether its index may lack it; `None` once its children are done.
+        let (mut pending, mut seen, mut found) =
+            (vec![(root, Some(false))], BTreeSet::new(), Vec::new());
+        while let Some((digest, step)) = pending.pop() {
+            let Some(is_optional) = step else {
+                found.push(digest);
+                continue;
+            };
+            if self.planned.contains(&digest) || !seen.insert(digest) {
+                continue;
+            }
+            let live = query::manifest(view, name, &digest)?;
+            let deleted =
+                query::deleted_manifest(view, name, &digest)?.map(|deleted| deleted.manifest);
+            let named = query::references(view, name, &digest)?.unwrap_or_default();
+            if deleted.is_some() {
+                for blob in named.blobs {
+                    if query::linked_blob(view, name, &blob)?.is_none() {
+                        return Ok(Some(blob));
+                    }
+                }
+                pending.push((digest, None));
+            }
+            match live.or(deleted) {
+                Some(record) => pending.extend(
+                    named
+                        .manifests
+                        .into_iter()
+                        .map(|child| (child, Some(record.allows_missing_manifests))),
+                ),
+                None if is_optional => {}
+                None => return Ok(Some(digest)),
+            }
+        }
+        self.planned.extend(&found);
+        self.ordered.extend(found);
+        Ok(None)
+    }
+}
+
+impl Past {
+    fn skip(&mut self, name: String, reason: impl ToString) {
+        self.skipped.push(SkippedImage {
+            name,
+            reason: reason.to_string(),
+        });
+    }
+
+    /// Takes the tags and manifests of a repository back to `unix_ms`.
+    pub(super) fn rewind(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        unix_ms: u64,
+        since: &Since,
+    ) -> Result<()> {
+        let (mut moves, mut unmoved, mut first) = (Vec::new(), Vec::new(), since.first);
+        query::tag_histories(view, name, |tag, changes| {
+            let later = changes
+                .iter()
+                .take_while(|change| change.proposed_at.0 > unix_ms)
+                .count();
+            let (later, earlier) = changes.split_at(later);
+            let [from, to] = [changes, earlier].map(|changes| changes.first()?.digest);
+            let is_forgotten =
+                earlier.is_empty() && later.last().is_some_and(|oldest| oldest.number > 1);
+            self.had_tags |= to.is_some() || is_forgotten;
+            first = later.iter().map(|change| change.index).chain(first).min();
+            if is_forgotten {
+                self.skip(
+                    format!("{name}:{tag}"),
+                    format!("too old: it has changed more than {TAG_HISTORY_MAX} times since"),
+                );
+            } else if from != to {
+                self.undone
+                    .extend(later.iter().map(|change| change.subject.clone()));
+                moves.push(Move { tag, from, to });
+            } else if since.emptied.contains_key(name) {
+                unmoved.extend(to.map(|digest| (tag, digest)));
+            }
+        })?;
+        let mut restores = Restores::new(view, name);
+        // An index may have lost a platform while its tag stayed.
+        for (tag, digest) in unmoved {
+            if let Some(gone) = Restores::new(view, name).add(digest)? {
+                self.skip(format!("{name}:{tag}"), too_old(gone));
+            }
+        }
+        if let Some(first) = first {
+            self.restore_deleted(&mut restores, first)?;
+        }
+        self.add(restores, moves)
+    }
+
+    /// Also those without a tag: signatures, platforms, and images that are pulled by digest.
+    fn restore_deleted(&mut self, restores: &mut Restores<'_>, first: LogIndex) -> Result<()> {
+        let mut after = None;
+        loop {
+            let page =
+                query::deleted_manifests(restores.view, restores.name, after.as_ref(), PAGE)?;
+            for one in &page {
+                let was_there =
+                    one.record.manifest.pushed_at < first && first <= one.record.deleted_index;
+                // The scanner has replaced the reports that it deleted.
+                if let DeleteReason::Asked { by } = &one.record.reason
+                    && was_there
+                    && by != SCANNER
+                {
+                    self.undone.insert(by.clone());
+                    if let Some(gone) = restores
+                        .add(one.digest)?
+                        .filter(|_| one.record.tags.is_empty())
+                    {
+                        self.skip(format!("{}@{}", restores.name, one.digest), too_old(gone));
+                    }
+                }
+            }
+            after = page.get(PAGE - 1).map(|last| last.digest);
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Names the repositories that garbage collection has removed, with the histories of their tags.
+    pub(super) fn note_removed(&mut self, view: &dyn MetadataView, since: &Since) -> Result<()> {
+        for (name, deleted_at) in &since.emptied {
+            let created = query::tag_list(view, name)?
+                .and_then(|list| list.repository)
+                .map(|id| id.created_at());
+            if created.is_none_or(|created| created > *deleted_at) {
+                self.skip(
+                    name.to_string(),
+                    "too old: garbage collection has removed the repository since",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back what the entry `at` did to the tags of a repository.
+    pub(super) fn undo(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        at: LogIndex,
+    ) -> Result<()> {
+        let mut moves = Vec::new();
+        query::tag_histories(view, name, |tag, changes| {
+            if let Some([done, before]) = changes.windows(2).find(|pair| pair[0].index == at) {
+                if done.digest == changes[0].digest {
+                    moves.push(Move {
+                        tag,
+                        from: done.digest,
+                        to: before.digest,
+                    });
+                } else {
+                    self.skip(format!("{name}:{tag}"), "it has moved since");
+                }
+            }
+        })?;
+        self.add(Restores::new(view, name), moves)
+    }
+
+    fn add(&mut self, mut restores: Restores<'_>, mut moves: Vec<Move>) -> Result<()> {
+        let name = restores.name;
+        let immutable = policy::matching::<Immutables>(restores.view, name)?;
+        let (mut tags, mut staying) = (Vec::new(), BTreeSet::new());
+        moves.sort_by_cached_key(|one| (one.tag.attachment().is_some(), one.tag.clone()));
+        for Move { tag, from, to } in moves {
+            // An image that keeps its tag keeps its signature.
+            if to.is_none()
+                && tag
+                    .attachment()
+                    .is_some_and(|(image, _)| staying.contains(&image))
+            {
+                continue;
+            }
+            let obstacle = match (from.and(policy::immutable_by(&immutable, &tag)), to) {
+                (Some(rule), _) => Some(format!("immutable by the rule {rule}")),
+                (None, Some(digest)) => restores.add(digest)?.map(too_old),
+                (None, None) => None,
+            };
+            if let Some(reason) = obstacle {
+                staying.extend(from);
+                self.skip(format!("{name}:{tag}"), reason);
+                continue;
+            }
+            let [before, after] = [from, to]
+                .map(|digest| digest.map(|digest| digest.to_string()).unwrap_or_default());
+            self.tags.push(ReleasedTag {
+                repository: name.to_string(),
+                tag: tag.to_string(),
+                before,
+                after,
+            });
+            tags.push(TagUpdate {
+                tag,
+                digest: to,
+                exists: from.is_some(),
+                source_time: None,
+            });
+        }
+        let publish = &mut self.publish;
+        publish.planned_at = restores.view.applied();
+        publish
+            .restored
+            .extend(restores.ordered.into_iter().map(|digest| RestoreManifest {
+                repository: name.clone(),
+                digest,
+            }));
+        publish
+            .repositories
+            .extend((!tags.is_empty()).then(|| TagUpdates {
+                repository: name.clone(),
+                tags,
+            }));
+        if self.tags.len() + self.skipped.len() + publish.restored.len() > CHANGES_MAX {
+            return Err(Invalid(format!("one rewind changes at most {CHANGES_MAX} tags and manifests; use a narrower pattern or a later time")).into());
+        }
+        Ok(())
+    }
+}
+
+fn too_old(gone: Digest) -> String {
+    format!("too old: {gone} can no longer be restored")
+}

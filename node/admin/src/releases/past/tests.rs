@@ -1,0 +1,147 @@
+use metadata::command::{Command, DeleteManifest, DeleteTag, GcLimits, GcStep, Precondition};
+use metadata::ids::Timestamp;
+use metadata::testing::images::Images;
+use metadata::{invariants, resource};
+use proptest::collection::vec;
+use proptest::test_runner::{Config, RngSeed};
+
+use super::*;
+
+fn at(unix_ms: u64, images: &Images) -> &Images {
+    images.log.set_wall_clock(Timestamp(unix_ms));
+    images
+}
+
+fn push(images: &Images, body: &str, tags: &[&str]) {
+    images.push(images.image(body, &[], tags));
+}
+
+fn delete(images: &Images, body: &str) {
+    images
+        .log
+        .apply(Command::DeleteManifest(DeleteManifest {
+            repository: images.name.clone(),
+            digest: Images::digest(body),
+        }))
+        .unwrap();
+}
+
+fn collect(images: &Images) {
+    let limits = GcLimits {
+        undelete_ms: 0,
+        grace_ms: 0,
+        condemn_delay_ms: 0,
+    };
+    for _ in 0..3 {
+        images.apply(Command::GcStep(GcStep {
+            epoch: 0,
+            limits,
+            budget: 1000,
+        }));
+    }
+}
+
+fn tags(images: &Images) -> Vec<(Tag, Digest)> {
+    query::tags_with_prefix(&images.log.snapshot(), &images.name, "").unwrap()
+}
+
+fn has(images: &Images, body: &str) -> bool {
+    query::manifest(&images.log.snapshot(), &images.name, &Images::digest(body))
+        .unwrap()
+        .is_some()
+}
+
+/// Returns the names of what it skipped.
+fn rewind(images: &Images, unix_ms: u64) -> Vec<String> {
+    let (view, mut past) = (images.log.snapshot(), Past::default());
+    let since = Since::read(&view, &"*".parse().unwrap(), unix_ms).unwrap();
+    past.rewind(&view, &images.name, unix_ms, &since).unwrap();
+    past.note_removed(&view, &since).unwrap();
+    images.apply(Command::Publish(past.publish));
+    assert!(
+        invariants::check(&images.log.snapshot())
+            .unwrap()
+            .is_empty()
+    );
+    past.skipped.into_iter().map(|one| one.name).collect()
+}
+
+#[test]
+fn what_was_deleted_since_comes_back_and_nothing_else() {
+    let images = Images::new("app");
+    for body in ["amd", "pinned", "revoked"] {
+        push(at(1, &images), body, &[]);
+    }
+    images.push(images.index("index", &["amd"], &["v1"]));
+    delete(&images, "revoked");
+    let before = tags(&images);
+    push(at(2, &images), "later", &["v2"]);
+    for body in ["index", "amd", "pinned", "later"] {
+        delete(&images, body);
+    }
+    assert!(rewind(&images, 1).is_empty());
+    assert_eq!(tags(&images), before);
+    assert_eq!(
+        ["amd", "pinned", "revoked", "later"].map(|body| has(&images, body)),
+        [true, true, false, false]
+    );
+}
+
+#[test]
+fn what_cannot_go_back_is_named_and_stays() {
+    let images = Images::new("app");
+    push(at(1, &images), "old", &["purged"]);
+    push(&images, "amd", &["busy"]);
+    images.push(images.index("index", &["amd"], &["holed"]));
+    let signature = Tag::attached(&Images::digest("new"), "sig");
+    push(at(2, &images), "new", &["purged", "v1"]);
+    push(&images, "signature", &[signature.as_str()]);
+    for change in 0..TAG_HISTORY_MAX + 100 {
+        push(&images, ["a", "b"][change % 2], &["busy"]);
+    }
+    delete(&images, "old");
+    delete(&images, "amd");
+    collect(&images);
+    images.apply(resource::put::<Immutables>("app v*", Default::default(), None).unwrap());
+    let before = tags(&images);
+    assert_eq!(
+        rewind(&images, 1),
+        ["app:busy", "app:holed", "app:purged", "app:v1"]
+    );
+    assert_eq!(tags(&images), before);
+}
+
+#[test]
+fn a_collected_repository_is_named_even_if_its_name_is_used_again() {
+    let images = Images::new("app");
+    push(at(1, &images), "old", &["v1"]);
+    delete(at(2, &images), "old");
+    collect(&images);
+    assert_eq!(rewind(&images, 1), ["app"]);
+    push(&images, "new", &["v2"]);
+    assert_eq!(rewind(&images, 1), ["app"]);
+}
+
+proptest::proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(36), cases: 64, ..Config::default() })]
+
+    #[test]
+    fn any_history_rewinds_and_rolls_back(steps in vec((0..4, "[a-d]", "[x-z]"), 20), to in 0_usize..20) {
+        let (images, mut states) = (Images::new("app"), Vec::new());
+        for (unix_ms, (action, body, tag)) in (1..).zip(&steps) {
+            let untag = DeleteTag { repository: images.name.clone(), tag: Tag::parse(tag).unwrap(), precondition: Precondition::None };
+            match (action, at(unix_ms, &images)) {
+                (0, images) => delete(images, body),
+                (1, images) => drop(images.log.apply(Command::DeleteTag(untag))),
+                (_, images) => push(images, body, &[tag]),
+            }
+            states.push(tags(&images));
+        }
+        assert!(rewind(at(99, &images), to as u64 + 1).is_empty());
+        assert_eq!(tags(&images), states[to]);
+        let (view, mut past) = (images.log.snapshot(), Past::default());
+        past.undo(&view, &images.name, view.applied()).unwrap();
+        images.apply(Command::Publish(past.publish));
+        assert_eq!(tags(&images), states[19]);
+    }
+}

@@ -1,0 +1,177 @@
+//! The records of releases. Each team has its own names and its own history.
+
+use std::cmp::Reverse;
+
+use access::Role;
+use metadata::policy::{Releases, patterns};
+use metadata::resource::{self, Stored};
+use metadata::view::MetadataView;
+use oci::RepositoryName;
+use proto::admin::NamedRelease;
+use proto::resource::Release;
+use runtime::{Clock, RequestScope};
+
+use crate::teams::{self, Authority};
+use crate::{AdminError, Principal, Result};
+
+/// For each team. Older ones are forgotten, and can no longer be rolled back.
+const RELEASES_MAX: usize = 1000;
+const LISTED: usize = 100;
+
+pub(super) fn key(name: &str, release: &Release) -> String {
+    format!("{name} {}", release.team).trim_end().to_owned()
+}
+
+/// The repositories or the pattern that it acts on.
+fn targets(release: &Release) -> Vec<&str> {
+    match &release.rewind {
+        Some(rewind) => vec![&rewind.repositories],
+        None => release
+            .tags
+            .iter()
+            .map(|one| one.repository.as_str())
+            .collect(),
+    }
+}
+
+/// Fills in the author, the time and the team.
+pub(super) fn complete(
+    view: &dyn MetadataView,
+    principal: &Principal,
+    release: Release,
+) -> Result<Release> {
+    let (owners, targets) = (teams::owners(view)?, targets(&release));
+    let teams = owners
+        .iter()
+        .map(|owner| &owner.repositories)
+        .filter(|team| !team.matches_all() && targets.iter().all(|target| team.contains(target)));
+    let team = teams.reduce(|best, team| {
+        if best.contains(team.as_str()) {
+            team
+        } else {
+            best
+        }
+    });
+    Ok(Release {
+        principal: metadata::entry::attributed(principal.name(), RequestScope::current_operator()),
+        unix_ms: Clock::system().unix_ms(),
+        team: team
+            .map(|team| team.as_str().to_owned())
+            .unwrap_or_default(),
+        ..release
+    })
+}
+
+fn named(view: &dyn MetadataView, name: &str) -> Result<Vec<Stored<Release>>> {
+    let mut all = resource::list::<Releases>(view, &format!("{name} "), None, usize::MAX)?;
+    all.extend(resource::get::<Releases>(view, name)?);
+    Ok(all)
+}
+
+/// A name is also taken by a release to the same repository, whose owners may have changed since.
+pub(super) fn check_free(view: &dyn MetadataView, name: &str, release: &Release) -> Result<()> {
+    let own = targets(release);
+    if named(view, name)?.iter().any(|other| {
+        other.body.team == release.team
+            || targets(&other.body)
+                .iter()
+                .any(|target| own.contains(target))
+    }) {
+        return Err(AdminError::Exists(format!("the release {name}")));
+    }
+    Ok(())
+}
+
+/// The one release that the principal can mean. `team` may be empty.
+pub(super) fn find(
+    view: &dyn MetadataView,
+    principal: &Principal,
+    name: &str,
+    team: &str,
+) -> Result<Stored<Release>> {
+    let has = |release: &Release, role| match &release.rewind {
+        Some(rewind) => principal
+            .authority()
+            .is_ok_and(|authority| authority.owns(&rewind.repositories)),
+        None => targets(release).into_iter().all(|target| {
+            RepositoryName::parse(target)
+                .is_ok_and(|target| principal.require(&target, role).is_ok())
+        }),
+    };
+    let mut found = named(view, name)?;
+    found.retain(|one| {
+        has(&one.body, Role::Pull) && (team.is_empty() || team == patterns(&one.name).1)
+    });
+    if found.iter().any(|one| has(&one.body, Role::Push)) {
+        found.retain(|one| has(&one.body, Role::Push));
+    }
+    if found.len() > 1 {
+        let teams = Vec::from_iter(found.iter().map(|one| patterns(&one.name).1)).join(", ");
+        return Err(AdminError::Precondition(format!(
+            "several teams have a release {name}; choose the team among {teams}"
+        )));
+    }
+    found
+        .pop()
+        .ok_or_else(|| principal.not_found(format!("the release {name}")))
+}
+
+fn newest_first(
+    view: &dyn MetadataView,
+    is_wanted: impl Fn(&Release) -> bool,
+) -> Result<impl Iterator<Item = String>> {
+    let mut keys = resource::select::<Releases, _>(view, None, usize::MAX, |one| {
+        is_wanted(&one.body).then_some((Reverse(one.created), one.name))
+    })?;
+    keys.sort();
+    Ok(keys.into_iter().map(|(_, key)| key))
+}
+
+pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec<NamedRelease>> {
+    let keys = newest_first(view, |release| {
+        targets(release).iter().all(|target| authority.owns(target))
+    })?;
+    let load = |key: String| {
+        Ok(NamedRelease {
+            name: patterns(&key).0.to_owned(),
+            release: resource::get::<Releases>(view, &key)?.map(|stored| stored.body),
+        })
+    };
+    keys.take(LISTED).map(load).collect()
+}
+
+/// The keys of a team's releases beyond the limit.
+pub(super) fn surplus(view: &dyn MetadataView, team: &str) -> Result<Vec<String>> {
+    Ok(newest_first(view, |release| release.team == team)?
+        .skip(RELEASES_MAX)
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::testing::images::Images;
+
+    use super::*;
+
+    #[test]
+    fn a_busy_team_displaces_only_its_own_history() {
+        let state = Images::new("a");
+        for (number, team) in ["", "quiet/*"]
+            .into_iter()
+            .chain(["busy/*"; RELEASES_MAX + 1])
+            .enumerate()
+        {
+            let release = Release {
+                team: team.to_owned(),
+                ..Release::default()
+            };
+            state.apply(
+                resource::put::<Releases>(&key(&format!("r{number}"), &release), release, None)
+                    .unwrap(),
+            );
+        }
+        let forgotten =
+            ["", "quiet/*", "busy/*"].map(|team| surplus(&state.log.snapshot(), team).unwrap());
+        assert_eq!(forgotten.concat(), ["r2 busy/*"]);
+    }
+}

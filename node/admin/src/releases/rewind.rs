@@ -1,0 +1,267 @@
+//! Rewinds: releases that point tags to where they were at a time.
+
+use std::slice::from_ref;
+use std::time::{Duration, UNIX_EPOCH};
+
+use ::policy::retention::Retentions;
+use metadata::event::SYNC_SUBJECT_PREFIX;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::{self, Releases};
+use metadata::query;
+use metadata::resource::{self, ABSENT, Invalid, Stored};
+use metadata::view::MetadataView;
+use proto::admin::{NamedRelease, RewindReply, RewindRequest};
+use proto::resource::{Release, Rewind};
+use runtime::Clock;
+use tokio::sync::Semaphore;
+
+use super::past::{Past, Since};
+use super::{ATTEMPTS, records};
+use crate::{AdminError, Governance, Principal, Result, blocking};
+
+const LISTED_MAX: usize = 10_000;
+const RECORDED_MAX: usize = 100;
+/// A plan reads every tag under its pattern, and may take some megabytes.
+static PLANNERS: Semaphore = Semaphore::const_new(1);
+
+fn shown(unix_ms: u64) -> humantime::Rfc3339Timestamp {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms))
+}
+
+fn parse_time(text: &str) -> Result<u64> {
+    let now_ms = Clock::system().unix_ms();
+    let problem = match input::moment(text, now_ms) {
+        Some(unix_ms) if unix_ms <= now_ms => return Ok(unix_ms),
+        Some(_) => format!(
+            "the time is in the future: it is now {}, and a time without an offset is in UTC",
+            shown(now_ms)
+        ),
+        None => {
+            "expected a time such as 2026-12-27 14:05 (UTC), 2026-12-27T15:05:00+01:00 or 2h ago"
+                .to_owned()
+        }
+    };
+    Err(Invalid(problem).into())
+}
+
+/// Rules that would undo the rewind.
+fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
+    let syncs = past
+        .undone
+        .iter()
+        .filter_map(|subject| subject.strip_prefix(SYNC_SUBJECT_PREFIX));
+    let mut warnings = Vec::from_iter(syncs.map(|rule| {
+        format!("the sync rule {rule} made some of these changes, and may make them again")
+    }));
+    let revived = past
+        .publish
+        .repositories
+        .iter()
+        .filter(|one| one.tags.iter().any(|tag| !tag.exists))
+        .map(|one| &one.repository);
+    for name in std::collections::BTreeSet::from_iter(
+        revived.chain(past.publish.restored.iter().map(|one| &one.repository)),
+    ) {
+        for rule in policy::matching::<Retentions>(view, name)? {
+            warnings.push(format!(
+                "the retention rule {} may delete what is restored; if it is wrong, change it now",
+                rule.name
+            ));
+        }
+    }
+    warnings.sort();
+    warnings.dedup();
+    Ok(warnings)
+}
+
+impl Governance {
+    fn may_rewind(&self, principal: &Principal, pattern: &str) -> Result<RepositoryPattern> {
+        let (authority, parsed) = (principal.authority()?, pattern.parse()?);
+        authority.require(pattern)?;
+        if !matches!(principal, Principal::Operator) {
+            self.registry.require_writable()?;
+        }
+        Ok(parsed)
+    }
+
+    async fn plan<T: Send + 'static>(
+        &self,
+        plan: impl FnOnce(&Governance, &dyn MetadataView) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (turn, governance) = (PLANNERS.acquire().await, self.clone());
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        blocking(move || {
+            let _turn = turn;
+            governance.admin.look(|view| plan(&governance, view))
+        })
+        .await
+    }
+
+    fn plan_rewind(
+        &self,
+        view: &dyn MetadataView,
+        pattern: &RepositoryPattern,
+        unix_ms: u64,
+    ) -> Result<(Past, Vec<String>)> {
+        let (mut past, since) = (Past::default(), Since::read(view, pattern, unix_ms)?);
+        let names = query::matching_repositories(view, from_ref(pattern), None, usize::MAX)?;
+        let (own, cached): (Vec<_>, Vec<_>) = names
+            .iter()
+            .partition(|name| self.cache.require_pushable(name).is_ok());
+        for name in own {
+            past.rewind(view, name, unix_ms, &since)?;
+        }
+        past.note_removed(view, &since)?;
+        // Most likely a mistyped pattern or year, which must not delete every tag.
+        if !past.had_tags
+            && past.publish.restored.is_empty()
+            && (past.skipped.is_empty() || !past.tags.is_empty())
+        {
+            return Err(AdminError::Precondition(format!(
+                "no tag of {} is known at {}",
+                pattern.as_str(),
+                shown(unix_ms)
+            )));
+        }
+        let mut warnings = warnings(view, &past)?;
+        warnings.extend(cached.first().map(|name| {
+            format!("cached repositories, such as {name}, follow their upstream and are left out")
+        }));
+        warnings.extend(since.is_partial.then(|| "the audit log does not reach back so far, so deleted repositories and untagged images may be missed".to_owned()));
+        Ok((past, warnings))
+    }
+
+    async fn commit_past(
+        &self,
+        principal: &Principal,
+        past: &mut Past,
+        dry_run: bool,
+    ) -> Result<bool> {
+        if !matches!(principal, Principal::Operator)
+            && past.tags.iter().any(|one| one.after.is_empty())
+        {
+            self.registry.require_deletes()?;
+        }
+        self.commit(principal, std::mem::take(&mut past.publish), dry_run)
+            .await
+    }
+
+    /// Points all tags under a pattern to where they were, and restores what was deleted since. For owners and administrators.
+    pub async fn rewind(
+        &self,
+        principal: &Principal,
+        request: &RewindRequest,
+    ) -> Result<RewindReply> {
+        let pattern = self.may_rewind(principal, request.repositories.trim())?;
+        let to_unix_ms = parse_time(&request.to)?;
+        for _ in 0..ATTEMPTS {
+            let wanted = pattern.clone();
+            let (mut past, warnings) = self
+                .plan(move |governance, view| governance.plan_rewind(view, &wanted, to_unix_ms))
+                .await?;
+            let rewind = Rewind {
+                repositories: pattern.as_str().to_owned(),
+                to_unix_ms,
+                moved_tags: past.tags.len() as u64,
+                restored_manifests: past.publish.restored.len() as u64,
+            };
+            let mut name = String::new();
+            if rewind.moved_tags + rewind.restored_manifests > 0 {
+                let release = Release {
+                    tags: past.tags.iter().take(RECORDED_MAX).cloned().collect(),
+                    rewind: Some(rewind.clone()),
+                    ..Release::default()
+                };
+                let release = self
+                    .admin
+                    .look(|view| records::complete(view, principal, release))?;
+                // Random, so that no pusher can take the name first.
+                name = format!("rewind-{:08x}", rand::random::<u32>());
+                let (key, team) = (records::key(&name, &release), release.team.clone());
+                past.publish.record = Some(resource::put_command::<Releases>(
+                    &key,
+                    release,
+                    Some(ABSENT),
+                )?);
+                if !self
+                    .commit_past(principal, &mut past, request.dry_run)
+                    .await?
+                {
+                    continue;
+                } else if request.dry_run {
+                    name.clear();
+                } else {
+                    self.forget_old(team).await;
+                }
+            }
+            let skipped_count = past.skipped.len() as u64;
+            past.tags.truncate(LISTED_MAX);
+            past.skipped.truncate(LISTED_MAX);
+            return Ok(RewindReply {
+                name,
+                rewind: Some(rewind),
+                tags: past.tags,
+                skipped: past.skipped,
+                skipped_count,
+                warnings,
+            });
+        }
+        Err(AdminError::Conflict)
+    }
+
+    /// The images that it restored stay, without their tags.
+    pub(super) async fn undo_rewind(
+        &self,
+        principal: &Principal,
+        name: String,
+        stored: Stored<Release>,
+    ) -> Result<NamedRelease> {
+        let (rewind, at) = (
+            stored.body.rewind.clone().unwrap_or_default(),
+            stored.created,
+        );
+        let pattern = self.may_rewind(principal, &rewind.repositories)?;
+        let planned = self.plan(move |_, view| {
+            let mut past = Past::default();
+            for name in query::matching_repositories(view, &[pattern], None, usize::MAX)? {
+                past.undo(view, &name, at)?;
+            }
+            Ok(past)
+        });
+        let mut past = planned.await?;
+        let problem = match past.skipped.first() {
+            _ if stored.body.is_rolled_back => Some("it was rolled back already".to_owned()),
+            Some(first) => Some(format!("{}: {}", first.name, first.reason)),
+            None => (past.tags.len() as u64 != rewind.moved_tags)
+                .then(|| "the histories of its tags no longer reach back".to_owned()),
+        };
+        if let Some(problem) = problem {
+            return Err(AdminError::Precondition(format!(
+                "cannot roll back {name}: {problem}"
+            )));
+        }
+        let release = Release {
+            is_rolled_back: true,
+            ..stored.body
+        };
+        past.publish.record = Some(resource::put_command::<Releases>(
+            &stored.name,
+            release.clone(),
+            Some(stored.revision),
+        )?);
+        if !self.commit_past(principal, &mut past, false).await? {
+            return Err(AdminError::Conflict);
+        }
+        past.tags.truncate(LISTED_MAX);
+        past.tags
+            .iter_mut()
+            .for_each(|one| std::mem::swap(&mut one.before, &mut one.after));
+        Ok(NamedRelease {
+            name,
+            release: Some(Release {
+                tags: past.tags,
+                ..release
+            }),
+        })
+    }
+}
