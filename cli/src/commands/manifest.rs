@@ -1,16 +1,27 @@
 //! `clusterctl manifest`.
 
 use clap::Subcommand;
-use proto::admin::{DeletedManifest, DeletedManifestsRequest, RestoreManifestRequest};
+use proto::admin::{
+    DeletedManifest, DeletedManifestsRequest, ListManifestsRequest, ListedManifest,
+    RestoreManifestRequest,
+};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::reference;
 
-/// What to do with deleted manifests.
+/// What to do with manifests.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// List the manifests of a repository with their sizes, newest first.
+    List {
+        /// Repository name.
+        repository: String,
+        /// Only those that no tag, index or subject needs.
+        #[arg(long)]
+        untagged: bool,
+    },
     /// List deleted manifests and how long they can still be restored.
     ListDeleted {
         /// List only this repository.
@@ -38,6 +49,21 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
+        Command::List {
+            repository,
+            untagged,
+        } => {
+            list(
+                endpoints,
+                format,
+                ListManifestsRequest {
+                    repository,
+                    untagged,
+                    after: None,
+                },
+            )
+            .await
+        }
         Command::ListDeleted { repository, limit } => {
             list_deleted(endpoints, format, repository.unwrap_or_default(), limit).await
         }
@@ -60,6 +86,46 @@ pub(crate) async fn run(
             Ok(())
         }
     }
+}
+
+async fn list(
+    endpoints: &Endpoints,
+    format: Format,
+    mut wanted: ListManifestsRequest,
+) -> Result<(), CommandError> {
+    let (mut content, mut manifests) = (client::content(endpoints).await?, Vec::new());
+    loop {
+        let page = content
+            .list_manifests(client::request(wanted.clone()))
+            .await?
+            .into_inner();
+        manifests.extend(page.manifests);
+        let Some(next) = page.next else { break };
+        wanted.after = Some(next);
+    }
+    let row = |one: &ListedManifest| {
+        [
+            Some(one.digest.clone()),
+            one.image.as_ref().map(|image| image.kind.clone()),
+            one.image
+                .as_ref()
+                .map(|image| output::size(image.size_bytes)),
+            (!one.tags.is_empty()).then(|| one.tags.join(",")),
+            one.untagged_ms.map(output::duration),
+            one.pulled_unix_ms.map(output::moment),
+        ]
+        .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+    };
+    let columns = [
+        "DIGEST",
+        "KIND",
+        "SIZE",
+        "TAGS",
+        "UNTAGGED FOR",
+        "LAST PULL (UTC)",
+    ];
+    output::list(format, &manifests, columns, row, |one| json!(one));
+    Ok(())
 }
 
 async fn list_deleted(

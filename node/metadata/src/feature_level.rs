@@ -4,7 +4,7 @@
 //! force is that of the cluster: it rises when every member has registered with more, and never falls. What is new in
 //! commands and records gets the next level, until a release has gone out with it; whoever adds a command says so here.
 
-use crate::command::{Command, Precondition};
+use crate::command::{Command, Precondition, PutManifest};
 use crate::ids::NodeId;
 use crate::profile::NodeProfile;
 use crate::query;
@@ -41,23 +41,23 @@ pub fn is_active(view: &dyn MetadataView, level: u32) -> Result<bool, ViewError>
     Ok(query::cluster(view)?.is_some_and(|cluster| cluster.feature_level >= level))
 }
 
+fn level_of_manifest(put: &PutManifest) -> u32 {
+    if !put.host.is_empty() || put.source_time.is_some() {
+        GUARDS_LEVEL
+    } else if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) {
+        IRREGULAR_MANIFESTS_LEVEL
+    } else if matches!(put.precondition, Precondition::CreateOnly(_)) {
+        RESOURCES_LEVEL
+    } else {
+        FIRST_LEVEL
+    }
+}
+
 impl Command {
     /// The level that has to be in force before it is proposed.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Command::PutManifest(put) if !put.host.is_empty() || put.source_time.is_some() => {
-                GUARDS_LEVEL
-            }
-            Command::PutManifest(put)
-                if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) =>
-            {
-                IRREGULAR_MANIFESTS_LEVEL
-            }
-            Command::PutManifest(put)
-                if matches!(put.precondition, Precondition::CreateOnly(_)) =>
-            {
-                RESOURCES_LEVEL
-            }
+            Command::PutManifest(put) => level_of_manifest(put),
             Command::CommitBlob(commit) if commit.holders.contains(&NodeId::BUCKET) => BUCKET_LEVEL,
             Command::AddPlacements(add)
                 if add.placements.iter().any(|one| one.node == NodeId::BUCKET) =>
@@ -65,7 +65,11 @@ impl Command {
                 BUCKET_LEVEL
             }
             Command::Publish(publish) if publish.needs_guards() => GUARDS_LEVEL,
-            Command::ExpireTags(expire) if expire.overrides_owners => GUARDS_LEVEL,
+            Command::ExpireTags(expire)
+                if expire.overrides_owners || !expire.untagged.is_empty() =>
+            {
+                GUARDS_LEVEL
+            }
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
             Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
@@ -89,7 +93,6 @@ impl Command {
             | Command::MountBlob(_)
             | Command::TouchBlob(_)
             | Command::UnlinkBlob(_)
-            | Command::PutManifest(_)
             | Command::DeleteManifest(_)
             | Command::DeleteTag(_)
             | Command::AddPlacements(_)

@@ -8,6 +8,7 @@ use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::{self, RESOURCES_LEVEL};
 use metadata::policy::{Pulls, image_name};
 use metadata::resource::{ABSENT, SINGLETON};
+use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
 use mirror::Result;
 use oci::{Digest, RepositoryName};
@@ -27,6 +28,10 @@ const BATCH: usize = 1000;
 metadata::plain_kind! {
     /// Not in backups: a restored cluster lacks the pulls since.
     PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true; const IN_BACKUPS: bool = false;
+}
+
+pub(crate) fn known_since(view: &dyn MetadataView) -> std::result::Result<Option<u64>, ViewError> {
+    Ok(resource::get::<PullsSince>(view, SINGLETON)?.map(|stored| stored.body.unix_ms))
 }
 
 #[derive(Default)]
@@ -84,11 +89,8 @@ impl Policies {
 
     /// From when on the cluster knows its pulls; at the latest, now.
     pub(crate) async fn pulls_known_since(&self) -> Result<u64> {
-        if let Some(stored) = self
-            .local
-            .look(|view| resource::get::<PullsSince>(view, SINGLETON))?
-        {
-            return Ok(stored.body.unix_ms);
+        if let Some(unix_ms) = self.local.look(known_since)? {
+            return Ok(unix_ms);
         }
         let now = LastPull {
             unix_ms: Clock::system().unix_ms(),

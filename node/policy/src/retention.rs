@@ -11,14 +11,15 @@ use std::sync::Arc;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::MAX_EXPIRED_PER_COMMAND;
 use metadata::command::{Command, ExpireTags};
+use metadata::view::{MetadataView, ViewError};
 use metadata::{log, policy, query, resource};
 use mirror::{MirrorError, Result};
 use oci::{RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
 use runtime::{Clock, Job, Shutdown};
 
-pub use self::plan::Retentions;
-use self::plan::{Decision, Plan, Times, plan};
+use self::plan::{Plan, Times, plan};
+pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;
 
 const LISTED_MAX: usize = 10_000;
@@ -41,7 +42,89 @@ fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
             });
         }
     }
+    commands.extend(
+        plan.untagged
+            .chunks(MAX_EXPIRED_PER_COMMAND)
+            .map(|images| ExpireTags {
+                untagged: images.to_vec(),
+                ..ExpireTags::new(name.clone(), Vec::new(), plan.at)
+            }),
+    );
     commands
+}
+
+/// The plans of several repositories as one reply.
+#[derive(Default)]
+struct Tally {
+    reply: RetainReply,
+    kept: Vec<TagDecision>,
+}
+
+impl Tally {
+    fn add(&mut self, name: &RepositoryName, plan: Plan) {
+        let reply = &mut self.reply;
+        let note =
+            |(count, list): (&mut u64, &mut Vec<TagDecision>), tag: String, is_deleted, reason| {
+                *count += 1;
+                if list.len() < LISTED_MAX {
+                    list.push(TagDecision {
+                        repository: name.to_string(),
+                        tag,
+                        is_deleted,
+                        reason,
+                    });
+                }
+            };
+        reply.freed_bytes += plan.freed_bytes;
+        for one in plan.decisions {
+            let into = if one.is_deleted {
+                (&mut reply.deleted_tags, &mut reply.tags)
+            } else {
+                (&mut reply.kept_tags, &mut self.kept)
+            };
+            note(into, one.tag.to_string(), one.is_deleted, one.reason);
+        }
+        for (digest, _) in plan.untagged {
+            note(
+                (&mut reply.deleted_untagged, &mut reply.untagged),
+                digest.to_string(),
+                true,
+                "untagged, and not pulled".to_owned(),
+            );
+        }
+    }
+
+    fn finish(mut self) -> RetainReply {
+        self.kept.truncate(LISTED_MAX - self.reply.tags.len());
+        self.reply.tags.extend(self.kept);
+        self.reply
+    }
+}
+
+/// A dry run on any state, such as one with a rule that is not saved yet.
+pub fn preview(
+    view: &dyn MetadataView,
+    names: &[RepositoryName],
+    now_ms: u64,
+) -> std::result::Result<RetainReply, ViewError> {
+    let (mut tally, pulls_known_since_ms) = (
+        Tally::default(),
+        crate::pulls::known_since(view)?.unwrap_or(now_ms),
+    );
+    for name in names {
+        tally.add(
+            name,
+            plan(
+                view,
+                name,
+                Times {
+                    now_ms,
+                    pulls_known_since_ms,
+                },
+            )?,
+        );
+    }
+    Ok(tally.finish())
 }
 
 impl Policies {
@@ -58,15 +141,14 @@ impl Policies {
         dry_run: bool,
         subject: &str,
     ) -> Result<RetainReply> {
-        let (mut reply, mut kept, mut after) =
-            (RetainReply::default(), Vec::new(), None::<RepositoryName>);
+        let (mut tally, mut after) = (Tally::default(), None::<RepositoryName>);
         self.local.barrier().await?;
         if self
             .local
             .look(|view| resource::list::<Retentions>(view, "", None, 1))?
             .is_empty()
         {
-            return Ok(reply);
+            return Ok(RetainReply::default());
         }
         while let Some(name) = self
             .local
@@ -80,40 +162,14 @@ impl Policies {
             {
                 continue;
             }
-            let plan = self.retain_in(&name, dry_run, subject).await?;
-            reply.freed_bytes += plan.freed_bytes;
-            for Decision {
-                tag,
-                is_deleted,
-                reason,
-                ..
-            } in plan.decisions
-            {
-                let (count, list) = if is_deleted {
-                    (&mut reply.deleted_tags, &mut reply.tags)
-                } else {
-                    (&mut reply.kept_tags, &mut kept)
-                };
-                *count += 1;
-                if list.len() < LISTED_MAX {
-                    list.push(TagDecision {
-                        repository: name.to_string(),
-                        tag: tag.to_string(),
-                        is_deleted,
-                        reason,
-                    });
-                }
-            }
+            tally.add(&name, self.retain_in(&name, dry_run, subject).await?);
         }
-        reply
-            .tags
-            .extend(kept.into_iter().take(LISTED_MAX - reply.tags.len()));
-        Ok(reply)
+        Ok(tally.finish())
     }
 
     /// A tag that moves, or a rule that changes, makes it plan again.
     async fn retain_in(&self, name: &RepositoryName, dry_run: bool, subject: &str) -> Result<Plan> {
-        let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Vec::new());
+        let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Plan::default());
         let times = Times {
             pulls_known_since_ms: self.pulls_known_since().await?,
             now_ms: Clock::system().unix_ms(),
@@ -143,21 +199,22 @@ impl Policies {
                 .try_concat()
                 .await?;
             if done.len() == planned {
-                plan.decisions.extend(earlier);
+                plan.decisions.extend(earlier.decisions);
+                plan.untagged.extend(earlier.untagged);
                 return Ok(plan);
             }
             let tags: HashSet<&Tag> = done.iter().flat_map(|one| &one.tags).collect();
-            earlier.extend(
+            earlier
+                .untagged
+                .extend(done.iter().flat_map(|one| &one.untagged));
+            earlier.decisions.extend(
                 plan.decisions
                     .into_iter()
                     .filter(|one| tags.contains(&one.tag)),
             );
         }
         // The rest is left to the next run.
-        Ok(Plan {
-            decisions: earlier,
-            ..Plan::default()
-        })
+        Ok(earlier)
     }
 
     pub(crate) async fn retain_on_schedule(self: Arc<Self>, work: Shutdown) {
@@ -170,10 +227,11 @@ impl Policies {
             .delayed();
         loop {
             if let Some(Ok(done)) = job.run(self.retain("*", false, "retention")).await
-                && done.deleted_tags > 0
+                && done.deleted_tags + done.deleted_untagged > 0
             {
                 tracing::info!(
                     tags = done.deleted_tags,
+                    untagged = done.deleted_untagged,
                     bytes = done.freed_bytes,
                     "retention deleted tags"
                 );

@@ -77,6 +77,23 @@ impl Content for ContentService {
         )
     }
 
+    async fn list_manifests(
+        &self,
+        request: Request<wire::ListManifestsRequest>,
+    ) -> Reply<wire::ManifestPage> {
+        let wanted = request.into_inner();
+        let query = Query {
+            search: String::new(),
+            after: wanted.after,
+            limit: PAGE,
+        };
+        reply(
+            self.0
+                .manifests(OPERATOR, &wanted.repository, query, wanted.untagged)
+                .await,
+        )
+    }
+
     async fn delete_tag(
         &self,
         request: Request<wire::DeleteTagRequest>,

@@ -7,6 +7,17 @@ use serde_json::json;
 use super::{Client, Outcome, list, remove, save};
 use crate::output::{self, Format};
 
+const COLUMNS: [&str; 8] = [
+    "repositories",
+    "tags",
+    "keep_last",
+    "pushed_within",
+    "pulled_within",
+    "keep_tags",
+    "untagged",
+    "by_owner",
+];
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add or replace a rule. A tag that it covers is deleted unless some rule keeps it.
@@ -28,6 +39,9 @@ pub(crate) enum Command {
         /// Keep those that match.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         keep_tags: Vec<String>,
+        /// Add a rule about images instead: delete those without a tag or a pull for this long, such as 7d.
+        #[arg(long, value_name = "DURATION", conflicts_with_all = ["tags", "keep_last", "pushed_within", "pulled_within", "keep_tags"])]
+        untagged: Option<String>,
     },
     /// List the rules.
     List,
@@ -38,6 +52,9 @@ pub(crate) enum Command {
         /// Its tag pattern.
         #[arg(default_value = "*")]
         tags: String,
+        /// The rule about untagged images.
+        #[arg(long, conflicts_with = "tags")]
+        untagged: bool,
     },
     /// Apply the rules now, and give the reason for each tag. The leader also does so by itself.
     Run {
@@ -59,37 +76,29 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             pushed_within,
             pulled_within,
             keep_tags,
+            untagged,
         } => {
             let entry = json!({
                 "repositories": repositories, "tags": tags, "keep_last": keep_last,
                 "pushed_within": pushed_within, "pulled_within": pulled_within, "keep_tags": keep_tags,
             });
+            let entry = untagged.map_or(
+                entry,
+                |period| json!({ "repositories": repositories, "untagged": period }),
+            );
             save(client, format, "retention", entry).await
         }
-        Command::List => {
-            list(
-                client,
-                format,
-                "retention",
-                [
-                    "repositories",
-                    "tags",
-                    "keep_last",
-                    "pushed_within",
-                    "pulled_within",
-                    "keep_tags",
-                ],
-            )
-            .await
-        }
-        Command::Remove { repositories, tags } => {
-            remove(
-                client,
-                format,
-                "retention",
-                format!("{repositories} {tags}"),
-            )
-            .await
+        Command::List => list(client, format, "retention", COLUMNS).await,
+        Command::Remove {
+            repositories,
+            tags,
+            untagged,
+        } => {
+            let name = format!(
+                "{repositories} {}",
+                if untagged { "(untagged)" } else { &tags }
+            );
+            remove(client, format, "retention", name).await
         }
         Command::Run {
             repositories,
@@ -115,14 +124,19 @@ fn show(format: Format, done: &RetainReply, dry_run: bool) {
     }
     let row = |one: &TagDecision| {
         [
-            format!("{}:{}", one.repository, one.tag),
+            format!(
+                "{}{}{}",
+                one.repository,
+                if one.tag.contains(':') { '@' } else { ':' },
+                one.tag
+            ),
             if one.is_deleted { "delete" } else { "keep" }.to_owned(),
             one.reason.clone(),
         ]
     };
     output::list(
         format,
-        &done.tags,
+        &[&done.untagged[..], &done.tags].concat(),
         ["TAG", "OUTCOME", "REASON"],
         row,
         |one| json!(one),
@@ -131,6 +145,9 @@ fn show(format: Format, done: &RetainReply, dry_run: bool) {
         if dry_run { "to delete" } else { "deleted" },
         output::size(done.freed_bytes),
     );
+    if done.deleted_untagged > 0 {
+        println!("untagged images {verb}: {}", done.deleted_untagged);
+    }
     println!(
         "tags {verb}: {}, kept: {}; that frees {freed} once they can no longer be restored",
         done.deleted_tags, done.kept_tags

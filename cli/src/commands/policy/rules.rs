@@ -91,7 +91,15 @@ pub(super) async fn immutable(client: &mut Client, format: Format, command: Immu
             )
             .await
         }
-        Immutable::List => list(client, format, "immutable", ["repositories", "tags"]).await,
+        Immutable::List => {
+            list(
+                client,
+                format,
+                "immutable",
+                ["repositories", "tags", "by_owner"],
+            )
+            .await
+        }
         Immutable::Remove { repositories, tags } => {
             remove(
                 client,
@@ -144,7 +152,7 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 client,
                 format,
                 "signature",
-                ["repositories", "keys", "required", "exempt"],
+                ["repositories", "keys", "required", "exempt", "by_owner"],
             )
             .await
         }

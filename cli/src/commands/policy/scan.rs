@@ -75,7 +75,7 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 client,
                 format,
                 "scan",
-                ["repositories", "every", "block", "allow", "exempt"],
+                ["repositories", "every", "block", "allow", "exempt", "by_owner"],
             )
             .await
         }

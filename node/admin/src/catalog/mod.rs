@@ -3,6 +3,7 @@
 mod changes;
 mod config;
 mod image;
+mod manifests;
 mod repositories;
 mod summary;
 mod tags;

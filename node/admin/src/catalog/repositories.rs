@@ -105,6 +105,7 @@ impl Catalog {
         Ok(Repository {
             name: name.to_string(),
             tags: usage.tags,
+            untagged: usage.untagged,
             manifests: usage.manifests,
             deleted_manifests: usage.deleted_manifests,
             blobs: usage.blobs,

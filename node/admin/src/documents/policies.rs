@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use ::policy::retention::Retentions;
+use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
 use access::Subject;
@@ -120,6 +120,27 @@ impl Described for Quotas {
     }
 }
 
+fn read_untagged(fields: &mut Fields, untagged_ms: u64) -> Parsed<(String, RetentionRule)> {
+    let (repositories, by_owner) = (fields.repositories()?, fields.by_owner()?);
+    if untagged_ms == 0 {
+        return Err(Invalid(
+            "untagged: expected a duration above 0, such as 7d".to_owned(),
+        ));
+    } else if let Some(key) = fields.0.keys().next() {
+        return Err(Invalid(format!(
+            "{key:?} cannot stand beside untagged; write an entry for each"
+        )));
+    }
+    Ok((
+        format!("{repositories} {UNTAGGED}"),
+        RetentionRule {
+            untagged_ms,
+            by_owner,
+            ..RetentionRule::default()
+        },
+    ))
+}
+
 fn keeps_nothing(rule: &RetentionRule) -> bool {
     *rule
         == RetentionRule {
@@ -130,12 +151,16 @@ fn keeps_nothing(rule: &RetentionRule) -> bool {
 
 impl Described for Retentions {
     fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
+        if let Some(untagged_ms) = fields.period("untagged")? {
+            return read_untagged(fields, untagged_ms);
+        }
         let (name, keep_last) = (
             fields.repositories_and_tags()?,
             fields.parsed("keep_last", "a number", |text| text.parse().ok())?,
         );
         let rule = RetentionRule {
             keep_last: keep_last.unwrap_or(0),
+            untagged_ms: 0,
             by_owner: fields.by_owner()?,
             pushed_within_ms: fields.period("pushed_within")?.unwrap_or(0),
             pulled_within_ms: fields.period("pulled_within")?.unwrap_or(0),
@@ -159,6 +184,9 @@ impl Described for Retentions {
         name: &str,
         rule: &RetentionRule,
     ) -> Result<Option<String>, ViewError> {
+        if (1..3_600_000).contains(&rule.untagged_ms) {
+            return Ok(Some("may delete the platforms of a push or import that is still running; allow at least 1h".to_owned()));
+        }
         if !rule.by_owner
             && let Some(owners) =
                 overlapping::<Immutables>(view, name, true)?
@@ -179,7 +207,8 @@ impl Described for Retentions {
         let (repositories, tags) = policy::patterns(name);
         json!({
             "repositories": repositories,
-            "tags": tags,
+            "tags": (tags != UNTAGGED).then_some(tags),
+            "untagged": nonzero(rule.untagged_ms),
             "keep_last": (rule.keep_last > 0 || keeps_nothing(rule)).then_some(rule.keep_last),
             "pushed_within": nonzero(rule.pushed_within_ms),
             "pulled_within": nonzero(rule.pulled_within_ms),

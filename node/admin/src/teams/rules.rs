@@ -1,6 +1,6 @@
 //! A team's rules. Each adds to those of the administrators, which owners see but cannot change.
 
-use ::policy::retention::Retentions;
+use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
 use metadata::policy::{Immutables, patterns};
@@ -77,7 +77,9 @@ pub(crate) fn overlapping<K: Delegated>(
     let (repositories, tags) = patterns(name);
     let mut found = resource::select::<K, _>(view, None, 1, |rule| {
         let other = patterns(&rule.name);
-        let is_shared = globs_overlap(repositories, other.0) && globs_overlap(tags, other.1);
+        let is_shared = globs_overlap(repositories, other.0)
+            && globs_overlap(tags, other.1)
+            && (tags == UNTAGGED) == (other.1 == UNTAGGED);
         (is_shared && K::is_by_owner(&rule.body) == by_owner).then_some(rule.name)
     })?;
     Ok(found.pop())

@@ -4,7 +4,7 @@ use oci::{Digest, RepositoryName, Tag};
 use proto::record::KeptEvent;
 
 use super::{ApplyError, Scope, resource};
-use crate::command::{Command, DeleteResource, Publish, PutResource, SetNodeState};
+use crate::command::{Command, DeleteResource, ExpireTags, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept};
 use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use crate::ids::LogTime;
@@ -31,18 +31,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
             let deletes = c.deletes.iter().filter(|delete| !delete.is_bookkeeping);
             puts.chain(deletes.map(delete_resource)).collect()
         }
-        (Command::ExpireTags(c), _) => {
-            let deleted = |tag| Event {
-                detail: if scope.entry.subject.starts_with(event::SYNC_SUBJECT_PREFIX) {
-                    "pruned"
-                } else {
-                    "by retention"
-                }
-                .to_owned(),
-                ..content("tag.delete", &c.repository, None, tag)
-            };
-            c.tags.chunks(1).map(deleted).collect()
-        }
+        (Command::ExpireTags(c), _) => expired(c, &scope.entry.subject),
         _ => {
             Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
         }
@@ -174,6 +163,27 @@ fn content(action: &str, name: &RepositoryName, digest: Option<&Digest>, tags: &
         tags: tags.iter().map(Tag::to_string).collect(),
         ..about(action, name, "")
     }
+}
+
+fn expired(command: &ExpireTags, subject: &str) -> Vec<Event> {
+    let (name, is_sync) = (
+        &command.repository,
+        subject.starts_with(event::SYNC_SUBJECT_PREFIX),
+    );
+    let tags = command
+        .tags
+        .chunks(1)
+        .map(|tag| content("tag.delete", name, None, tag));
+    let images = command
+        .untagged
+        .iter()
+        .map(|(digest, _)| content("manifest.delete", name, Some(digest), &[]));
+    tags.chain(images)
+        .map(|event| Event {
+            detail: if is_sync { "pruned" } else { "by retention" }.to_owned(),
+            ..event
+        })
+        .collect()
 }
 
 fn collected(

@@ -13,7 +13,7 @@ use crate::{key, scan};
 pub const MAX_EXPIRED_PER_COMMAND: usize = 64;
 
 pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<Response, Refusal> {
-    if command.tags.len() > MAX_EXPIRED_PER_COMMAND {
+    if command.tags.len() + command.untagged.len() > MAX_EXPIRED_PER_COMMAND {
         return Err(Rejection::OutOfBounds.into());
     }
     let repository = scope.known_repository(&command.repository)?;
@@ -27,10 +27,25 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         }
         immutable::check_tag_by(scope, &command.repository, name, !command.overrides_owners)?;
     }
+    for (digest, since) in &command.untagged {
+        let stored =
+            manifest::load_stored(scope, repository, digest)?.ok_or(Rejection::ManifestUnknown)?;
+        if stored.record.unneeded_since != Some(*since) {
+            return Err(Rejection::PreconditionFailed { current: None }.into());
+        }
+    }
+    for (digest, _) in &command.untagged {
+        delete_unneeded(scope, repository, (None, *digest), command.planned_at)?;
+    }
     for name in &command.tags {
         if let Some(record) = tag::load(scope, repository, name)? {
             // The manifest takes its last tag along, so that restoring it brings the tag back.
-            delete_unneeded(scope, repository, (name, record.digest), command.planned_at)?;
+            delete_unneeded(
+                scope,
+                repository,
+                (Some(name), record.digest),
+                command.planned_at,
+            )?;
             let left = tag::load(scope, repository, name)?;
             index::put_tag(scope, repository, name, left, None)?;
         }
@@ -43,7 +58,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
 fn delete_unneeded(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
-    (expired, root): (&Tag, Digest),
+    (expired, root): (Option<&Tag>, Digest),
     planned_at: LogIndex,
 ) -> Result<(), ApplyError> {
     let mut pending = vec![root];
@@ -56,13 +71,13 @@ fn delete_unneeded(
             .subject
             .map(|subject| scope.exists(&key::manifest(repository, &subject)))
             .transpose()?;
-        let own = key::tag_of(repository, &digest, expired);
+        let own = expired.map(|tag| key::tag_of(repository, &digest, tag));
         let others = scan::page(
             scope.state,
             &key::tags_of(repository, &digest),
             None,
             1,
-            |key, _| Ok((key != own).then_some(())),
+            |key, _| Ok((Some(key) != own.as_deref()).then_some(())),
         )?;
         if !others.is_empty()
             || has_subject == Some(true)

@@ -4,7 +4,7 @@ use proto::log as pb;
 
 use super::{CodecError, repository, resource, tag};
 use crate::command::{ChangeResources, ExpireTags};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, LogTime};
 
 pub(super) fn encode_changes(command: &ChangeResources) -> pb::ChangeResources {
     pb::ChangeResources {
@@ -34,6 +34,14 @@ pub(super) fn encode_expire(command: &ExpireTags) -> pb::ExpireTags {
         tags: command.tags.iter().map(ToString::to_string).collect(),
         planned_at: command.planned_at.0,
         overrides_owners: command.overrides_owners,
+        untagged: command
+            .untagged
+            .iter()
+            .map(|(digest, since)| pb::ExpiredImage {
+                digest: digest.to_key().into(),
+                untagged_since_ms: since.0,
+            })
+            .collect(),
     }
 }
 
@@ -47,5 +55,15 @@ pub(super) fn decode_expire(message: &pb::ExpireTags) -> Result<ExpireTags, Code
             .collect::<Result<_, _>>()?,
         planned_at: LogIndex(message.planned_at),
         overrides_owners: message.overrides_owners,
+        untagged: message
+            .untagged
+            .iter()
+            .map(|one| {
+                Ok((
+                    super::digest("digest", &one.digest)?,
+                    LogTime(one.untagged_since_ms),
+                ))
+            })
+            .collect::<Result<_, CodecError>>()?,
     })
 }

@@ -1,9 +1,9 @@
 //! Commands of policies.
 
-use oci::{RepositoryName, Tag};
+use oci::{Digest, RepositoryName, Tag};
 
 use super::{DeleteResource, PutResource};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, LogTime};
 
 /// Writes and deletes resources: all of them, or none. No two have the same kind and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct ExpireTags {
     pub planned_at: LogIndex,
     /// An administrator's rule deletes these tags, so owners' immutability does not keep them. Needs feature level 4.
     pub overrides_owners: bool,
+    /// Images to delete too, each with the time since which nothing may have needed it. Needs feature level 4.
+    pub untagged: Vec<(Digest, LogTime)>,
 }
 
 impl ExpireTags {
@@ -35,6 +37,7 @@ impl ExpireTags {
             tags,
             planned_at,
             overrides_owners: false,
+            untagged: Vec::new(),
         }
     }
 }

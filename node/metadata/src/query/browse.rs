@@ -18,6 +18,8 @@ pub struct Usage {
     pub tags: u64,
     /// Manifests that are not deleted.
     pub manifests: u64,
+    /// Those of them that no tag, index or subject needs.
+    pub untagged: u64,
     /// Manifests that can be restored.
     pub deleted_manifests: u64,
     /// Linked blobs.
@@ -47,7 +49,9 @@ pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Us
         Ok(())
     })?;
     let manifests = each(view, Table::Manifest, id, |key, value| {
-        usage.total_bytes += ManifestRecord::decode(key, value)?.size_bytes;
+        let record = ManifestRecord::decode(key, value)?;
+        usage.total_bytes += record.size_bytes;
+        usage.untagged += u64::from(record.unneeded_since.is_some());
         Ok(())
     })?;
     usage.unique_bytes = usage.total_bytes;
@@ -178,6 +182,25 @@ pub fn manifests(
     scan::page(view, &prefix, after.as_deref(), limit, |key, _| {
         Ok(Some(digest_of(Table::Manifest, key)?))
     })
+}
+
+/// Visits every manifest of a repository.
+pub fn each_manifest(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    mut visit: impl FnMut(Digest, ManifestRecord),
+) -> Result<(), ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(());
+    };
+    each(view, Table::Manifest, id, |key, value| {
+        visit(
+            digest_of(Table::Manifest, key)?,
+            ManifestRecord::decode(key, value)?,
+        );
+        Ok(())
+    })
+    .map(drop)
 }
 
 /// Visits the keys of one repository in a table, and counts them.

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use metadata::ids::LogIndex;
+use metadata::ids::{LogIndex, LogTime};
 use metadata::policy::{self, Immutables, Pulls};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
@@ -15,13 +15,19 @@ use super::age::{self, Aged, Ranking};
 
 type Read<T> = Result<T, ViewError>;
 
+/// In place of the tag pattern of a rule about untagged images. It matches no tag.
+pub const UNTAGGED: &str = "(untagged)";
+
 metadata::plain_kind! {
     /// Retention rules, named by their repository pattern and their tag pattern.
     pub Retentions(RetentionRule) = "retention",
     fn feature_level(rule: &RetentionRule) -> u32 {
-        metadata::feature_level::guards_if(rule.by_owner)
+        metadata::feature_level::guards_if(rule.by_owner || rule.untagged_ms > 0)
     }
     fn summary(rule: &RetentionRule) -> String {
+        if rule.untagged_ms > 0 {
+            return format!("after {} ms", rule.untagged_ms);
+        }
         format!("last {}, pushed {} ms, pulled {} ms, tags {:?}", rule.keep_last, rule.pushed_within_ms, rule.pulled_within_ms, rule.keep_tags)
     }
 }
@@ -40,6 +46,8 @@ pub(super) struct Plan {
     pub(super) at: LogIndex,
     pub(super) rules: Vec<Stored<RetentionRule>>,
     pub(super) decisions: Vec<Decision>,
+    /// To delete, each with the time at which it lost its last tag.
+    pub(super) untagged: Vec<(Digest, LogTime)>,
     pub(super) freed_bytes: u64,
 }
 
@@ -168,12 +176,48 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
                 .unwrap_or_else(|| "no rule covers it".to_owned()),
         });
     }
+    let untagged = untagged(view, name, &rules, times)?;
     Ok(Plan {
         at: view.applied(),
-        freed_bytes: freed_bytes(view, name, &decisions)?,
+        freed_bytes: freed_bytes(view, name, &decisions, &untagged)?,
+        untagged,
         rules,
         decisions,
     })
+}
+
+/// An image that is pulled by digest is in use, and stays.
+fn untagged(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    rules: &[Stored<RetentionRule>],
+    times: Times,
+) -> Read<Vec<(Digest, LogTime)>> {
+    let periods = rules
+        .iter()
+        .filter(|rule| rule.body.untagged_ms > 0)
+        .map(|rule| (!rule.body.by_owner, rule.body.untagged_ms));
+    let Some((_, period_ms)) = periods.max() else {
+        return Ok(Vec::new());
+    };
+    let (now, mut old, mut doomed) = (query::time(view)?.0, Vec::new(), Vec::new());
+    query::browse::each_manifest(view, name, |digest, record| {
+        // A referrer's subject may be in another repository. Garbage collection takes those that have lost theirs.
+        let since = record
+            .unneeded_since
+            .filter(|since| record.subject.is_none() && since.plus_ms(period_ms) < now);
+        old.extend(since.map(|since| (digest, since)));
+    })?;
+    for (digest, since) in old {
+        if times
+            .now_ms
+            .saturating_sub(last_pull_ms(view, name, digest)?.max(times.pulls_known_since_ms))
+            > period_ms
+        {
+            doomed.push((digest, since));
+        }
+    }
+    Ok(doomed)
 }
 
 /// Follows what apply will do: something goes once everything that names it has gone.
@@ -181,6 +225,7 @@ fn freed_bytes(
     view: &dyn MetadataView,
     name: &RepositoryName,
     decisions: &[Decision],
+    untagged: &[(Digest, LogTime)],
 ) -> Read<u64> {
     let kept: HashSet<Digest> = decisions
         .iter()
@@ -191,6 +236,7 @@ fn freed_bytes(
         .iter()
         .filter(|one| one.is_deleted)
         .map(|one| one.digest)
+        .chain(untagged.iter().map(|(digest, _)| *digest))
         .collect();
     let (mut gone, mut released, mut bytes) = (HashSet::new(), HashMap::<Digest, usize>::new(), 0);
     while let Some(digest) = pending.pop() {

@@ -130,6 +130,50 @@ fn owners_decide_only_the_tags_that_no_administrator_covers() {
 }
 
 #[test]
+fn untagged_images_expire_with_their_platforms_unless_they_are_in_use() {
+    let images = Images::new("app");
+    let all = ["own", "shared", "pinned", "again", "old", "new"];
+    all[..4]
+        .iter()
+        .for_each(|body| images.push(images.image(body, &[], &[])));
+    images.push(images.index("old", &["own", "shared"], &["latest"]));
+    images.push(images.index("new", &["shared"], &["latest"]));
+    pull(&images, TODAY, "pinned");
+    let rule = RetentionRule {
+        untagged_ms: 1000,
+        ..RetentionRule::default()
+    };
+    images.apply(resource::put::<Retentions>(&format!("app {UNTAGGED}"), rule, None).unwrap());
+    let left = || {
+        all.map(|body| {
+            query::manifest(&images.log.snapshot(), &images.name, &Images::digest(body))
+                .unwrap()
+                .is_some()
+        })
+    };
+    run(&images);
+    assert_eq!(left(), [true; 6]);
+    images.apply(Command::Tick(metadata::command::Tick {
+        sequence: 1,
+        elapsed_ms: 2000,
+    }));
+    let times = Times {
+        now_ms: TODAY * DAY_MS,
+        pulls_known_since_ms: 0,
+    };
+    let stale = commands(
+        &images.name,
+        &plan(&images.log.snapshot(), &images.name, times).unwrap(),
+    )
+    .remove(0);
+    images.push(images.image("again", &[], &[]));
+    images.log.apply(Command::ExpireTags(stale)).unwrap();
+    assert_eq!(left(), [true; 6]);
+    assert_eq!(run(&images), [tag("latest")]);
+    assert_eq!(left(), [false, true, true, true, false, true]);
+}
+
+#[test]
 fn imported_tags_keep_their_times_and_those_of_one_moment_stay_together() {
     let images = Images::new("app");
     push(&images, 50, "own");

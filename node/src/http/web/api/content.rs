@@ -4,7 +4,9 @@ use admin::catalog::{self, DeletedPage, History, Image, TagOrder};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use http::StatusCode;
-use proto::admin::{DeleteRepositoryReply, Repository, RepositoryPage, RestoreTagReply, TagPage};
+use proto::admin::{
+    DeleteRepositoryReply, ManifestPage, Repository, RepositoryPage, RestoreTagReply, TagPage,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -21,6 +23,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(get_repository, delete_repository))
         .routes(routes!(list_tags))
         .routes(routes!(delete_tag))
+        .routes(routes!(list_images))
         .routes(routes!(get_tag_history))
         .routes(routes!(roll_back_tag))
         .routes(routes!(get_image, delete_image))
@@ -182,6 +185,28 @@ async fn roll_back_tag(
         call.services
             .catalog
             .roll_back(&call.who, &name, &tag, to.revision)
+            .await?,
+    ))
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Untagged {
+    /// Only those that no tag, index or subject needs.
+    untagged: Option<bool>,
+}
+
+/// List manifests with their sizes, newest first.
+#[utoipa::path(get, path = "/repositories/{name}/-/images", tag = "content", params(Search, Untagged), responses((status = OK, body = ManifestPage)))]
+async fn list_images(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Query(search): Query<Search>,
+    Query(only): Query<Untagged>,
+) -> Result<Json<ManifestPage>> {
+    let (catalog, untagged) = (&call.services.catalog, only.untagged.unwrap_or(false));
+    Ok(Json(
+        catalog
+            .manifests(&call.who, &name, search.into(), untagged)
             .await?,
     ))
 }
