@@ -35,6 +35,7 @@ const JSON: &[&str] = &[
     "admin.v1.ImageVerdict",
     "admin.v1.JobStatus",
     "admin.v1.ListWebhooksReply",
+    "admin.v1.ListedAttachment",
     "admin.v1.ListedManifest",
     "admin.v1.ListedTag",
     "admin.v1.ManifestPage",
@@ -46,12 +47,16 @@ const JSON: &[&str] = &[
     "admin.v1.RetainReply",
     "admin.v1.RewindReply",
     "admin.v1.RewindRequest",
+    "admin.v1.ScanOverview",
+    "admin.v1.ScannedImage",
+    "admin.v1.SeverityCounts",
     "admin.v1.ShownFinding",
     "admin.v1.SignatureCheck",
     "admin.v1.SkippedImages",
     "admin.v1.SyncStatus",
     "admin.v1.TagDecision",
     "admin.v1.TagPage",
+    "admin.v1.TagState",
     "admin.v1.UpstreamStatus",
     "admin.v1.WebhookStatus",
     "record.v1.Event",
@@ -117,6 +122,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .message_attribute(
             ".argosy.admin.v1.RewindRequest",
             "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]",
+        )
+        .message_attribute(
+            ".argosy.admin.v1.SeverityCounts",
+            "#[derive(PartialOrd, Ord)]",
         )
         .bytes(".")
         .build_client(grpc)

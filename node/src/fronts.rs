@@ -106,7 +106,9 @@ pub(crate) fn services(
         stop: CancellationToken::new(),
         admin: admin.clone(),
         access: parts.security.access.clone(),
-        catalog: Catalog::new(admin.clone(), registry.clone()),
+        catalog: Catalog::new(admin.clone(), registry.clone())
+            .with_policies(parts.remotes.policies.clone()),
+        remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
         cluster: Cluster::new(Arc::new(nodes.clone())),
         gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
         snapshots: Snapshots::new(admin.clone(), registry.clone()),

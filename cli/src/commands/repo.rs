@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Subcommand;
-use proto::admin::{ListRepositoriesRequest, Repository, RepositoryRequest};
+use proto::admin::{ListRepositoriesRequest, Repository, RepositoryRequest, SetDescriptionRequest};
 use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints, request};
@@ -28,6 +28,13 @@ pub(crate) enum Command {
         /// Repository name.
         repository: String,
     },
+    /// Set the description that the UI shows.
+    Describe {
+        /// Repository name.
+        repository: String,
+        /// One line; '' removes it.
+        description: String,
+    },
     /// Delete every tag and manifest of a repository. They can be restored for gc.undelete_ms. Safe to retry.
     Delete {
         /// Repository name.
@@ -46,30 +53,15 @@ pub(crate) async fn run(
     let mut content = client::content(endpoints).await?;
     match command {
         Command::List { search, all } => {
-            let mut wanted = ListRepositoriesRequest {
-                search: search.unwrap_or_default(),
-                after: None,
-                all,
-            };
-            let mut repositories = Vec::new();
-            loop {
-                let page = content
-                    .list_repositories(request(wanted.clone()))
-                    .await?
-                    .into_inner();
-                repositories.extend(page.repositories);
-                let Some(next) = page.next else { break };
-                wanted.after = Some(next);
-            }
-            let columns = [
-                "NAME",
-                "TAGS",
-                "MANIFESTS",
-                "SIZE",
-                "UNIQUE",
-                "LAST PUSH (UTC)",
-            ];
-            output::list(format, &repositories, columns, row, |one| json!(one));
+            list(endpoints, format, search, all).await?;
+        }
+        Command::Describe {
+            repository: name,
+            description,
+        } => {
+            let wanted = request(SetDescriptionRequest { name, description });
+            let change = content.set_description(wanted).await?;
+            super::access::report(format, change, "saved the description");
         }
         Command::Show { repository: name } => {
             show(
@@ -108,6 +100,40 @@ pub(crate) async fn run(
     Ok(())
 }
 
+async fn list(
+    endpoints: &Endpoints,
+    format: Format,
+    search: Option<String>,
+    all: bool,
+) -> Result<(), CommandError> {
+    let mut content = client::content(endpoints).await?;
+    let mut wanted = ListRepositoriesRequest {
+        search: search.unwrap_or_default(),
+        after: None,
+        all,
+    };
+    let mut repositories = Vec::new();
+    loop {
+        let page = content
+            .list_repositories(request(wanted.clone()))
+            .await?
+            .into_inner();
+        repositories.extend(page.repositories);
+        let Some(next) = page.next else { break };
+        wanted.after = Some(next);
+    }
+    let columns = [
+        "NAME",
+        "TAGS",
+        "MANIFESTS",
+        "SIZE",
+        "UNIQUE",
+        "LAST PUSH (UTC)",
+    ];
+    output::list(format, &repositories, columns, row, |one| json!(one));
+    Ok(())
+}
+
 fn row(one: &Repository) -> [String; 6] {
     [
         one.name.clone(),
@@ -134,6 +160,9 @@ fn show(format: Format, one: &Repository) {
         "blobs:      {}\nsize:       {size}\nunique:     {unique}\nlast push:  {pushed}",
         one.blobs
     );
+    if !one.description.is_empty() {
+        println!("about:      {}", output::printable(&one.description));
+    }
 }
 
 fn confirm(one: &Repository) -> Result<(), CommandError> {

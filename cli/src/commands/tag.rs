@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use proto::admin::{
     DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagRequest, TagEvent, TagHistoryRequest,
+    TagState,
 };
 use serde_json::{Value, json};
 
@@ -110,6 +111,28 @@ pub(crate) async fn run(
     Ok(())
 }
 
+fn marks(state: &TagState) -> String {
+    let found = state.findings.unwrap_or_default();
+    let marks = [
+        (!state.refusal.is_empty(), "refused"),
+        (state.is_unchecked, "unchecked"),
+        (
+            matches!(state.signature.as_str(), "verified" | "present"),
+            "signed",
+        ),
+        (state.signature == "untrusted", "untrusted"),
+        (!state.immutable_by.is_empty(), "immutable"),
+        (found.critical > 0, &format!("{} critical", found.critical)),
+        (found.high > 0, &format!("{} high", found.high)),
+    ];
+    Vec::from_iter(
+        marks
+            .into_iter()
+            .filter_map(|(holds, mark)| holds.then_some(mark)),
+    )
+    .join(", ")
+}
+
 async fn list(
     endpoints: &Endpoints,
     format: Format,
@@ -139,12 +162,13 @@ async fn list(
             image.map_or("-".to_owned(), |image| output::size(image.size_bytes)),
             tag.pushed_unix_ms.map_or("-".to_owned(), output::moment),
             tag.digest.clone(),
+            tag.state.as_ref().map(marks).unwrap_or_default(),
         ]
     };
     output::list(
         format,
         &tags,
-        ["TAG", "KIND", "SIZE", "PUSHED (UTC)", "DIGEST"],
+        ["TAG", "KIND", "SIZE", "PUSHED (UTC)", "DIGEST", "STATE"],
         row,
         |tag| json!(tag),
     );

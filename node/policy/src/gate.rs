@@ -1,10 +1,12 @@
 //! Which pulls the scan and signature rules refuse.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use metadata::feature_level::guards_if;
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
+use metadata::view::{MetadataView, ViewError};
 use metadata::{event, policy, query};
 use mirror::cache::Target;
 use mirror::{MirrorError, Result, Source};
@@ -42,6 +44,8 @@ pub struct Requester<'a> {
     pub claims_to_sign: bool,
     /// The tag or digest that they ask for.
     pub reference: &'a Reference,
+    /// They only check that it exists.
+    pub is_head: bool,
 }
 
 impl<'a> Requester<'a> {
@@ -50,6 +54,7 @@ impl<'a> Requester<'a> {
         Requester {
             is: &|_| false,
             claims_to_sign: false,
+            is_head: false,
             reference,
         }
     }
@@ -85,10 +90,38 @@ pub(crate) fn exempt_summary(exempt: &[String]) -> String {
 }
 
 /// The rules that cover one repository.
-pub(crate) struct Rules {
+pub struct Rules {
     revision: LogIndex,
     pub(crate) scans: Vec<Stored<ScanRule>>,
     pub(crate) signatures: Vec<Stored<SignatureRule>>,
+}
+
+impl Rules {
+    /// From any state, such as one with a rule that is not saved yet.
+    pub fn load(
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+    ) -> std::result::Result<Rules, ViewError> {
+        /// Counts down from beyond any log index: verified signatures are cached by their rule's revision.
+        static UNSAVED: AtomicU64 = AtomicU64::new(u64::MAX);
+        let mut signatures = policy::matching::<Signatures>(view, name)?;
+        for rule in signatures
+            .iter_mut()
+            .filter(|rule| rule.revision == resource::ABSENT)
+        {
+            rule.revision = LogIndex(UNSAVED.fetch_sub(1, Ordering::Relaxed));
+        }
+        Ok(Rules {
+            revision: resource::revision(view)?,
+            scans: policy::matching::<Scans>(view, name)?,
+            signatures,
+        })
+    }
+
+    /// False if they neither verify nor refuse anything.
+    pub fn have_effect(&self) -> bool {
+        !self.signatures.is_empty() || self.scans.iter().any(|rule| rule.body.block.is_some())
+    }
 }
 
 pub(crate) struct State {
@@ -120,11 +153,7 @@ impl Policies {
             {
                 return Ok(rules);
             }
-            let rules = Arc::new(Rules {
-                revision,
-                scans: policy::matching::<Scans>(view, name)?,
-                signatures: policy::matching::<Signatures>(view, name)?,
-            });
+            let rules = Arc::new(Rules::load(view, name)?);
             self.gates.rules.insert(name.clone(), rules.clone());
             Ok(rules)
         })
@@ -177,7 +206,8 @@ impl Policies {
         if let Some(refusal) = Box::pin(self.refusal(pull, requester)).await? {
             return Err(MirrorError::Denied(refusal));
         }
-        self.pulls.note(pull.repository, pull.digest);
+        self.pulls
+            .note(pull.repository, pull.digest, !requester.is_head);
         Ok(())
     }
 
@@ -213,7 +243,16 @@ impl Policies {
     }
 
     async fn refusal(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<Option<String>> {
-        let rules = self.rules(pull.repository)?;
+        self.refusal_by(&*self.rules(pull.repository)?, pull, requester)
+            .await
+    }
+
+    async fn refusal_by(
+        &self,
+        rules: &Rules,
+        pull: &Pull<'_>,
+        requester: Requester<'_>,
+    ) -> Result<Option<String>> {
         for rule in &rules.signatures {
             if !rule.body.is_required || !requester.is_bound_by(&rule.body.exempt) {
                 continue;
@@ -248,6 +287,33 @@ impl Policies {
             }
         }
         Ok(None)
+    }
+
+    /// Why `rules` refuse a stored manifest, and whether the key of one has signed it, if any has keys.
+    pub async fn evaluate(
+        &self,
+        rules: &Rules,
+        repository: &RepositoryName,
+        reference: &Reference,
+        digest: Digest,
+    ) -> Result<(Option<String>, Option<bool>)> {
+        let target = self.cache.cached_target(repository)?;
+        let (pull, mut is_verified) = (
+            Pull {
+                repository,
+                digest,
+                upstream: target.as_ref(),
+            },
+            None,
+        );
+        for rule in &rules.signatures {
+            is_verified =
+                Some(is_verified == Some(true) || self.verify(&pull, rule).await?.is_some());
+        }
+        Ok((
+            Box::pin(self.refusal_by(rules, &pull, Requester::anybody(reference))).await?,
+            is_verified,
+        ))
     }
 
     /// What the rules know about an image, or about the platforms of an index.

@@ -21,7 +21,7 @@ use metadata::{log, resource};
 use mirror::{Local, Result};
 use runtime::{Job, Shutdown};
 
-pub use gate::{Pull, Requester};
+pub use gate::{Pull, Requester, Rules};
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -1,6 +1,6 @@
 //! When manifests were last pulled. Each node collects its pulls and records them together.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +24,10 @@ const EARLY: usize = 10_000;
 const PENDING_MAX: usize = 100_000;
 const RETRY: Duration = Duration::from_secs(5);
 const BATCH: usize = 1000;
+/// Other nodes add to the same counts.
+const ATTEMPTS: usize = 10;
+
+type Image = (RepositoryName, Digest);
 
 metadata::plain_kind! {
     /// Not in backups: a restored cluster lacks the pulls since.
@@ -36,27 +40,87 @@ pub(crate) fn known_since(view: &dyn MetadataView) -> std::result::Result<Option
 
 #[derive(Default)]
 pub(crate) struct State {
-    pending: Mutex<HashSet<(RepositoryName, Digest)>>,
+    pending: Mutex<HashMap<Image, LastPull>>,
     is_due: Notify,
 }
 
 impl State {
-    fn pending(&self) -> MutexGuard<'_, HashSet<(RepositoryName, Digest)>> {
+    fn pending(&self) -> MutexGuard<'_, HashMap<Image, LastPull>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn note(&self, repository: &RepositoryName, digest: Digest) {
+    /// A HEAD keeps an image in use, but is not counted: clients send one before each GET.
+    pub(crate) fn note(&self, repository: &RepositoryName, digest: Digest, is_counted: bool) {
+        self.add(
+            (repository.clone(), digest),
+            LastPull {
+                unix_ms: Clock::system().unix_ms(),
+                count: is_counted.into(),
+            },
+        );
+    }
+
+    fn add(&self, image: Image, pull: LastPull) {
         let mut pending = self.pending();
-        if pending.len() < PENDING_MAX
-            && pending.insert((repository.clone(), digest))
-            && pending.len() == EARLY
-        {
-            self.is_due.notify_one();
+        if let Some(known) = pending.get_mut(&image) {
+            *known = merged(*known, pull);
+        } else if pending.len() < PENDING_MAX {
+            pending.insert(image, pull);
+            if pending.len() == EARLY {
+                self.is_due.notify_one();
+            }
         }
     }
 }
 
+fn merged(one: LastPull, other: LastPull) -> LastPull {
+    LastPull {
+        unix_ms: one.unix_ms.max(other.unix_ms),
+        count: one.count.saturating_add(other.count),
+    }
+}
+
+fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeResources> {
+    let mut change = ChangeResources::default();
+    for ((repository, digest), pull) in pulled {
+        // A record goes with its manifest, so one without it would stay for ever.
+        if query::manifest(view, repository, digest)?.is_some() {
+            let name = image_name(repository, digest);
+            let (known, revision) = resource::get::<Pulls>(view, &name)?
+                .map_or((LastPull::default(), ABSENT), |stored| {
+                    (stored.body, stored.revision)
+                });
+            change.puts.push(resource::put_command::<Pulls>(
+                &name,
+                merged(known, *pull),
+                Some(revision),
+            )?);
+        }
+    }
+    Ok(change)
+}
+
 impl Policies {
+    /// The recorded pulls of a manifest, with those that this node has yet to record.
+    pub fn pulls_of(
+        &self,
+        view: &dyn MetadataView,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> std::result::Result<LastPull, ViewError> {
+        let stored = resource::get::<Pulls>(view, &image_name(repository, &digest))?
+            .map(|stored| stored.body);
+        let pending = self
+            .pulls
+            .pending()
+            .get(&(repository.clone(), digest))
+            .copied();
+        Ok(merged(
+            stored.unwrap_or_default(),
+            pending.unwrap_or_default(),
+        ))
+    }
+
     pub(crate) async fn record_pulls(self: Arc<Self>, work: Shutdown) {
         let interval = self.options.pull_interval;
         let mut job =
@@ -78,9 +142,9 @@ impl Policies {
         let pulled = Vec::from_iter(std::mem::take(&mut *self.pulls.pending()));
         for (number, batch) in pulled.chunks(BATCH).enumerate() {
             if let Err(error) = self.record(batch).await {
-                self.pulls
-                    .pending()
-                    .extend(pulled[number * BATCH..].iter().cloned());
+                for (image, pull) in &pulled[number * BATCH..] {
+                    self.pulls.add(image.clone(), *pull);
+                }
                 return Err(error);
             }
         }
@@ -94,6 +158,7 @@ impl Policies {
         }
         let now = LastPull {
             unix_ms: Clock::system().unix_ms(),
+            count: 0,
         };
         drop(
             self.local
@@ -103,37 +168,24 @@ impl Policies {
         Ok(now.unix_ms)
     }
 
-    async fn record(&self, pulled: &[(RepositoryName, Digest)]) -> Result<()> {
+    async fn record(&self, pulled: &[(Image, LastPull)]) -> Result<()> {
         self.pulls_known_since().await?;
-        let (pull, mut puts) = (
-            LastPull {
-                unix_ms: Clock::system().unix_ms(),
-            },
-            Vec::new(),
-        );
-        for (repository, digest) in pulled {
-            // A record goes with its manifest, so one without it would stay for ever.
-            if self
-                .local
-                .look(|view| query::manifest(view, repository, digest))?
-                .is_some()
-            {
-                puts.push(resource::put_command::<Pulls>(
-                    &image_name(repository, digest),
-                    pull,
-                    None,
-                )?);
+        for attempt in 1..=ATTEMPTS {
+            let mut change = self.local.look(|view| Ok(plan(view, pulled)))??;
+            // Retention relies on the times, so they are worth a few lost counts.
+            if attempt == ATTEMPTS {
+                change.puts.iter_mut().for_each(|put| put.expected = None);
             }
-        }
-        if !puts.is_empty() {
-            drop(
-                self.local
-                    .propose(Command::ChangeResources(ChangeResources {
-                        puts,
-                        deletes: Vec::new(),
-                    }))
-                    .await?,
-            );
+            if change.puts.is_empty()
+                || self
+                    .local
+                    .propose(Command::ChangeResources(change))
+                    .await?
+                    .is_ok()
+            {
+                break;
+            }
+            self.local.barrier().await?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use proto::admin as wire;
 use proto::admin::content_server::{Content, ContentServer};
 use tonic::Request;
 
-use super::access::{OPERATOR, Reply, reply};
+use super::access::{OPERATOR, Reply, changed, reply};
 
 const PAGE: usize = 500;
 
@@ -53,6 +53,18 @@ impl Content for ContentService {
             .delete_repository(OPERATOR, &request.get_ref().name)
             .await;
         reply(deleted.map(|deleted_manifests| wire::DeleteRepositoryReply { deleted_manifests }))
+    }
+
+    async fn set_description(
+        &self,
+        request: Request<wire::SetDescriptionRequest>,
+    ) -> Reply<wire::AccessChange> {
+        let wanted = request.get_ref();
+        changed(
+            self.0
+                .set_description(OPERATOR, &wanted.name, &wanted.description)
+                .await,
+        )
     }
 
     async fn list_tags(&self, request: Request<wire::ListTagsRequest>) -> Reply<wire::TagPage> {

@@ -38,6 +38,7 @@ impl Front {
         let is = |subject: &str| session.is_some_and(|session| session.is(subject));
         let requester = || Requester {
             is: &is,
+            is_head,
             claims_to_sign: is_signer && may_push(),
             reference,
         };

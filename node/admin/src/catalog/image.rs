@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use access::Role;
+use bytes::Bytes;
 use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
 use metadata::query::{self, browse};
 use metadata::view::MetadataView;
 use oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
@@ -21,6 +23,7 @@ use crate::{AdminError, Principal, Result, deadline};
 const CONFIG_MAX_BYTES: u64 = 256 << 10;
 /// Of tags, platforms and attachments.
 const LISTED_MAX: usize = 100;
+const FILES_MAX: usize = 8;
 const LAYERS_MAX: usize = 1000;
 
 /// A manifest and what belongs to it. One of more than 512 KiB has only its digest, type and tags here.
@@ -84,12 +87,14 @@ pub struct Layer {
 pub struct Attachment {
     /// Of that manifest.
     pub digest: String,
-    /// `signature`, `sbom`, `attestation` or `artifact`.
+    /// `signature`, `sbom`, `attestation`, `report` or `artifact`.
     pub kind: &'static str,
     /// Its artifact type, or the type of its first layer.
     pub media_type: String,
     /// Of its blobs.
     pub size_bytes: u64,
+    /// Its first eight layers.
+    pub files: Vec<Layer>,
 }
 
 impl Catalog {
@@ -125,6 +130,28 @@ impl Catalog {
             }
         }
         Ok(image)
+    }
+
+    /// The length and the bytes of a blob, under the same permission as at `/v2/`.
+    pub async fn file(
+        &self,
+        principal: &Principal,
+        name: &str,
+        digest: &str,
+    ) -> Result<(u64, BoxStream<'static, Result<Bytes>>)> {
+        let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
+        principal.require(&name, Role::Pull)?;
+        self.admin.look(|view| {
+            query::linked_blob(view, &name, &digest)?
+                .ok_or_else(|| AdminError::NotFound(format!("the blob {digest} of {name}")))
+        })?;
+        let blob = self
+            .registry
+            .open_blob(&Caller::until(deadline()), &name, &digest)
+            .await?
+            .value;
+        let size_bytes = blob.info.size_bytes;
+        Ok((size_bytes, Box::pin(blob.stream(0, size_bytes).err_into())))
     }
 
     async fn json(&self, name: &RepositoryName, blob: &Descriptor) -> Option<Value> {
@@ -261,6 +288,12 @@ fn attachments(
             found.push(Attachment {
                 digest: digest.to_string(),
                 kind: summary::kind(&attached),
+                files: attached
+                    .layers()
+                    .iter()
+                    .take(FILES_MAX)
+                    .map(layer)
+                    .collect(),
                 media_type: media_type
                     .unwrap_or(attached.media_type())
                     .as_str()

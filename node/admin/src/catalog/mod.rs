@@ -2,11 +2,14 @@
 
 mod changes;
 mod config;
+mod descriptions;
 mod image;
 mod manifests;
 mod repositories;
+mod state;
 mod summary;
 mod tags;
+mod vulnerabilities;
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ pub use changes::DeletedPage;
 pub use config::{Chart, ImageConfig};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
-pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder};
+pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 
 use crate::{Admin, AdminError, Principal, Result, blocking, deadline};
 
@@ -34,6 +37,7 @@ pub struct Catalog {
     admin: Admin,
     registry: Arc<Registry>,
     readers: Arc<Semaphore>,
+    states: Option<Arc<state::States>>,
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
 }
 
@@ -43,8 +47,18 @@ impl Catalog {
         Catalog {
             admin,
             registry,
+            states: None,
             readers: Arc::new(Semaphore::new(READERS)),
             usages: Arc::new(Cache::new(USAGES_MAX)),
+        }
+    }
+
+    /// The same service, which also tells the state of tags.
+    #[must_use]
+    pub fn with_policies(self, policies: Arc<policy::Policies>) -> Catalog {
+        Catalog {
+            states: Some(Arc::new(state::States::new(policies))),
+            ..self
         }
     }
 

@@ -3,11 +3,14 @@
 use std::time::{Duration, Instant};
 
 use access::Role;
+use metadata::pattern::RepositoryPattern;
 use metadata::query::browse::{self, Usage};
+use metadata::resource;
 use metadata::view::MetadataView;
 use oci::RepositoryName;
 use proto::admin::{Repository, RepositoryPage};
 
+use super::descriptions::Descriptions;
 use super::{Catalog, unknown};
 use crate::{Principal, Result};
 
@@ -49,7 +52,29 @@ impl Catalog {
         query: Query,
         all: bool,
     ) -> Result<RepositoryPage> {
-        let patterns = principal.require_catalog()?;
+        self.matching(principal, principal.require_catalog()?, query, all)
+            .await
+    }
+
+    /// The repositories under a pattern that the principal owns.
+    pub async fn repositories_of(
+        &self,
+        principal: &Principal,
+        pattern: &str,
+        query: Query,
+    ) -> Result<RepositoryPage> {
+        principal.authority()?.require(pattern)?;
+        self.matching(principal, Some(vec![pattern.parse()?]), query, false)
+            .await
+    }
+
+    async fn matching(
+        &self,
+        principal: &Principal,
+        patterns: Option<Vec<RepositoryPattern>>,
+        query: Query,
+        all: bool,
+    ) -> Result<RepositoryPage> {
         let (catalog, matches) = (self.clone(), query.matcher());
         self.read(principal, move |view| {
             let is_visible = |name: &RepositoryName| {
@@ -104,6 +129,9 @@ impl Catalog {
         };
         Ok(Repository {
             name: name.to_string(),
+            description: resource::get::<Descriptions>(view, name.as_str())?
+                .map(|stored| stored.body.text)
+                .unwrap_or_default(),
             tags: usage.tags,
             untagged: usage.untagged,
             manifests: usage.manifests,

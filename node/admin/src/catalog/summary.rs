@@ -132,6 +132,18 @@ pub(super) fn kind(manifest: &Manifest) -> &'static str {
     let annotations = layers
         .flat_map(|layer| &layer.annotations)
         .chain(manifest.annotations());
+    kind_of(
+        manifest.config().map(|config| config.media_type.as_str()),
+        types,
+        annotations,
+    )
+}
+
+pub(super) fn kind_of<'m>(
+    config: Option<&str>,
+    types: impl Iterator<Item = &'m MediaType>,
+    annotations: impl Iterator<Item = (&'m String, &'m String)>,
+) -> &'static str {
     let predicates = annotations
         .filter(|(key, _)| key.ends_with("predicateType") || key.ends_with("predicate-type"));
     let predicates: Vec<&str> = predicates.map(|(_, value)| value.as_str()).collect();
@@ -144,11 +156,20 @@ pub(super) fn kind(manifest: &Manifest) -> &'static str {
             .iter()
             .any(|mark| words.iter().any(|word| mark.contains(word)))
     };
-    match manifest.config().map(|config| config.media_type.as_str()) {
+    match config {
         Some(HELM_CONFIG) => "chart",
         _ if has(&["spdx", "cyclonedx", "syft"]) => "sbom",
-        _ if has(&["cosign.simplesigning", "cosign/sign/", "notary.signature"]) => "signature",
+        _ if has(&[
+            "cosign.simplesigning",
+            "cosign/sign/",
+            "cosign.artifact.sig.",
+            "notary.signature",
+        ]) =>
+        {
+            "signature"
+        }
         _ if has(&["in-toto", "dsse.envelope"]) || !predicates.is_empty() => "attestation",
+        _ if has(&["trivy.report", "sarif"]) => "report",
         _ if has(&["sigstore.bundle"]) => "signature",
         Some(config) if IMAGE_CONFIGS.contains(&config) => "image",
         _ => "artifact",

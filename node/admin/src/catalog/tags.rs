@@ -31,6 +31,17 @@ pub enum TagOrder {
     Pushed,
 }
 
+/// How to list tags.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TagView {
+    /// By name or by time.
+    pub order: TagOrder,
+    /// Leave out the tags of signatures and other attachments.
+    pub is_folded: bool,
+    /// Leave out what the rules say about each.
+    pub is_plain: bool,
+}
+
 /// A page of a tag's changes.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct History {
@@ -64,18 +75,43 @@ impl Catalog {
         query: Query,
         order: TagOrder,
     ) -> Result<TagPage> {
+        self.tags_as(
+            principal,
+            name,
+            query,
+            TagView {
+                order,
+                ..TagView::default()
+            },
+        )
+        .await
+    }
+
+    /// [`Catalog::tags`] with more options.
+    pub async fn tags_as(
+        &self,
+        principal: &Principal,
+        name: &str,
+        query: Query,
+        how: TagView,
+    ) -> Result<TagPage> {
         let name = RepositoryName::parse(name)?;
         principal.require(&name, Role::Pull)?;
-        self.read(principal, move |view| {
-            let page = match order {
+        let (states, matches) = (
+            self.states.clone().filter(|_| !how.is_plain),
+            query.matcher(),
+        );
+        let is_wanted = move |tag: &str| matches(tag) && !(how.is_folded && is_attached(tag));
+        let read = self.read(principal, move |view| {
+            let page = match how.order {
                 TagOrder::Name => browse::tags(
                     view,
                     &name,
                     query.after.as_deref(),
                     query.limit(),
-                    query.matcher(),
+                    is_wanted,
                 )?,
-                TagOrder::Pushed => newest(view, &name, &query)?,
+                TagOrder::Pushed => newest(view, &name, &query, is_wanted)?,
             };
             let ((tags, next), mut manifests) = (
                 page.ok_or_else(|| unknown(&name))?,
@@ -88,14 +124,20 @@ impl Catalog {
                     pushed_unix_ms: browse::tag_set_at(view, &name, &tag, record.index)?
                         .map(|at| at.0),
                     image: manifests.summary(&record.digest)?,
+                    state: None,
                 })
             };
-            Ok(TagPage {
-                tags: tags.into_iter().map(describe).collect::<Result<_>>()?,
-                next,
-            })
-        })
-        .await
+            let mut tags: Vec<_> = tags.into_iter().map(describe).collect::<Result<_>>()?;
+            let pending = states
+                .map(|states| states.read(view, &name, &mut tags))
+                .transpose()?;
+            Ok((TagPage { tags, next }, pending))
+        });
+        let (mut page, pending) = read.await?;
+        if let Some((states, pending)) = self.states.as_ref().zip(pending) {
+            states.finish(pending, &mut page.tags).await;
+        }
+        Ok(page)
     }
 
     /// The changes of a tag before the revision `before`, whether it exists now or not.
@@ -156,14 +198,22 @@ impl Catalog {
     }
 }
 
+/// Only the suffixes that tools use: some pipelines tag an image with its own digest.
+fn is_attached(tag: &str) -> bool {
+    tag.starts_with("sha256-")
+        && tag.split_once('.').is_some_and(|(digest, suffix)| {
+            digest.len() == 71 && Tag::COSIGN_SUFFIXES.contains(&suffix)
+        })
+}
+
 /// Its pages continue after `REVISION:TAG`.
 fn newest(
     view: &dyn MetadataView,
     name: &RepositoryName,
     query: &Query,
+    is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Option<browse::Page<(Tag, TagRecord)>>> {
-    let Some((mut tags, more)) = browse::tags(view, name, None, SORTED_MAX, query.matcher())?
-    else {
+    let Some((mut tags, more)) = browse::tags(view, name, None, SORTED_MAX, is_wanted)? else {
         return Ok(None);
     };
     if more.is_some() {

@@ -22,9 +22,8 @@ crate::plain_kind! {
 pub(crate) fn is_administrative(event: &Event) -> bool {
     let is_by_user = event.principal.starts_with("user:");
     match event.action.split_once('.').unwrap_or_default() {
-        ("blob" | "manifest" | "tag" | "content" | "release" | "logout", _) | ("gc", "delete") => {
-            false
-        }
+        ("blob" | "manifest" | "tag" | "content" | "release" | "logout" | "description", _)
+        | ("gc", "delete") => false,
         ("user", "put") => event.principal.strip_prefix("user:") != Some(&event.target),
         ("token", "put") => {
             !is_by_user || event.detail.strip_prefix("for ") != Some(&event.principal)

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use oci::{Digest, RepositoryName, Tag};
 
-use super::{BlobRecord, ManifestRecord, TagChange, TagRecord, repository};
+use super::{BlobRecord, ManifestRecord, Referrer, TagChange, TagRecord, repository};
 use crate::codec::{self, CodecError, Record};
 use crate::ids::{LogIndex, RepositoryId, Timestamp};
 use crate::key::{self, Reader, Table};
@@ -182,6 +182,51 @@ pub fn manifests(
     scan::page(view, &prefix, after.as_deref(), limit, |key, _| {
         Ok(Some(digest_of(Table::Manifest, key)?))
     })
+}
+
+/// A manifest about another one.
+pub enum Attached {
+    /// Under a tag such as `sha256-DIGEST.sig`.
+    Tag(Tag, Digest),
+    /// With a subject.
+    Referrer(Referrer),
+}
+
+/// Visits up to `limit` attachments of each sort, one at a time: annotations may be large.
+pub fn each_attachment(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    subject: &Digest,
+    limit: usize,
+    mut visit: impl FnMut(Attached),
+) -> Result<(), ViewError> {
+    let Some(id) = repository(view, name)? else {
+        return Ok(());
+    };
+    scan::page(
+        view,
+        &key::tag_text(id, &format!("{}.", Tag::fallback(subject))),
+        None,
+        limit,
+        |key, value| {
+            visit(Attached::Tag(
+                codec::tag(name_of_tag(key)?)?,
+                TagRecord::decode(key, value)?.digest,
+            ));
+            Ok(Some(()))
+        },
+    )?;
+    scan::page(
+        view,
+        &key::referrers(id, subject),
+        None,
+        limit,
+        |key, value| {
+            visit(Attached::Referrer(Referrer::decode(key, value)?));
+            Ok(Some(()))
+        },
+    )
+    .map(drop)
 }
 
 /// Visits every manifest of a repository.

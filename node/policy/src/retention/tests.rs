@@ -55,6 +55,7 @@ fn pull(images: &Images, day: u64, body: &str) {
             &name,
             LastPull {
                 unix_ms: day * DAY_MS,
+                count: 1,
             },
             None,
         )

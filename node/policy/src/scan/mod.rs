@@ -1,5 +1,6 @@
 //! Vulnerability scans. Only what the scanner wrote to the state counts; its reports in the repository are for other tools.
 
+mod overview;
 mod trivy;
 mod worker;
 
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use metadata::command::{ChangeResources, Command};
 use metadata::policy::{ScanResults, image_name, parse_image_name};
-use metadata::query::{self, browse};
+use metadata::query;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use mirror::{MirrorError, Result, Source as _};
@@ -17,6 +18,8 @@ use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
 use proto::resource::{Finding, ScanRequest, ScanResult, ScanRule, Severity};
 use runtime::Clock;
 
+use self::overview::tags_above;
+pub use self::overview::{counts_of, overview, severity_counts};
 use crate::platforms::Platform;
 use crate::{Policies, Pull, gate};
 
@@ -229,17 +232,7 @@ pub fn affected(
             {
                 continue;
             }
-            let mut tags = Vec::new();
-            for tagged in query::referencing(view, &repository, &digest, 8)?
-                .into_iter()
-                .chain([digest])
-            {
-                tags.extend(
-                    browse::tags_of(view, &repository, &tagged, 8)?
-                        .iter()
-                        .map(ToString::to_string),
-                );
-            }
+            let tags = tags_above(view, &repository, digest)?;
             page.images.push(AffectedImage {
                 repository: repository.to_string(),
                 digest: digest.to_string(),

@@ -45,6 +45,8 @@ pub struct WebServices {
     pub snapshots: Snapshots,
     /// Documents, policies and releases.
     pub governance: admin::Governance,
+    /// Upstreams and sync rules.
+    pub remotes: admin::Remotes,
 }
 
 #[derive(Clone)]

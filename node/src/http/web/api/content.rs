@@ -5,7 +5,8 @@ use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use http::StatusCode;
 use proto::admin::{
-    DeleteRepositoryReply, ManifestPage, Repository, RepositoryPage, RestoreTagReply, TagPage,
+    AccessChange, DeleteRepositoryReply, ManifestPage, Repository, RepositoryPage, RestoreTagReply,
+    TagPage,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -21,6 +22,7 @@ pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(list_repositories))
         .routes(routes!(get_repository, delete_repository))
+        .routes(routes!(set_description))
         .routes(routes!(list_tags))
         .routes(routes!(delete_tag))
         .routes(routes!(list_images))
@@ -62,6 +64,8 @@ struct Sort {
     /// `pushed` lists the newest first, for up to 5000 matching tags.
     #[param(inline)]
     sort: Option<TagOrder>,
+    /// `false` leaves out what the rules say about each tag.
+    state: Option<bool>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -129,6 +133,26 @@ async fn delete_repository(
     Ok(Json(DeleteRepositoryReply { deleted_manifests }))
 }
 
+#[derive(Deserialize, ToSchema)]
+struct NewDescription {
+    /// One line; empty removes it.
+    description: String,
+}
+
+/// Set the description of a repository.
+#[utoipa::path(put, path = "/repositories/{name}/-/description", tag = "content", responses((status = OK, body = AccessChange)))]
+async fn set_description(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Json(new): Json<NewDescription>,
+) -> Result<Json<AccessChange>> {
+    let change = call
+        .services
+        .catalog
+        .set_description(&call.who, &name, &new.description);
+    Ok(Json(change.await?.into()))
+}
+
 /// List tags.
 #[utoipa::path(get, path = "/repositories/{name}/-/tags", tag = "content", params(Search, Sort), responses((status = OK, body = TagPage)))]
 async fn list_tags(
@@ -137,11 +161,15 @@ async fn list_tags(
     Query(search): Query<Search>,
     Query(sort): Query<Sort>,
 ) -> Result<Json<TagPage>> {
-    let order = sort.sort.unwrap_or_default();
+    let how = catalog::TagView {
+        order: sort.sort.unwrap_or_default(),
+        is_folded: false,
+        is_plain: sort.state == Some(false),
+    };
     Ok(Json(
         call.services
             .catalog
-            .tags(&call.who, &name, search.into(), order)
+            .tags_as(&call.who, &name, search.into(), how)
             .await?,
     ))
 }

@@ -4,7 +4,7 @@ use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use proto::admin::{
     AccessChange, AffectedImages, ApplyReply, ApplyRequest, ImageVerdict, NamedRelease, Releases,
-    RetainReply, RewindReply, RewindRequest,
+    RetainReply, RewindReply, RewindRequest, ScanOverview,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,6 +23,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(run_retention))
         .routes(routes!(get_verdict))
         .routes(routes!(request_scan))
+        .routes(routes!(list_vulnerable_images))
         .routes(routes!(find_vulnerability))
         .routes(routes!(list_releases, apply_release))
         .routes(routes!(roll_back_release))
@@ -192,6 +193,28 @@ async fn request_scan(
         call.services
             .governance
             .request_scan(&call.who, &name, &reference)
+            .await?,
+    ))
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Ranked {
+    /// Only repositories whose name contains this text.
+    q: Option<String>,
+    /// `next` of the previous page.
+    skip: Option<usize>,
+}
+
+/// List the images with findings, worst first.
+#[utoipa::path(get, path = "/vulnerabilities", tag = "policies", params(Ranked), responses((status = OK, body = ScanOverview)))]
+async fn list_vulnerable_images(
+    call: Extension<Call>,
+    Query(page): Query<Ranked>,
+) -> Result<Json<ScanOverview>> {
+    let (catalog, search) = (&call.services.catalog, page.q.unwrap_or_default());
+    Ok(Json(
+        catalog
+            .vulnerabilities(&call.who, &search, page.skip.unwrap_or(0))
             .await?,
     ))
 }

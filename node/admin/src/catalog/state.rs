@@ -1,0 +1,207 @@
+//! What the rules say about the tags of a page.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ::policy::{Policies, Rules, scan};
+use metadata::policy::{self, Immutables};
+use metadata::query::browse::Attached;
+use metadata::view::MetadataView;
+use metadata::{query, resource};
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::admin::{ListedAttachment, ListedTag, TagState};
+use quick_cache::sync::Cache;
+
+use super::summary;
+use crate::Result;
+
+const ATTACHMENTS_MAX: usize = 16;
+const PLATFORMS_MAX: usize = 64;
+const VERDICTS_MAX: usize = 8192;
+/// A verdict also depends on the time, and on the signatures of the indexes above the image.
+const VERDICT_MAX_AGE: Duration = Duration::from_secs(10);
+/// For one page. Signatures may be at an upstream, or on a node that is down.
+const RULES_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The refusal, and whether a rule's key has signed it.
+type Verdict = (Option<String>, Option<bool>);
+
+pub(super) struct States {
+    policies: Arc<Policies>,
+    /// By image, and a hash of the revisions that the verdict came from. Only for display.
+    verdicts: Cache<(Digest, u64), (Verdict, Instant)>,
+}
+
+/// A page that still needs its verdicts.
+pub(super) struct Pending {
+    name: RepositoryName,
+    rules: Rules,
+    rows: Vec<(Tag, Digest, u64)>,
+}
+
+fn attachments(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<Vec<ListedAttachment>> {
+    let mut found = Vec::new();
+    query::browse::each_attachment(view, name, digest, ATTACHMENTS_MAX, |attached| {
+        let (digest, kind) = match attached {
+            Attached::Tag(tag, digest) => (
+                digest,
+                match tag.as_str().rsplit('.').next() {
+                    Some("sig") => "signature",
+                    Some("att") => "attestation",
+                    Some("sbom") => "sbom",
+                    _ => "artifact",
+                },
+            ),
+            Attached::Referrer(one) => (
+                one.digest,
+                summary::kind_of(None, one.artifact_type.iter(), one.annotations.iter()),
+            ),
+        };
+        found.push(ListedAttachment {
+            digest: digest.to_string(),
+            kind: kind.to_owned(),
+        });
+    })?;
+    found.truncate(ATTACHMENTS_MAX);
+    found.sort_by(|a, b| b.kind.cmp(&a.kind));
+    Ok(found)
+}
+
+impl States {
+    pub(super) fn new(policies: Arc<Policies>) -> States {
+        States {
+            policies,
+            verdicts: Cache::new(VERDICTS_MAX),
+        }
+    }
+
+    /// Fills in all that the state knows.
+    pub(super) fn read(
+        &self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        tags: &mut [ListedTag],
+    ) -> Result<Pending> {
+        let (immutable, revision) = (
+            policy::matching::<Immutables>(view, name)?,
+            resource::revision(view)?,
+        );
+        let has_scans = !resource::list::<policy::ScanResults>(view, "", None, 1)?.is_empty();
+        let mut rows = Vec::new();
+        for listed in tags {
+            let (tag, digest, mut sources) = (
+                Tag::parse(&listed.name)?,
+                Digest::parse(&listed.digest)?,
+                DefaultHasher::new(),
+            );
+            let pulls = self.policies.pulls_of(view, name, digest)?;
+            let mut state = TagState {
+                immutable_by: policy::immutable_by(&immutable, &tag)
+                    .unwrap_or_default()
+                    .to_owned(),
+                pulls: pulls.count,
+                pulled_unix_ms: Some(pulls.unix_ms).filter(|ms| *ms > 0),
+                attachments: attachments(view, name, &digest)?,
+                ..TagState::default()
+            };
+            let images = if !has_scans {
+                Vec::new()
+            } else if listed
+                .image
+                .as_ref()
+                .is_some_and(|image| image.kind != "index")
+            {
+                vec![digest]
+            } else {
+                query::closure(
+                    view,
+                    name,
+                    [digest],
+                    query::Attachments::None,
+                    PLATFORMS_MAX,
+                )?
+                .manifests
+                .into_iter()
+                .map(|(digest, ..)| digest)
+                .collect()
+            };
+            for image in images {
+                if let Some(result) = scan::counts_of(view, name, &image)? {
+                    result.revision.hash(&mut sources);
+                    state.has_failed_scan |= !result.body.error.is_empty();
+                    state.findings = state.findings.max(
+                        (result.body.scanned_unix_ms > 0)
+                            .then(|| scan::severity_counts(&result.body.counts)),
+                    );
+                }
+            }
+            if state.attachments.iter().any(|one| one.kind == "signature") {
+                "present".clone_into(&mut state.signature);
+            }
+            (
+                name,
+                revision,
+                tag.attachment().is_some(),
+                &state.attachments,
+            )
+                .hash(&mut sources);
+            listed.state = Some(state);
+            rows.push((tag, digest, sources.finish()));
+        }
+        Ok(Pending {
+            name: name.clone(),
+            rules: Rules::load(view, name)?,
+            rows,
+        })
+    }
+
+    /// Adds the verdicts of the scan and signature rules.
+    pub(super) async fn finish(&self, pending: Pending, tags: &mut [ListedTag]) {
+        let Pending { name, rules, rows } = pending;
+        if !rules.have_effect() {
+            return;
+        }
+        let deadline = tokio::time::Instant::now() + RULES_TIMEOUT;
+        for ((tag, digest, sources), state) in rows
+            .into_iter()
+            .zip(tags.iter_mut().flat_map(|listed| &mut listed.state))
+        {
+            let known = self
+                .verdicts
+                .get(&(digest, sources))
+                .filter(|(_, at)| at.elapsed() < VERDICT_MAX_AGE);
+            let (refusal, is_verified) = if let Some((verdict, _)) = known {
+                verdict
+            } else if tokio::time::Instant::now() < deadline
+                && let Ok(Ok(verdict)) = tokio::time::timeout_at(
+                    deadline,
+                    Box::pin(
+                        self.policies
+                            .evaluate(&rules, &name, &Reference::Tag(tag), digest),
+                    ),
+                )
+                .await
+            {
+                self.verdicts
+                    .insert((digest, sources), (verdict.clone(), Instant::now()));
+                verdict
+            } else {
+                state.is_unchecked = true;
+                continue;
+            };
+            state.refusal = refusal.unwrap_or_default();
+            match is_verified {
+                Some(true) => "verified".clone_into(&mut state.signature),
+                Some(false) if !state.signature.is_empty() => {
+                    "untrusted".clone_into(&mut state.signature)
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The overview of scan results.
+
+use access::Role;
+use proto::admin::ScanOverview;
+
+use super::{Catalog, Query};
+use crate::{Principal, Result};
+
+impl Catalog {
+    /// The images with findings that the principal may pull, worst first. `search` is a part of a repository name.
+    pub async fn vulnerabilities(
+        &self,
+        principal: &Principal,
+        search: &str,
+        skip: usize,
+    ) -> Result<ScanOverview> {
+        principal.require_catalog()?;
+        let (who, matches) = (
+            principal.clone(),
+            Query {
+                search: search.trim_end_matches('*').to_owned(),
+                ..Query::default()
+            }
+            .matcher(),
+        );
+        self.read(principal, move |view| {
+            Ok(policy::scan::overview(view, skip, |name| {
+                matches(name.as_str()) && who.require(name, Role::Pull).is_ok()
+            })?)
+        })
+        .await
+    }
+}
