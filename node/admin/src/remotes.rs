@@ -159,6 +159,11 @@ fn put<K: Kind>(
 }
 
 impl Remotes {
+    /// How long an upstream's tag is served before it is checked again.
+    pub const DEFAULT_TTL_MS: u64 = 300_000;
+    /// How long a cached image stays without a pull.
+    pub const DEFAULT_MAX_IDLE_MS: u64 = 30 * 86_400_000;
+
     /// The service of the node that `admin` and `cache` belong to.
     pub fn new(admin: Admin, cache: Arc<Cache>) -> Remotes {
         Remotes { admin, cache }

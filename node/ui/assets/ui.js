@@ -79,6 +79,8 @@ document.addEventListener("click", (event) => {
   const button = event.target.closest("[data-copy]");
   if (button) copy(button);
   if (event.target.closest("#theme")) toggleTheme();
+  const menu = event.target.closest("#menu");
+  if (menu) menu.setAttribute("aria-expanded", menu.getAttribute("aria-expanded") !== "true");
 });
 
 document.addEventListener("keydown", (event) => {

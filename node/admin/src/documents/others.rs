@@ -16,6 +16,7 @@ use webhook::{AllowedHosts, Webhooks};
 
 use super::fields::{Fields, Parsed, show_duration, show_size};
 use super::{Described, Handling};
+use crate::Remotes;
 use crate::snapshot::TrustedKeys;
 use crate::teams::Delegated;
 
@@ -165,9 +166,11 @@ impl Described for Upstreams {
                 .parsed("namespace", "a host", |text| Some(text.to_lowercase()))?
                 .unwrap_or(namespace),
             is_default: fields.flag("default")?.unwrap_or(false),
-            ttl_ms: fields.duration("ttl")?.unwrap_or(300_000),
+            ttl_ms: fields.duration("ttl")?.unwrap_or(Remotes::DEFAULT_TTL_MS),
             max_bytes: fields.size("max_size")?.unwrap_or(0),
-            max_idle_ms: fields.period("max_idle")?.unwrap_or(30 * 86_400_000),
+            max_idle_ms: fields
+                .period("max_idle")?
+                .unwrap_or(Remotes::DEFAULT_MAX_IDLE_MS),
         };
         Ok((fields.required("name")?.to_lowercase(), upstream))
     }

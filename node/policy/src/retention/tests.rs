@@ -155,7 +155,7 @@ fn untagged_images_expire_with_their_platforms_unless_they_are_in_use() {
     run(&images);
     assert_eq!(left(), [true; 6]);
     images.apply(Command::Tick(metadata::command::Tick {
-        sequence: 1,
+        previous_sequence: 0,
         elapsed_ms: 2000,
     }));
     let times = Times {

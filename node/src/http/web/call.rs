@@ -16,6 +16,7 @@ use http::request::Parts;
 use registry::{Caller, Freshness};
 use tokio_util::sync::CancellationToken;
 
+use super::draft::Draft;
 use crate::http::error::HttpError;
 use crate::http::location::Locations;
 use crate::http::peer::Peer;
@@ -61,6 +62,10 @@ pub(super) struct Call {
     /// By the page that sent a form: it may have come from a node's own address instead of `http.external_url`.
     pub(super) is_https: bool,
     pub(super) client: IpAddr,
+    /// The path that a form was posted to.
+    pub(super) posted_to: Option<String>,
+    /// Empty unless a page is rendered again after an error.
+    pub(super) draft: Draft,
 }
 
 pub(super) fn cookie(parts: &Parts, name: &str) -> Option<String> {
@@ -95,6 +100,8 @@ impl Call {
             services: services.clone(),
             who: Principal::Anybody,
             is_identified: false,
+            posted_to: (!parts.method.is_safe()).then(|| parts.uri.path().to_owned()),
+            draft: Draft::default(),
             is_https: headers::text(&parts.headers, ORIGIN)
                 .or(origin.as_deref())
                 .is_some_and(|origin| origin.starts_with("https:")),

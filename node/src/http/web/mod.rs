@@ -2,6 +2,7 @@
 
 mod api;
 mod call;
+mod draft;
 mod error;
 mod guard;
 mod ui;
@@ -17,6 +18,7 @@ use tower::ServiceExt as _;
 
 use self::call::Call;
 pub use self::call::WebServices;
+use self::draft::{Draft, Refused};
 use super::Front;
 use super::cors::Cors;
 use super::error::HttpError;
@@ -107,8 +109,24 @@ impl Web {
         }
         let turn = tokio::time::timeout_at(head.caller.deadline.into(), pool.acquire()).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
-        let mut request =
-            Request::from_parts(head.parts.clone(), Body::from(body.unwrap_or_default()));
+        let body = body.unwrap_or_default();
+        let mut response = self
+            .route(
+                Request::from_parts(head.parts.clone(), Body::from(body.clone())),
+                call,
+            )
+            .await?;
+        if let Some(refused) = response.extensions_mut().remove::<Refused>() {
+            let mut again = Request::from_parts(head.parts.clone(), Body::empty());
+            (*again.method_mut(), call.draft) = (http::Method::GET, Draft::of_body(&body));
+            response = self.route(again, call).await?;
+            *response.status_mut() = refused.status;
+            response.extensions_mut().insert(refused);
+        }
+        Ok(response)
+    }
+
+    async fn route(&self, mut request: Request<Body>, call: &Call) -> Result<Response, HttpError> {
         guard::encode_repository(request.uri_mut());
         request.extensions_mut().insert(call.clone());
         let Ok(response) = self.routes.clone().oneshot(request).await;
@@ -136,6 +154,13 @@ impl Web {
         };
         if let Some(gate) = &self.front.gate {
             gate.log(head, &response, refusal.as_deref());
+        }
+        // A download streams within the budget of blob transfers.
+        if response
+            .headers()
+            .contains_key(http::header::CONTENT_DISPOSITION)
+        {
+            return response;
         }
         // A client that reads slowly holds its response in the node's budget.
         let (parts, body) = response.into_parts();

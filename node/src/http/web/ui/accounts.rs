@@ -1,9 +1,8 @@
 //! Pages of users, robots, groups, grants and tokens.
 
 use std::slice::from_ref;
-use std::time::Duration;
 
-use access::kinds::{Grants, Memberships, Robots, Users};
+use access::kinds::{Disabled, Grants, Memberships, Robots, Users};
 use access::{AccessError, Credentials};
 use admin::{AdminError, ListedToken, Principal};
 use askama::Template;
@@ -12,12 +11,14 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use metadata::resource::{Invalid, Kind, Stored};
+use proto::admin::{ApplyRequest, CreateTokenReply, CreateTokenRequest};
 use proto::resource as pb;
 use serde::Deserialize;
 
-use super::page::{described, page, redirect};
+use super::page::{described, items, noted, page, redirect};
 use super::show::ShowNumber as _;
 use crate::http::web::call::Call;
+use crate::http::web::draft::Draft;
 use crate::http::web::error::Result;
 
 const SECTION: &str = "access";
@@ -40,6 +41,8 @@ enum Action {
     Add,
     Remove,
     Password,
+    Disable,
+    Enable,
 }
 
 /// The fields of all forms here.
@@ -76,23 +79,70 @@ async fn listed<K: Kind>(
     Ok((items, next))
 }
 
+async fn disabled_accounts(call: &Call) -> Result<Vec<String>> {
+    let listed = call
+        .services
+        .governance
+        .get(&call.who, &[Disabled::NAME.to_owned()])
+        .await?;
+    Ok(listed.into_iter().map(|one| one.name).collect())
+}
+
+fn is_among(accounts: &[String], kind: &str, name: &str) -> bool {
+    accounts.contains(&format!("{kind}:{name}"))
+}
+
+async fn switch(call: &Call, action: Action, account: String) -> admin::Result<String> {
+    let governance = &call.services.governance;
+    if action == Action::Enable {
+        return described(
+            governance.remove(&call.who, Disabled::NAME, &account).await,
+            format!("Enabled {account}."),
+        );
+    }
+    let document = serde_json::json!({ Disabled::NAME: [{ "account": account }] }).to_string();
+    let reply = governance
+        .apply(
+            &call.who,
+            &ApplyRequest {
+                document,
+                ..ApplyRequest::default()
+            },
+        )
+        .await?;
+    Ok(noted(
+        format!("Disabled {account}."),
+        reply.change.unwrap_or_default().warnings,
+    ))
+}
+
 macro_rules! list_page {
-    ($handler:ident, $page:ident, $kind:ty, $title:literal, $template:literal) => {
+    ($handler:ident, $page:ident, $kind:ty, $title:literal, $template:literal $(, $disabled:ident)?) => {
         #[derive(Template)]
         #[template(path = $template)]
         struct $page {
             items: Vec<Stored<<$kind as Kind>::Body>>,
+            draft: Draft,
+            $($disabled: Vec<String>,)?
             next: Option<String>,
         }
 
         async fn $handler(call: Extension<Call>, Query(after): Query<After>) -> Result<Response> {
             let (items, next) = listed::<$kind>(&call, after).await?;
-            page($title, SECTION, &$page { items, next })
+            $(let $disabled = disabled_accounts(&call).await?;)?
+            page($title, SECTION, &$page { items, next, draft: call.draft.clone(), $($disabled)? })
         }
     };
 }
-list_page!(users, UsersPage, Users, "Users", "users.html");
-list_page!(robots, RobotsPage, Robots, "Robots", "robots.html");
+list_page!(users, UsersPage, Users, "Users", "users.html", disabled);
+list_page!(
+    robots,
+    RobotsPage,
+    Robots,
+    "Robots",
+    "robots.html",
+    disabled
+);
 list_page!(groups, GroupsPage, Memberships, "Groups", "groups.html");
 list_page!(grants, GrantsPage, Grants, "Grants", "grants.html");
 
@@ -107,6 +157,9 @@ async fn change_user(call: Extension<Call>, Form(fields): Form<Fields>) -> Resul
             admin.set_password(who, name, fields.password).await,
             format!("Changed the password of {name}."),
         ),
+        Action::Disable | Action::Enable => {
+            switch(&call, fields.action, format!("user:{name}")).await
+        }
         Action::Remove => described(
             admin.remove_account(who, &format!("user:{name}")).await,
             format!("Removed {name}."),
@@ -122,6 +175,8 @@ async fn change_robot(call: Extension<Call>, Form(fields): Form<Fields>) -> Resu
             admin.remove_account(who, &format!("robot:{name}")).await,
             format!("Removed {name}."),
         )
+    } else if matches!(fields.action, Action::Disable | Action::Enable) {
+        switch(&call, fields.action, format!("robot:{name}")).await
     } else {
         let robot = pb::Robot {
             description: fields.description,
@@ -189,6 +244,7 @@ struct TokensPage<'a> {
     has_password: bool,
     /// The lifetimes to offer; 0: never expires.
     days: Vec<u64>,
+    draft: &'a Draft,
 }
 
 const DAYS: [u64; 6] = [30, 1, 7, 90, 365, 0];
@@ -211,6 +267,7 @@ async fn tokens(call: Extension<Call>, Query(after): Query<After>) -> Result<Res
             has_tokens: true,
             has_password: false,
             days: DAYS.into(),
+            draft: &call.draft,
         },
     )
 }
@@ -239,6 +296,7 @@ async fn account(call: Extension<Call>) -> Result<Response> {
         items,
         next: None,
         own: Some(name),
+        draft: &call.draft,
         has_tokens: person.is_some(),
         has_password: person.is_some_and(|person| person.oidc_groups.is_none()),
         days: DAYS.into_iter().filter(is_allowed).collect(),
@@ -257,7 +315,6 @@ pub(super) struct SecretPage<'a> {
     pub(super) back: &'a str,
 }
 
-/// A new token is rendered at once: it must not pass through a cookie or a URL.
 async fn change_token(
     call: Extension<Call>,
     uri: http::Uri,
@@ -274,35 +331,50 @@ async fn change_token(
             ),
         );
     }
-    let lifetime =
-        Some(Duration::from_secs(u64::from(fields.days) * 86_400)).filter(|_| fields.days > 0);
     let owner = fields.subject.trim();
-    match admin
-        .create_token(&call.who, owner, lifetime, fields.description)
-        .await
-    {
-        Ok(created) => {
-            // A valid name has no quote.
-            let command = format!(
-                "docker login {} --username '{}'",
-                call.host(),
-                owner.rsplit(':').next().unwrap_or(owner)
-            );
-            let usage = "Use it as the password:";
-            page(
-                "New token",
-                "",
-                &SecretPage {
-                    title: "New token",
-                    secret: &created.token,
-                    usage,
-                    command: &command,
-                    back,
-                },
-            )
-        }
-        Err(error) => redirect(&call, back, Err(error)),
-    }
+    let request = CreateTokenRequest {
+        owner: owner.to_owned(),
+        lifetime_ms: u64::from(fields.days) * 86_400_000,
+        description: fields.description,
+        role: fields.role,
+        repositories: items(&fields.repositories),
+    };
+    show_token(
+        &call,
+        owner,
+        admin.issue_token(&call.who, request).await,
+        back,
+    )
+}
+
+/// A new token is rendered at once: it must not pass through a cookie or a URL.
+pub(super) fn show_token(
+    call: &Call,
+    owner: &str,
+    created: admin::Result<CreateTokenReply>,
+    back: &str,
+) -> Result<Response> {
+    let token = match created {
+        Ok(created) => created.token,
+        Err(error) => return redirect(call, back, Err(error)),
+    };
+    // A valid name has no quote.
+    let command = format!(
+        "docker login {} --username '{}'",
+        call.host(),
+        owner.rsplit(':').next().unwrap_or(owner)
+    );
+    page(
+        "New token",
+        "",
+        &SecretPage {
+            title: "New token",
+            secret: &token,
+            usage: "Use it as the password:",
+            command: &command,
+            back,
+        },
+    )
 }
 
 async fn change_own_password(

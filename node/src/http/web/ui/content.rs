@@ -1,19 +1,20 @@
 //! Pages of repositories, tags and images.
 
 use admin::AdminError;
-use admin::catalog::{self, DeletedPage, History, Image, SORTED_MAX, TagOrder};
+use admin::catalog::{self, DeletedPage, History, SORTED_MAX, TagOrder, TagView};
 use askama::Template;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use oci::RepositoryName;
-use proto::admin::{Repository, RepositoryPage, TagPage};
+use proto::admin::{ManifestPage, Repository, RepositoryPage, TagPage};
 use serde::Deserialize;
 
-use super::page::{page, redirect};
+use super::page::{described, page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
 use crate::http::web::call::Call;
+use crate::http::web::draft::Draft;
 use crate::http::web::error::Result;
 
 const PAGE: usize = 50;
@@ -21,12 +22,12 @@ const SECTION: &str = "repositories";
 
 pub(super) fn routes() -> Router {
     let repository = Router::new()
-        .route("/", get(tags))
+        .route("/", get(tags).post(describe))
         .route("/-/delete", post(delete_repository))
         .route("/-/tags/{tag}", get(history))
         .route("/-/tags/{tag}/delete", post(delete_tag))
         .route("/-/tags/{tag}/rollback", post(roll_back))
-        .route("/-/images/{reference}", get(image))
+        .route("/-/untagged", get(untagged))
         .route("/-/images/{reference}/delete", post(delete_image))
         .route("/-/deleted", get(deleted))
         .route("/-/deleted/{digest}/restore", post(restore));
@@ -61,22 +62,35 @@ struct Rollback {
 }
 
 /// A repository, and which buttons its pages show.
-struct Scope {
-    name: String,
-    url: String,
-    may_delete: bool,
+pub(super) struct Scope {
+    pub(super) name: String,
+    pub(super) url: String,
+    pub(super) may_delete: bool,
+    /// The pattern of its namespace page, for those who may open it.
+    namespace: Option<String>,
     may_move: bool,
     may_restore: bool,
 }
 
 impl Scope {
-    fn of(call: &Call, name: &str) -> Result<Scope> {
+    pub(super) fn of(call: &Call, name: &str) -> Result<Scope> {
         let (parsed, catalog) = (
             RepositoryName::parse(name).map_err(AdminError::from)?,
             &call.services.catalog,
         );
         Ok(Scope {
             name: name.to_owned(),
+            namespace: if call.who.authorize().is_ok() {
+                Some(
+                    name.split_once('/')
+                        .map_or(name.to_owned(), |(top, _)| format!("{top}/*")),
+                )
+            } else {
+                call.who
+                    .teams()
+                    .into_iter()
+                    .find(|team| oci::glob_matches(team, name))
+            },
             url: format!("/ui/repositories/{name}"),
             may_delete: catalog.may_delete(&call.who, &parsed).is_ok(),
             may_move: catalog.may_move_tags(&call.who, &parsed).is_ok(),
@@ -120,6 +134,7 @@ struct TagsPage<'a> {
     list: TagPage,
     wanted: Wanted,
     can_sort: bool,
+    draft: &'a Draft,
     sort: &'static str,
     host: &'a str,
 }
@@ -137,10 +152,15 @@ async fn tags(
     } else {
         TagOrder::Name
     });
+    let how = TagView {
+        order,
+        is_folded: !wanted.all,
+        is_plain: false,
+    };
     let list = call
         .services
         .catalog
-        .tags(&call.who, &name, wanted.query(), order)
+        .tags_as(&call.who, &name, wanted.query(), how)
         .await?;
     let sort = if order == TagOrder::Name {
         "name"
@@ -157,13 +177,14 @@ async fn tags(
             wanted,
             can_sort,
             sort,
+            draft: &call.draft,
             host: call.host(),
         },
     )
 }
 
 /// `reference` is a valid tag or digest, and so needs no quoting.
-fn pull_command(host: &str, name: &str, reference: &str, kind: &str) -> String {
+pub(super) fn pull_command(host: &str, name: &str, reference: &str, kind: &str) -> String {
     let separator = if reference.contains(':') { '@' } else { ':' };
     match kind {
         // Helm stores the `+` of a version as `_`.
@@ -177,49 +198,57 @@ fn pull_command(host: &str, name: &str, reference: &str, kind: &str) -> String {
     }
 }
 
-fn kind_of(summary: &Option<proto::admin::ImageSummary>) -> &str {
+pub(super) fn kind_of(summary: &Option<proto::admin::ImageSummary>) -> &str {
     summary.as_ref().map_or("", |summary| &summary.kind)
 }
 
 #[derive(Template)]
-#[template(path = "image.html")]
-struct ImagePage<'a> {
+#[template(path = "untagged.html")]
+struct UntaggedPage {
     scope: Scope,
-    reference: &'a str,
-    image: Image,
-    verdict: proto::admin::ImageVerdict,
-    may_scan: bool,
-    host: &'a str,
+    list: ManifestPage,
 }
 
-async fn image(
+async fn untagged(
     call: Extension<Call>,
-    Path((name, reference)): Path<(String, String)>,
+    Path(name): Path<String>,
+    Query(wanted): Query<Wanted>,
 ) -> Result<Response> {
-    let image = call
+    let list = call
         .services
         .catalog
-        .image(&call.who, &name, &reference)
+        .manifests(&call.who, &name, wanted.query(), true)
         .await?;
-    // The page also serves without a quorum, and says nothing of what cannot be determined.
-    let verdict = call
+    page(
+        format!("Untagged images of {name}"),
+        SECTION,
+        &UntaggedPage {
+            scope: Scope::of(&call, &name)?,
+            list,
+        },
+    )
+}
+
+#[derive(Deserialize)]
+struct Description {
+    description: String,
+}
+
+async fn describe(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Form(fields): Form<Description>,
+) -> Result<Response> {
+    let saved = call
         .services
-        .governance
-        .inspect(&call.who, &name, &image.digest)
-        .await
-        .unwrap_or_default();
-    let content = ImagePage {
-        verdict,
-        may_scan: call
-            .services
-            .governance
-            .may_scan(&call.who, &oci::RepositoryName::parse(&name)?),
-        scope: Scope::of(&call, &name)?,
-        reference: &reference,
-        image,
-        host: call.host(),
-    };
-    page(format!("{name}:{}", reference.short()), SECTION, &content)
+        .catalog
+        .set_description(&call.who, &name, &fields.description)
+        .await;
+    redirect(
+        &call,
+        &Scope::of(&call, &name)?.url,
+        described(saved, "Saved the description.".to_owned()),
+    )
 }
 
 #[derive(Template)]
@@ -316,6 +345,7 @@ async fn delete_tag(
 
 async fn delete_image(
     call: Extension<Call>,
+    uri: http::Uri,
     Path((name, digest)): Path<(String, String)>,
 ) -> Result<Response> {
     let deleted = call
@@ -325,7 +355,15 @@ async fn delete_image(
         .await;
     redirect(
         &call,
-        &Scope::of(&call, &name)?.url,
+        &format!(
+            "{}{}",
+            Scope::of(&call, &name)?.url,
+            if uri.query() == Some("untagged") {
+                "/-/untagged"
+            } else {
+                ""
+            }
+        ),
         deleted.map(|()| format!("Deleted the image {}.", digest.short())),
     )
 }

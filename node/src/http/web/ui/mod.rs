@@ -3,10 +3,14 @@
 mod accounts;
 mod assets;
 mod content;
+mod image;
 mod login;
+mod namespaces;
 mod operations;
 mod page;
 mod policies;
+mod releases;
+mod remotes;
 mod show;
 
 use axum::Router;
@@ -20,4 +24,8 @@ pub(super) fn router() -> Router {
         .merge(accounts::routes())
         .merge(operations::routes())
         .merge(policies::routes())
+        .merge(image::routes())
+        .merge(namespaces::routes())
+        .merge(releases::routes())
+        .merge(remotes::routes())
 }

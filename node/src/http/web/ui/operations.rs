@@ -15,9 +15,10 @@ use proto::resource::{SnapshotRecord, TrustedKey};
 use serde::Deserialize;
 
 use super::accounts::SecretPage;
-use super::page::{described, page, redirect};
+use super::page::{described, example_pattern, items, page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
 use crate::http::web::call::Call;
+use crate::http::web::draft::Draft;
 use crate::http::web::error::Result;
 
 const AUDIT_PAGE: usize = 50;
@@ -169,6 +170,7 @@ struct AuditFields {
     action: String,
     target: String,
     before: Option<u64>,
+    scanner: bool,
 }
 
 #[derive(Template)]
@@ -191,7 +193,8 @@ async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Resu
         principal: pattern(&wanted.principal),
         action: pattern(&wanted.action),
         target: pattern(&wanted.target),
-        ..EventFilter::default()
+        hides_scanner: !wanted.scanner && !wanted.principal.contains("scanner"),
+        since_unix_ms: 0,
     };
     let list = call
         .services
@@ -214,14 +217,28 @@ struct WebhookFields {
 #[template(path = "webhooks.html")]
 struct WebhooksPage {
     items: Vec<WebhookStatus>,
+    draft: Draft,
+    is_admin: bool,
+    example: String,
+    /// Those that owners may use.
+    hosts: Vec<String>,
 }
 
 async fn webhooks(call: Extension<Call>) -> Result<Response> {
+    let hosts = call
+        .services
+        .governance
+        .get(&call.who, &["allowed-host".to_owned()])
+        .await?;
     page(
         "Webhooks",
         "webhooks",
         &WebhooksPage {
             items: call.services.admin.webhooks(&call.who).await?,
+            draft: call.draft.clone(),
+            is_admin: call.who.authorize().is_ok(),
+            example: example_pattern(&call),
+            hosts: hosts.into_iter().map(|one| one.name).collect(),
         },
     )
 }
@@ -231,12 +248,7 @@ async fn add_webhook(call: Extension<Call>, Form(fields): Form<WebhookFields>) -
         name: fields.name.trim().to_owned(),
         url: fields.url,
         format: fields.format,
-        repositories: fields
-            .repositories
-            .replace(',', " ")
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect(),
+        repositories: items(&fields.repositories),
         ..AddWebhookRequest::default()
     };
     match call.services.admin.add_webhook(&call.who, &request).await {

@@ -15,6 +15,7 @@ use super::assets;
 use crate::http::error::HttpError;
 use crate::http::measure::Failure;
 use crate::http::web::call::{self, Call};
+use crate::http::web::draft::Refused;
 use crate::http::web::error::{self, Rendered, Result};
 use crate::http::{headers, trace};
 
@@ -41,6 +42,10 @@ impl Layout<'_> {
 
     fn is_admin(&self) -> bool {
         self.is(|who| who.authorize().is_ok())
+    }
+
+    fn is_manager(&self) -> bool {
+        self.is(Principal::is_manager)
     }
 
     fn is_open(&self) -> bool {
@@ -107,14 +112,24 @@ pub(super) fn set_cookie(
         .append(SET_COOKIE, headers::value(&cookie.to_string()));
 }
 
-/// Redirects after a form, and has the next page show how it went.
+/// Redirects after a form, and has the next page show how it went. A page whose own form failed keeps the input.
 pub(super) fn redirect<E: Into<HttpError>>(
     call: &Call,
     path: &str,
     outcome: std::result::Result<String, E>,
 ) -> Result<Response> {
+    let is_same_page = call.posted_to.as_deref() == path.split('?').next();
     let notice = match outcome.map_err(Into::into) {
         Ok(message) => format!("+{message}"),
+        Err(error)
+            if is_same_page && matches!(error.status().as_u16(), 400 | 403 | 404 | 409 | 429) =>
+        {
+            return Ok(Extension(Refused {
+                status: error.status(),
+                message: error.message().to_owned(),
+            })
+            .into_response());
+        }
         Err(error) if matches!(error.status().as_u16(), 400 | 404 | 409) => {
             format!("-{}", error.message())
         }
@@ -137,12 +152,30 @@ pub(super) fn described(change: admin::Result<Change>, done: String) -> admin::R
         .unconfirmed
         .iter()
         .map(|node| format!("node {node} has not confirmed it yet"));
-    Ok(change
-        .warnings
-        .iter()
-        .cloned()
-        .chain(late)
-        .fold(done, |text, warning| format!("{text} Note: {warning}.")))
+    Ok(noted(done, change.warnings.iter().cloned().chain(late)))
+}
+
+pub(super) fn noted(done: String, warnings: impl IntoIterator<Item = String>) -> String {
+    warnings
+        .into_iter()
+        .fold(done, |text, warning| format!("{text} Note: {warning}."))
+}
+
+/// A field that lists patterns, with commas or spaces between them.
+pub(super) fn items(text: &str) -> Vec<String> {
+    text.replace(',', " ")
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The example for a field of repositories: an owner's own pattern.
+pub(super) fn example_pattern(call: &Call) -> String {
+    call.who
+        .teams()
+        .into_iter()
+        .next()
+        .unwrap_or_else(|| "team/*".to_owned())
 }
 
 pub(in crate::http::web) async fn frame(
@@ -174,6 +207,11 @@ pub(in crate::http::web) async fn frame(
     }
     let notice =
         notice.and_then(|value| String::from_utf8(URL_SAFE_NO_PAD.decode(value).ok()?).ok());
+    let notice = response
+        .extensions_mut()
+        .remove::<Refused>()
+        .map(|refused| format!("-{}", refused.message))
+        .or(notice);
     let (mut parts, body) = response.into_parts();
     let content = axum::body::to_bytes(body, usize::MAX)
         .await

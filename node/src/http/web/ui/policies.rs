@@ -1,40 +1,42 @@
-//! Pages of the policies, of releases, and of the search for a vulnerability.
+//! Pages of the rules.
 
+use admin::Preview;
 use askama::Template;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
-use proto::admin::{AffectedImages, ApplyRequest, DescribedResource, NamedRelease, RetainReply};
+use proto::admin::{ApplyRequest, DescribedResource};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::page::{described, page, redirect};
-use super::show::{ShowNumber as _, ShowText as _};
+use super::page::{described, example_pattern, noted, page, redirect};
+use super::show::ShowNumber as _;
 use crate::http::web::call::Call;
+use crate::http::web::draft::Draft;
 use crate::http::web::error::Result;
 
 const SECTION: &str = "policies";
-const DECISIONS_SHOWN: usize = 500;
 
 /// The form of one kind of rule.
-struct Tab {
-    kind: &'static str,
-    title: &'static str,
+pub(super) struct Tab {
+    /// In its URL.
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
     about: &'static str,
     /// Key, label and an example that works as it stands.
     fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
-const TABS: [Tab; 5] = [
+const TABS: [Tab; 6] = [
     Tab {
-        kind: "immutable",
+        name: "immutable",
         title: "Immutable tags",
         about: "These tags cannot be moved or deleted, nor can what they need. Leave Tags empty for every tag.",
         fields: &[("tags", "Tags", "v*")],
     },
     Tab {
-        kind: "retention",
+        name: "retention",
         title: "Retention",
         about: "A covered tag is deleted unless a rule keeps it. What is deleted can be restored for a while. Leave Tags empty for every tag.",
         fields: &[
@@ -46,13 +48,19 @@ const TABS: [Tab; 5] = [
         ],
     },
     Tab {
-        kind: "quota",
+        name: "untagged",
+        title: "Untagged images",
+        about: "An image is deleted once it has had no tag and no pull for this long. It can be restored for a while.",
+        fields: &[("untagged", "Delete after", "7d")],
+    },
+    Tab {
+        name: "quota",
         title: "Quotas",
         about: "Each blob that an image needs counts once.",
         fields: &[("limit", "Limit", "500GiB")],
     },
     Tab {
-        kind: "scan",
+        name: "scan",
         title: "Scans",
         about: "Images are scanned when they are pushed. A rule that blocks also refuses images without a result.",
         fields: &[
@@ -63,7 +71,7 @@ const TABS: [Tab; 5] = [
         ],
     },
     Tab {
-        kind: "signature",
+        name: "signature",
         title: "Signatures",
         about: "Public keys verify cosign's signatures, and certificates notation's.",
         fields: &[
@@ -79,21 +87,75 @@ pub(super) fn routes() -> Router {
         .route("/ui/policies/{kind}", get(rules).post(add_rule))
         .route("/ui/policies/{kind}/remove", post(remove_rule))
         .route("/ui/retention", post(run_retention))
-        .route("/ui/releases", get(releases).post(roll_back))
-        .route("/ui/vulnerabilities", get(vulnerabilities))
-        .route(
-            "/ui/repositories/{name}/-/images/{reference}/scan",
-            post(request_scan),
-        )
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
     name: String,
-    q: String,
-    after: String,
+    /// The rule to fill the form with.
+    edit: String,
+    repositories: String,
     dry_run: bool,
+}
+
+impl Tab {
+    fn named(name: &str) -> Result<&'static Tab> {
+        Ok(TABS
+            .iter()
+            .find(|tab| tab.name == name)
+            .ok_or_else(|| admin::AdminError::NotFound("this kind of rule".to_owned()))?)
+    }
+
+    pub(super) fn of(rule: &DescribedResource) -> Option<&'static Tab> {
+        Tab::named(if rule.name.ends_with(policy::retention::UNTAGGED) {
+            "untagged"
+        } else {
+            &rule.kind
+        })
+        .ok()
+    }
+
+    fn kind(&self) -> &'static str {
+        if self.name == "untagged" {
+            "retention"
+        } else {
+            self.name
+        }
+    }
+
+    fn url(&self) -> String {
+        format!("/ui/policies/{}", self.name)
+    }
+
+    /// Each field's label and value.
+    pub(super) fn cells(&self, rule: &DescribedResource) -> Vec<(&'static str, String)> {
+        let entry = draft_of(rule);
+        let cell = |key| match (key, entry.get(key)) {
+            ("keys", pem) => pem.matches("-----BEGIN").count().to_string(),
+            ("required", flag) => if flag == "true" { "yes" } else { "no" }.to_owned(),
+            (_, text) => text.to_owned(),
+        };
+        self.fields
+            .iter()
+            .map(|(key, label, _)| (*label, cell(key)))
+            .collect()
+    }
+}
+
+pub(super) fn draft_of(rule: &DescribedResource) -> Draft {
+    let entry: Map<String, Value> = serde_json::from_str(&rule.json).unwrap_or_default();
+    let text = |value| match value {
+        Value::String(text) => text,
+        Value::Array(items) => Vec::from_iter(items.iter().flat_map(Value::as_str)).join(", "),
+        other => other.to_string(),
+    };
+    Draft(
+        entry
+            .into_iter()
+            .map(|(key, value)| (key, text(value)))
+            .collect(),
+    )
 }
 
 #[derive(Template)]
@@ -101,37 +163,44 @@ struct Fields {
 struct RulesPage {
     tab: &'static Tab,
     items: Vec<DescribedResource>,
-    plan: Option<RetainReply>,
+    preview: Option<Preview>,
+    draft: Draft,
+    example: String,
+    is_admin: bool,
 }
 
-impl RulesPage {
-    /// One for each field of the form, after the repositories.
-    fn cells(&self, item: &DescribedResource) -> Vec<String> {
-        let entry: Value = serde_json::from_str(&item.json).unwrap_or_default();
-        let keys = ["repositories"]
-            .into_iter()
-            .chain(self.tab.fields.iter().map(|field| field.0));
-        keys.map(|key| match &entry[key] {
-            Value::String(pem) if key == "keys" => pem.matches("-----BEGIN").count().to_string(),
-            Value::String(text) => text.clone(),
-            Value::Array(items) => items
-                .iter()
-                .flat_map(Value::as_str)
-                .collect::<Vec<_>>()
-                .join(", "),
-            Value::Bool(flag) => if *flag { "yes" } else { "no" }.to_owned(),
-            Value::Null => "–".to_owned(),
-            other => other.to_string(),
-        })
-        .collect()
+async fn show(
+    call: &Call,
+    tab: &'static Tab,
+    fields: Fields,
+    mut draft: Draft,
+    preview: Option<Preview>,
+) -> Result<Response> {
+    let mut items = call
+        .services
+        .governance
+        .get(&call.who, &[tab.kind().to_owned()])
+        .await?;
+    items.retain(|one| Tab::of(one).is_some_and(|own| own.name == tab.name));
+    if let Some(edited) = items.iter().find(|one| one.name == fields.edit) {
+        draft = draft_of(edited);
+        draft.0.push(("edit".to_owned(), fields.edit));
     }
-}
-
-fn tab(kind: &str) -> Result<&'static Tab> {
-    Ok(TABS
-        .iter()
-        .find(|tab| tab.kind == kind)
-        .ok_or_else(|| admin::AdminError::NotFound("this kind of rule".to_owned()))?)
+    draft
+        .0
+        .push(("repositories".to_owned(), fields.repositories));
+    page(
+        tab.title,
+        SECTION,
+        &RulesPage {
+            tab,
+            items,
+            preview,
+            draft,
+            example: example_pattern(call),
+            is_admin: call.who.authorize().is_ok(),
+        },
+    )
 }
 
 async fn rules(
@@ -139,22 +208,18 @@ async fn rules(
     Path(kind): Path<String>,
     Query(fields): Query<Fields>,
 ) -> Result<Response> {
-    let (tab, governance) = (tab(&kind)?, &call.services.governance);
-    let mut plan = None;
-    if fields.dry_run {
-        plan.insert(governance.retain(&call.who, "", true).await?)
-            .tags
-            .truncate(DECISIONS_SHOWN);
-    }
-    page(
-        tab.title,
-        SECTION,
-        &RulesPage {
-            tab,
-            items: governance.get(&call.who, &[kind]).await?,
-            plan,
-        },
-    )
+    let plan = if fields.dry_run {
+        Some(
+            call.services
+                .governance
+                .retain(&call.who, "", true)
+                .await?
+                .into(),
+        )
+    } else {
+        None
+    };
+    show(&call, Tab::named(&kind)?, fields, call.draft.clone(), plan).await
 }
 
 async fn add_rule(
@@ -162,24 +227,39 @@ async fn add_rule(
     Path(kind): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response> {
-    let (kind, entry) = (
-        tab(&kind)?.kind,
-        Map::from_iter(fields.into_iter().map(|(key, text)| (key, text.into()))),
-    );
-    let request = ApplyRequest {
-        document: json!({ kind: [entry] }).to_string(),
-        ..ApplyRequest::default()
-    };
-    let applied = call.services.governance.apply(&call.who, &request).await;
-    let warnings = applied.map(|reply| reply.change.unwrap_or_default().warnings);
-    let notice = warnings.map(|warnings| {
-        warnings
-            .iter()
-            .fold("Saved the rule.".to_owned(), |text, warning| {
-                format!("{text} Note: {warning}.")
-            })
+    let (tab, draft, governance) = (Tab::named(&kind)?, Draft(fields), &call.services.governance);
+    let own = draft
+        .0
+        .iter()
+        .filter(|(key, _)| key != "edit" && key != "preview");
+    let entry = Map::from_iter(own.map(|(key, text)| (key.clone(), text.as_str().into())));
+    let document = json!({ tab.kind(): [entry] }).to_string();
+    if draft.is("preview", true) {
+        return match governance.preview(&call.who, &document).await {
+            Ok(preview) => show(&call, tab, Fields::default(), draft, Some(preview)).await,
+            Err(error) => redirect(&call, &tab.url(), Err(error)),
+        };
+    }
+    let applied = governance
+        .apply(
+            &call.who,
+            &ApplyRequest {
+                document,
+                ..ApplyRequest::default()
+            },
+        )
+        .await;
+    let notice = applied.map(|reply| {
+        let replaces =
+            draft.is("edit", "") && reply.resources.iter().any(|one| one.action == "update");
+        let done = if replaces {
+            "Saved the rule in place of the one with the same patterns."
+        } else {
+            "Saved the rule."
+        };
+        noted(done.to_owned(), reply.change.unwrap_or_default().warnings)
     });
-    redirect(&call, &format!("/ui/policies/{kind}"), notice)
+    redirect(&call, &tab.url(), notice)
 }
 
 async fn remove_rule(
@@ -187,100 +267,27 @@ async fn remove_rule(
     Path(kind): Path<String>,
     Form(fields): Form<Fields>,
 ) -> Result<Response> {
-    let kind = tab(&kind)?.kind;
+    let tab = Tab::named(&kind)?;
     let removed = call
         .services
         .governance
-        .remove(&call.who, kind, &fields.name)
+        .remove(&call.who, tab.kind(), &fields.name)
         .await;
     redirect(
         &call,
-        &format!("/ui/policies/{kind}"),
+        &tab.url(),
         described(removed, format!("Removed the rule {}.", fields.name)),
     )
 }
 
 async fn run_retention(call: Extension<Call>) -> Result<Response> {
     let done = call.services.governance.retain(&call.who, "", false).await;
-    redirect(
-        &call,
-        "/ui/policies/retention",
-        done.map(|done| format!("Deleted {}.", done.deleted_tags.counted("tag"))),
-    )
-}
-
-#[derive(Template)]
-#[template(path = "releases.html")]
-struct ReleasesPage {
-    items: Vec<NamedRelease>,
-}
-
-async fn releases(call: Extension<Call>) -> Result<Response> {
-    page(
-        "Releases",
-        "releases",
-        &ReleasesPage {
-            items: call.services.governance.releases(&call.who).await?,
-        },
-    )
-}
-
-async fn roll_back(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
-    let done = call
-        .services
-        .governance
-        .roll_back_release(&call.who, &fields.name)
-        .await;
-    redirect(
-        &call,
-        "/ui/releases",
-        done.map(|done| format!("Rolled back {}.", done.name)),
-    )
-}
-
-#[derive(Template)]
-#[template(path = "vulnerabilities.html")]
-struct VulnerabilitiesPage {
-    id: String,
-    found: AffectedImages,
-}
-
-async fn vulnerabilities(call: Extension<Call>, Query(fields): Query<Fields>) -> Result<Response> {
-    let mut found = AffectedImages::default();
-    if !fields.q.is_empty() {
-        found = call
-            .services
-            .governance
-            .find_vulnerability(&call.who, &fields.q, &fields.after)
-            .await?;
-    }
-    page(
-        "Vulnerabilities",
-        "vulnerabilities",
-        &VulnerabilitiesPage {
-            id: fields.q,
-            found,
-        },
-    )
-}
-
-async fn request_scan(
-    call: Extension<Call>,
-    Path((name, reference)): Path<(String, String)>,
-) -> Result<Response> {
-    let path = format!(
-        "/ui/repositories/{}/-/images/{}",
-        oci::RepositoryName::parse(&name)?,
-        oci::Reference::parse(&reference)?
-    );
-    let queued = call
-        .services
-        .governance
-        .request_scan(&call.who, &name, &reference)
-        .await;
-    redirect(
-        &call,
-        &path,
-        queued.map(|_| "The scan is queued.".to_owned()),
-    )
+    let notice = done.map(|done| {
+        format!(
+            "Deleted {} and {}.",
+            done.deleted_tags.counted("tag"),
+            done.deleted_untagged.counted("untagged image")
+        )
+    });
+    redirect(&call, "/ui/policies/retention", notice)
 }

@@ -11,6 +11,8 @@ pub(super) trait ShowNumber {
     fn size(&self) -> String;
     /// Of Unix milliseconds. The script turns it into "3 hours ago".
     fn time(&self) -> Safe<String>;
+    /// Of Unix milliseconds, for a form.
+    fn rfc3339(&self) -> String;
     /// Of milliseconds, in the two largest units.
     fn duration(&self) -> String;
     /// With a noun whose plural adds an s.
@@ -31,6 +33,11 @@ impl ShowNumber for u64 {
         Safe(format!(
             "<time datetime=\"{exact}\" title=\"{text}\">{text}</time>"
         ))
+    }
+
+    fn rfc3339(&self) -> String {
+        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(LATEST_MS.min(*self)))
+            .to_string()
     }
 
     fn duration(&self) -> String {
@@ -68,8 +75,22 @@ impl ShowText for str {
             "chart" => "Helm chart",
             "signature" => "Signature",
             "sbom" => "SBOM",
+            "report" => "Report",
             "attestation" => "Attestation",
             _ => "Artifact",
         }
     }
+}
+
+/// Each severity with its count and its style, worst first.
+pub(super) fn severities(
+    counts: &proto::admin::SeverityCounts,
+) -> [(&'static str, u64, &'static str); 5] {
+    [
+        ("critical", counts.critical, "bad"),
+        ("high", counts.high, "bad"),
+        ("medium", counts.medium, "warn"),
+        ("low", counts.low, ""),
+        ("unknown", counts.unknown, ""),
+    ]
 }

@@ -1,0 +1,232 @@
+//! The page of an image, its files, and the overview of vulnerabilities.
+
+use admin::catalog::{Attachment, Image, Layer};
+use askama::Template;
+use axum::body::Body;
+use axum::extract::{Path, Query};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
+use policy::scan::parse_severity;
+use proto::admin::{AffectedImages, ImageVerdict, ScanOverview, ShownFinding};
+use serde::Deserialize;
+
+use super::content::{Scope, kind_of, pull_command};
+use super::page::{page, redirect};
+use super::show::{ShowNumber as _, ShowText as _};
+use crate::http::web::call::Call;
+use crate::http::web::error::Result;
+
+const FINDINGS_PAGE: usize = 20;
+
+pub(super) fn routes() -> Router {
+    Router::new()
+        .route("/ui/repositories/{name}/-/images/{reference}", get(image))
+        .route(
+            "/ui/repositories/{name}/-/images/{reference}/scan",
+            post(request_scan),
+        )
+        .route(
+            "/ui/repositories/{name}/-/files/{digest}/{file}",
+            get(download),
+        )
+        .route("/ui/vulnerabilities", get(vulnerabilities))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wanted {
+    q: String,
+    repository: String,
+    /// The lowest to show.
+    severity: String,
+    fixable: bool,
+    skip: usize,
+    after: String,
+}
+
+impl Wanted {
+    fn matches(&self, finding: &ShownFinding) -> bool {
+        let text = self.q.trim().to_lowercase();
+        [&finding.id, &finding.package]
+            .iter()
+            .any(|field| field.to_lowercase().contains(&text))
+            && parse_severity(&finding.severity) >= parse_severity(&self.severity)
+            && !(self.fixable && finding.fixed.is_empty())
+    }
+}
+
+#[derive(Template)]
+#[template(path = "image.html")]
+struct ImagePage<'a> {
+    scope: Scope,
+    reference: &'a str,
+    image: Image,
+    verdict: ImageVerdict,
+    /// One page of those that match.
+    findings: Vec<ShownFinding>,
+    matching: usize,
+    wanted: Wanted,
+    may_scan: bool,
+    host: &'a str,
+}
+
+/// Safe in a URL, a header and a directory.
+fn file_name(text: &str) -> String {
+    text.chars()
+        .take(100)
+        .map(|c| {
+            if c.is_ascii_alphanumeric() || ".-".contains(c) {
+                c
+            } else {
+                '_'
+            }
+        })
+        .skip_while(|c| *c == '.')
+        .collect()
+}
+
+impl ImagePage<'_> {
+    fn file_url(&self, kind: &str, layer: &Layer) -> String {
+        let extension = ["json", "xml"]
+            .into_iter()
+            .find(|extension| layer.media_type.ends_with(extension))
+            .unwrap_or("bin");
+        let name = Some(file_name(&layer.description))
+            .filter(|title| !title.is_empty())
+            .unwrap_or_else(|| {
+                file_name(&format!("{kind}-{}.{extension}", self.image.digest.short()))
+            });
+        format!("{}/-/files/{}/{name}", self.scope.url, layer.digest)
+    }
+
+    fn file_urls(&self, attached: &Attachment) -> Vec<String> {
+        attached
+            .files
+            .iter()
+            .map(|layer| self.file_url(attached.kind, layer))
+            .collect()
+    }
+}
+
+async fn image(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+    Query(wanted): Query<Wanted>,
+) -> Result<Response> {
+    let (image, governance) = (
+        call.services
+            .catalog
+            .image(&call.who, &name, &reference)
+            .await?,
+        &call.services.governance,
+    );
+    // The page also serves without a quorum, and says nothing of what cannot be determined.
+    let verdict = governance
+        .inspect(&call.who, &name, &image.digest)
+        .await
+        .unwrap_or_default();
+    let matching = verdict
+        .scans
+        .iter()
+        .flat_map(|scan| &scan.findings)
+        .filter(|one| wanted.matches(one));
+    let content = ImagePage {
+        findings: matching
+            .clone()
+            .skip(wanted.skip)
+            .take(FINDINGS_PAGE)
+            .cloned()
+            .collect(),
+        matching: matching.count(),
+        verdict,
+        wanted,
+        may_scan: governance.may_scan(&call.who, &oci::RepositoryName::parse(&name)?),
+        scope: Scope::of(&call, &name)?,
+        reference: &reference,
+        image,
+        host: call.host(),
+    };
+    page(
+        format!("{name}:{}", reference.short()),
+        "repositories",
+        &content,
+    )
+}
+
+/// Never with the pusher's media type: a browser must not render it.
+async fn download(
+    call: Extension<Call>,
+    Path((name, digest, file)): Path<(String, String, String)>,
+) -> Result<Response> {
+    let (size_bytes, bytes) = call
+        .services
+        .catalog
+        .file(&call.who, &name, &digest)
+        .await?;
+    let headers = [
+        (CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (CONTENT_LENGTH, size_bytes.to_string()),
+        (
+            CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{}\"", file_name(&file)),
+        ),
+    ];
+    Ok((headers, Body::from_stream(bytes)).into_response())
+}
+
+#[derive(Template)]
+#[template(path = "vulnerabilities.html")]
+struct VulnerabilitiesPage {
+    wanted: Wanted,
+    found: AffectedImages,
+    overview: ScanOverview,
+}
+
+async fn vulnerabilities(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let (mut found, mut overview) = Default::default();
+    if wanted.q.is_empty() {
+        overview = call
+            .services
+            .catalog
+            .vulnerabilities(&call.who, &wanted.repository, wanted.skip)
+            .await?;
+    } else {
+        found = call
+            .services
+            .governance
+            .find_vulnerability(&call.who, &wanted.q, &wanted.after)
+            .await?;
+    }
+    page(
+        "Vulnerabilities",
+        "vulnerabilities",
+        &VulnerabilitiesPage {
+            wanted,
+            found,
+            overview,
+        },
+    )
+}
+
+async fn request_scan(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+) -> Result<Response> {
+    let path = format!(
+        "/ui/repositories/{}/-/images/{}",
+        oci::RepositoryName::parse(&name)?,
+        oci::Reference::parse(&reference)?
+    );
+    let queued = call
+        .services
+        .governance
+        .request_scan(&call.who, &name, &reference)
+        .await;
+    redirect(
+        &call,
+        &path,
+        queued.map(|_| "The scan is queued.".to_owned()),
+    )
+}

@@ -1,0 +1,180 @@
+//! The pages on which owners run their team.
+
+use std::collections::BTreeMap;
+
+use admin::{AdminError, Namespace, catalog, name_prefix};
+use askama::Template;
+use axum::extract::Query;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Form, Router};
+use proto::admin::{CreateTokenRequest, RepositoryPage};
+use serde::Deserialize;
+
+use super::accounts::show_token;
+use super::page::{described, page, redirect};
+use super::policies::{Tab, draft_of};
+use super::show::ShowNumber as _;
+use crate::http::web::call::Call;
+use crate::http::web::draft::Draft;
+use crate::http::web::error::Result;
+
+const SECTION: &str = "namespaces";
+const REPOSITORIES_SHOWN: usize = 15;
+const TOKEN_LIFETIME_MS: u64 = 90 * 86_400_000;
+
+pub(super) fn routes() -> Router {
+    Router::new().route("/ui/namespaces", get(show).post(change))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wanted {
+    pattern: String,
+    after: Option<String>,
+}
+
+#[derive(Template)]
+#[template(path = "namespaces.html")]
+struct ListPage {
+    items: BTreeMap<String, Vec<String>>,
+    is_admin: bool,
+}
+
+#[derive(Template)]
+#[template(path = "namespace.html")]
+struct NamespacePage<'a> {
+    pattern: &'a str,
+    prefix: String,
+    team: Namespace,
+    list: RepositoryPage,
+    draft: &'a Draft,
+    is_admin: bool,
+}
+
+async fn show(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let (admin, pattern, is_admin) = (
+        &call.services.admin,
+        wanted.pattern.trim(),
+        call.who.authorize().is_ok(),
+    );
+    if pattern.is_empty() {
+        return page(
+            "Namespaces",
+            SECTION,
+            &ListPage {
+                items: admin.namespaces(&call.who).await?,
+                is_admin,
+            },
+        );
+    }
+    let query = catalog::Query {
+        search: String::new(),
+        after: wanted.after,
+        limit: REPOSITORIES_SHOWN,
+    };
+    let content = NamespacePage {
+        team: admin.namespace(&call.who, pattern).await?,
+        list: call
+            .services
+            .catalog
+            .repositories_of(&call.who, pattern, query)
+            .await?,
+        prefix: name_prefix(pattern),
+        pattern,
+        draft: &call.draft,
+        is_admin,
+    };
+    page(pattern, SECTION, &content)
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Object {
+    #[default]
+    Grant,
+    Robot,
+    Token,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    object: Object,
+    action: String,
+    subject: String,
+    role: String,
+    repositories: String,
+    name: String,
+    robot_role: String,
+    description: String,
+}
+
+/// A bare name is a user's.
+fn subject_of(typed: &str) -> String {
+    access::Subject::parse(typed)
+        .or_else(|_| access::Subject::account(typed))
+        .map_or(typed.to_owned(), |subject| subject.to_string())
+}
+
+async fn change(
+    call: Extension<Call>,
+    Query(wanted): Query<Wanted>,
+    Form(fields): Form<Fields>,
+) -> Result<Response> {
+    let (admin, who, pattern) = (&call.services.admin, &call.who, wanted.pattern.trim());
+    pattern
+        .parse::<metadata::pattern::RepositoryPattern>()
+        .map_err(AdminError::from)?;
+    let (back, role, name) = (
+        format!("/ui/namespaces?pattern={pattern}"),
+        &fields.role,
+        fields.name.trim().to_lowercase(),
+    );
+    let patterns = [Some(fields.repositories.trim())
+        .filter(|text| !text.is_empty())
+        .unwrap_or(pattern)
+        .to_owned()];
+    let subject = subject_of(fields.subject.trim());
+    let token = |owner: &str| CreateTokenRequest {
+        owner: owner.to_owned(),
+        lifetime_ms: TOKEN_LIFETIME_MS,
+        description: fields.description.clone(),
+        ..CreateTokenRequest::default()
+    };
+    let (change, done) = match (fields.object, fields.action.as_str()) {
+        (Object::Grant, "remove") => (
+            admin.remove_grants(who, &subject, role, &patterns).await,
+            "Removed the grant.".to_owned(),
+        ),
+        (Object::Grant, _) => (
+            admin.add_grants(who, &subject, role, &patterns).await,
+            format!("Added {subject} with {role} on {}.", patterns[0]),
+        ),
+        (Object::Robot, "remove") => (
+            admin.remove_account(who, &format!("robot:{name}")).await,
+            format!("Removed {name}."),
+        ),
+        (Object::Token, "remove") => (
+            admin.revoke_token(who, &name).await,
+            "Revoked the token.".to_owned(),
+        ),
+        (Object::Token, _) => {
+            let issued = admin.issue_token(who, token(&subject)).await;
+            return show_token(&call, &subject, issued, &back);
+        }
+        (Object::Robot, _) => {
+            let (prefix, role) = (
+                name_prefix(pattern),
+                fields.robot_role.parse().map_err(AdminError::Invalid)?,
+            );
+            let robot = format!(
+                "robot:{prefix}{}",
+                name.strip_prefix(&prefix).unwrap_or(&name)
+            );
+            let issued = admin.add_team_robot(who, pattern, role, token(&robot));
+            return show_token(&call, &robot, issued.await, &back);
+        }
+    };
+    redirect(&call, &back, described(change, done))
+}
