@@ -11,9 +11,13 @@ from typing import Any
 
 from benches.logins import rate
 from benches.servers import start_argosy
+from harness import artifacts, pki, scanner
+from harness.cluster import Cluster, wait_for
 from harness.http_raw import Client
+from harness.probes import admin
 from harness.receiver import receiver
 from harness.registry import Registry, expect, in_parallel, sha256
+from harness.signatures import cosign, public_key
 
 ROUNDS = 9
 PAGES = [
@@ -65,6 +69,39 @@ def lists(bench: Any) -> None:
             print(f"{path}: {small:.1f} ms, {large:.1f} ms ({large / small:.2f}x); first {rounds[0][1]:.0f} ms")
 
 
+def ruled_tags(registry: Registry, name: str, count: int, key: pki.Identity) -> None:
+    """Each tag has an image of its own, with a signature and 30 findings."""
+
+    def push(number: int) -> None:
+        cosign(registry, name, artifacts.image(registry, name, f"v{number}", text="MEDIUM=10 LOW=20"), key)
+
+    in_parallel(push, range(count))
+
+
+def tag_states(bench: Any) -> None:
+    """A page of 100 tags with and without their states. The first view has no verdict cached."""
+    os.environ["ARGOSY_BIN_DIR"] = str(bench.options.binaries)
+    with tempfile.TemporaryDirectory() as home, Cluster(1, settings=scanner.settings(Path(home))) as cluster:
+        node, registry, key = cluster.nodes[0], cluster.registry(), pki.issue(Path(home), "key")
+        admin(node, "scan", "set", "ruled/*", "--block", "high")
+        admin(node, "signature", "set", "ruled/*", "--key", public_key(key), "--require")
+        names = [(f"{kind}/n{count}", count) for kind in ("free", "ruled") for count in (100, 1000)]
+        for name, count in names:
+            ruled_tags(registry, name, count, key)
+        wait_for(
+            lambda: registry.request("GET", "/api/v1/vulnerabilities").json()["worst"]["medium"] == 1100,
+            "the scans",
+            900,
+        )
+        for name, _ in names:
+            path = f"/api/v1/repositories/{name}/-/tags?q=v&sort=pushed&state="
+            rounds = [[milliseconds(registry, path + flag) for flag in ("false", "true")] for _ in range(5 * ROUNDS)]
+            plain, full = (statistics.median(column) for column in zip(*rounds, strict=True))
+            print(
+                f"{name}: {plain:.1f} ms, with states {full:.1f} ms ({full / plain:.2f}x); first {rounds[0][1]:.0f} ms"
+            )
+
+
 def telemetry(bench: Any) -> None:
     """ARGOSY_BENCH_BASELINE names a binary without request metrics, which cannot be turned off."""
     binary = str(Path(bench.options.binaries) / "argosy")
@@ -85,4 +122,4 @@ def telemetry(bench: Any) -> None:
             print(f"{name}: {statistics.median(one[number] for one in rounds):,.0f}/s ({ratio:.2f}x)")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "telemetry": telemetry}
+PARTS: dict[str, Callable[[Any], None]] = {"web-lists": lists, "tag-states": tag_states, "telemetry": telemetry}

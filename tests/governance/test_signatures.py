@@ -1,13 +1,11 @@
 """Signature rules. Real cosign runs in --full; the envelopes of the gate are made here."""
 
-import base64
 import datetime
 from pathlib import Path
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import serialization
 
 from harness import artifacts, pki
 from harness.cluster import Cluster
@@ -15,29 +13,9 @@ from harness.governance import denied, digest_of, docker_pull, docker_push, refu
 from harness.images import tar_of
 from harness.logins import PASSWORD, add_user, caller
 from harness.probes import admin, leader_of
-from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_MANIFEST, descriptor, encode, expect
+from harness.registry import OCI_CONFIG, OCI_EMPTY, encode, expect
 from harness.shell import run
-
-
-def base64_of(data):
-    return base64.b64encode(data).decode()
-
-
-def public_key(identity):
-    file = identity.file.with_suffix(".pub")
-    form = serialization.PublicFormat.SubjectPublicKeyInfo
-    file.write_bytes(identity.key.public_key().public_bytes(serialization.Encoding.PEM, form))
-    return file
-
-
-def cosign(registry, name, image, signer, claimed=None):
-    payload = encode({"critical": {"image": {"docker-manifest-digest": (claimed or image)["digest"]}}})
-    note = {"dev.cosignproject.cosign/signature": base64_of(signer.key.sign(payload, ec.ECDSA(hashes.SHA256())))}
-    layer = descriptor("application/vnd.dev.cosign.simplesigning.v1+json", payload, annotations=note)
-    for data in (payload, b"{}"):
-        registry.push_blob(name, data)
-    body = {"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(OCI_CONFIG, b"{}"), "layers": [layer]}
-    return registry.push_manifest(name, image["digest"].replace(":", "-") + ".sig", encode(body))
+from harness.signatures import base64_of, cosign, public_key
 
 
 def notation(registry, name, image, chain, claimed=None, expires_in_days=1):

@@ -1,7 +1,7 @@
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from harness import artifacts, repeatable
+from harness import artifacts, repeatable, scanner
 from harness.cluster import Cluster
 from harness.logins import add_user
 from harness.probes import admin
@@ -42,12 +42,13 @@ def page(browser):
 
 
 @pytest.fixture(scope="package")
-def secured():
+def secured(tmp_path_factory):
     """Three nodes with logins: `root` administers, `dev` pushes to team/*, `guest` pulls from it."""
     with pytest.MonkeyPatch.context() as patch:
         for name, value in repeatable.STABLE_LEADER.items():
             patch.setenv(name, value)
-        cluster = Cluster()
+        settings = scanner.settings(tmp_path_factory.mktemp("scanner"))
+        cluster = Cluster(settings=f"{settings}[retention]\npull_interval_ms = 100\n")
         with cluster:
             patch.undo()
             node = cluster.nodes[0]

@@ -8,6 +8,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from harness import artifacts
+from harness.browser import confirm, log_in, submit
 from harness.cluster import Cluster
 from harness.daemons import daemon, round_robin
 from harness.logins import PASSWORD, add_user, basic, caller, ping
@@ -50,18 +51,6 @@ with app.app_context():
     save(client)
 app.run("127.0.0.1", int(port))
 """
-
-
-def log_in(page, user, password=PASSWORD):
-    page.get_by_label("User name").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.get_by_role("button", name="Log in", exact=True).click()
-
-
-def submit(page, button, **fields):
-    for label, value in fields.items():
-        page.get_by_role("main").get_by_label(label.replace("_", " "), exact=True).fill(value)
-    page.get_by_role("button", name=button).click()
 
 
 def test_a_session_holds_on_every_node_until_logout(page, secured):
@@ -155,14 +144,13 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     node = secured.nodes[0]
     root = caller(basic("root"), node)
     old = artifacts.image(root, "ruled/app", "old")["digest"]
-    artifacts.image(root, "ruled/app", "live")
+    artifacts.image(root, "ruled/app", "live", text="HIGH=1")
     Api(node, basic("root")).call(
         "POST", "releases", {"name": "r1", "tag": [{"source": "ruled/app:old", "target": "ruled/app:live"}]}
     )
     page.goto(f"{node.url}/ui/releases")
     log_in(page, "root")
-    page.get_by_role("button", name="Roll back").click()
-    page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
+    confirm(page.get_by_role("row", name="ruled/app"), "Roll back")
     expect(page.get_by_role("status")).to_contain_text("Rolled back r1")
     assert root.manifest("ruled/app", "live").header("Docker-Content-Digest") != old
     # A tag that was rolled back makes no other tag older.
@@ -172,17 +160,20 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     page.get_by_role("link", name="Retention").click()
     submit(page, "Save rule", Repositories="ruled/*", Pushed_within="soon")
     expect(page.get_by_role("status")).to_contain_text("expected a duration")
-    submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="1")
+    expect(page.get_by_label("Pushed within")).to_have_value("soon")
+    submit(page, "Save rule", Pushed_within="", Keep_the_last="1")
     page.get_by_role("link", name="Dry run").click()
     expect(page.get_by_role("row", name="ruled/app:old")).to_contain_text("delete")
     page.get_by_role("link", name="Scans").click()
     submit(page, "Save rule", Repositories="ruled/*", Block_from="high")
     page.goto(f"{node.url}/ui/repositories/ruled/app/-/images/live")
-    expect(page.get_by_text("Pulls are refused")).to_contain_text("has not been scanned")
+    expect(page.get_by_text("Pulls are refused")).to_contain_text(re.compile("has not been scanned|high"))
 
 
 PAGES = ["", "cluster", "gc?dry_run=true", "audit", "webhooks", "snapshots", "account", "access/grants"]
 PAGES += ["releases", "vulnerabilities?q=CVE-1", "policies/retention?dry_run=true", "policies/signature"]
+PAGES += ["namespaces", "namespaces?pattern=team/*", "releases/apply", "releases/rewind", "vulnerabilities"]
+PAGES += ["upstreams", "sync", "backups", "access/robots", "repositories/team/app/-/untagged"]
 PAGES += [f"repositories/team/app{tail}" for tail in ("", "/-/images/v1", "/-/tags/v1", "/-/deleted")]
 
 
@@ -194,6 +185,9 @@ def test_every_page_fits_a_phone(page, secured):
     for path in PAGES:
         assert page.goto(f"{secured.nodes[0].url}/ui/{path}").status == 200, path
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, path
+    expect(page.get_by_role("link", name="Audit log")).to_be_hidden()
+    page.get_by_role("button", name="Menu").click()
+    expect(page.get_by_role("link", name="Audit log")).to_be_visible()
     admin(secured.nodes[0], "retention", "remove", "phone/*")
 
 

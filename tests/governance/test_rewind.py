@@ -1,0 +1,75 @@
+"""Rewinds, untagged images and named operators, by clusterctl."""
+
+import datetime
+import json
+from pathlib import Path
+
+from harness import artifacts
+from harness.cluster import Cluster, wait_for
+from harness.governance import digest_of, docker_pull, docker_push, refused
+from harness.probes import admin, attempt, leader_of
+
+
+def now():
+    return datetime.datetime.now(datetime.UTC).isoformat()
+
+
+def test_a_rewind_undoes_a_bad_rule_and_can_be_rolled_back(cluster, name):
+    node, registry, app, every = cluster.nodes[0], cluster.registry(), f"{name}/app", f"{name}/*"
+    assert docker_push(f"{node.host}/{app}:v1", {}).returncode == 0
+    index = artifacts.index(registry, f"{name}/multi", "v1")
+    artifacts.attach(registry, f"{name}/multi", index, "application/spdx+json")
+    before = now()
+    artifacts.image(registry, app, "v2")
+    admin(node, "repo", "rm", f"{name}/multi")
+    admin(node, "retention", "add", every, "--keep-last", "1")
+    assert admin(node, "retention", "run", every)["deleted_tags"] == 1
+
+    assert "no tag" in refused(node, "release", "rewind", every, "--to", "2001-01-01")
+    assert "future" in refused(node, "release", "rewind", every, "--to", "2999-01-01")
+    planned = admin(node, "release", "rewind", every, "--to", before, "--dry-run")
+    assert (len(planned["tags"]), digest_of(registry, app, "v1")) == (3, None)
+    assert "retention rule" in planned["warnings"][0]
+    admin(node, "retention", "rm", every)
+    done = admin(node, "release", "rewind", every, "--to", before)
+    assert docker_pull(f"{cluster.nodes[2].host}/{app}:v1") == ""
+    assert len(registry.referrer_list(f"{name}/multi", index["digest"])) == 1
+    assert admin(node, "release", "rewind", every, "--to", before)["name"] == ""
+    admin(node, "release", "rollback", done["name"])
+    assert [tag["name"] for tag in admin(node, "tag", "ls", app)] == ["v2"]
+
+    admin(node, "immutable", "add", app, "v2")
+    partial = attempt(node, "release", "rewind", every, "--to", before, "-o", "json")
+    assert (partial.returncode, [one["name"] for one in json.loads(partial.stdout)["skipped"]]) == (1, [f"{app}:v2"])
+    artifacts.image(registry, app, "v1")
+    assert "has moved" in refused(node, "release", "rollback", json.loads(partial.stdout)["name"])
+
+
+def test_untagged_images_are_listed_and_expire():
+    with Cluster(1, settings="[raft]\ntick_ms = 100\n") as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        old, _ = (artifacts.index(registry, "app", "latest", 50_000) for _ in range(2))
+        (listed,) = admin(node, "manifest", "list", "app", "--untagged")
+        assert (listed["digest"], listed["image"]["size_bytes"] // 50_000) == (old["digest"], 2)
+        admin(node, "retention", "add", "app", "--untagged", "200ms")
+        Path("rules.toml").write_text(attempt(node, "get", "retention").stdout)
+        assert [one["action"] for one in admin(node, "apply", "-f", "rules.toml")["resources"]] == ["keep"]
+        wait_for(lambda: admin(node, "retention", "run")["deleted_untagged"], "the expiry", 30)
+        assert [one["tags"] for one in admin(node, "manifest", "list", "app")] == [["latest"], [], []]
+        admin(node, "retention", "remove", "app", "--untagged")
+
+
+def test_the_audit_log_names_the_operator(cluster, name):
+    node = next(node for node in cluster.nodes if node is not leader_of(cluster.nodes))
+    assert "letters" in refused(node, "certs", "operator", "--out", "bad.pem", "--name", "a b")
+    assert attempt(node, "certs", "operator", "--out", "ann.pem", "--name", "Ann.Lee").returncode == 0
+    for command in (["immutable", "add", name], ["gc", "run"], ["gc", "pause"], ["gc", "resume"]):
+        admin(node, "--identity", "ann.pem", *command)
+    admin(node, "immutable", "rm", name)
+    events = admin(node, "audit", "list", "--principal", "clusterctl:ann.lee")
+    assert [event["action"] for event in events] == ["gc.resume", "gc.pause", "gc.run", "immutable.put"]
+
+
+def test_a_public_key_is_named_as_such(cluster):
+    admin(cluster.nodes[0], "snapshot", "keygen", "--out", "near")
+    assert "is a public key" in refused(cluster.nodes[0], "snapshot", "export", "--out", "a.tar", "--key", "near.pub")
