@@ -4,10 +4,12 @@ import datetime
 import json
 from pathlib import Path
 
-from harness import artifacts
+from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, docker_pull, docker_push, refused
 from harness.probes import admin, attempt, leader_of
+from harness.registry import encode
+from harness.signatures import cosign
 
 
 def now():
@@ -45,6 +47,18 @@ def test_a_rewind_undoes_a_bad_rule_and_can_be_rolled_back(cluster, name):
     assert "has moved" in refused(node, "release", "rollback", json.loads(partial.stdout)["name"])
 
 
+def test_a_rewind_keeps_added_signatures_and_brings_back_replaced_ones(cluster, name, tmp_path):
+    registry, key = cluster.registry(), pki.issue(tmp_path, "key")
+    image = artifacts.image(registry, name, "v1")
+    cosign(registry, name, image, key)
+    tag, before = image["digest"].replace(":", "-") + ".sig", now()
+    signed = registry.manifest(name, tag).json()
+    other = {**signed["layers"][0], "annotations": {}}
+    for layers, moved in [([*signed["layers"], other], 0), ([other], 1)]:
+        registry.push_manifest(name, tag, encode({**signed, "layers": layers}))
+        assert len(admin(cluster.nodes[0], "release", "rewind", name, "--to", before)["tags"]) == moved
+
+
 def test_untagged_images_are_listed_and_expire():
     with Cluster(1, settings="[raft]\ntick_ms = 100\n") as cluster:
         node, registry = cluster.nodes[0], cluster.registry()
@@ -72,4 +86,4 @@ def test_the_audit_log_names_the_operator(cluster, name):
 
 def test_a_public_key_is_named_as_such(cluster):
     admin(cluster.nodes[0], "snapshot", "keygen", "--out", "near")
-    assert "is a public key" in refused(cluster.nodes[0], "snapshot", "export", "--out", "a.tar", "--key", "near.pub")
+    assert "is a public key" in refused(cluster.nodes[0], "snapshot", "export", "a.tar", "--key", "near.pub")

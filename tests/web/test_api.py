@@ -38,6 +38,8 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
     bodies = {"name": "x", "password": "x", "group": "x", "member": "x", "subject": "anonymous", "role": "pull"}
     special = {"/tokens": {"lifetime_ms": 1, "owner": "root"}, "/webhooks": {"name": "x", "url": "http://127.0.0.1"}}
     special["/releases"] = {"name": "x", "tag": [{"source": "private:v1", "target": "private:v2"}]}
+    special["/releases/rewind"] = {"repositories": "*", "to": "1h"}
+    special["/repositories/private/-/description"] = {"description": "x"}
     callers = [(Api(node), 403), (Api(secured.nodes[0]), 401), (Api(secured.nodes[0], basic("guest")), 403)]
     digest = f"sha256:{'0' * 64}"
     for template, operations in document["paths"].items():
@@ -48,8 +50,10 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
             body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x"})
             query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*"
             for position, (api, status) in enumerate(callers):
-                is_content = path.startswith("/repositories") and not path.endswith(("deleted", "restore", "scan"))
-                is_filtered = path in ("/repositories", "/events", "/vulnerabilities/x")
+                is_content = path.startswith("/repositories") and not path.endswith(
+                    ("deleted", "restore", "scan", "description")
+                )
+                is_filtered = path in ("/repositories", "/events", "/vulnerabilities", "/vulnerabilities/x")
                 is_open = [
                     is_content
                     or is_filtered

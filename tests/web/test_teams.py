@@ -171,6 +171,7 @@ def test_a_webhook_of_a_team_gets_its_events_at_an_allowed_host(node, shop):
         shop.api.call("POST", "webhooks", wanted, 403)
         admin(node, "webhook", "allow", host)
         shop.api.call("POST", "webhooks", wanted)
+        admin(node, "webhook", "add", wanted["name"], endpoint.url, "--replace")
         artifacts.image(caller(basic("root"), node), "private/hooked", "v1")
         artifacts.image(shop.registry, shop.app, "v2")
         wait_for(lambda: endpoint.posts, "an event", 30)
@@ -223,6 +224,7 @@ def test_limited_tokens_and_disabled_accounts(secured, node, shop):
     assert caller(token, node).request("GET", "/v2/_catalog").json()["repositories"] == [shop.app]
     Api(node, token).call("POST", "tokens", {"lifetime_ms": 0}, 403)
 
+    Api(node, basic("root", admin(node, "token", "create", "root", "--repos", shop.all)["token"])).get("grants", 403)
     logins = [basic(shop.name), bearer(basic(shop.name), node)]
     logins.append(basic(shop.name, shop.api.call("POST", "tokens", {"lifetime_ms": 0})["token"]))
     for verb, status in [("disable", 401), ("enable", 200)]:

@@ -116,10 +116,8 @@ fn marks(state: &TagState) -> String {
     let marks = [
         (!state.refusal.is_empty(), "refused"),
         (state.is_unchecked, "unchecked"),
-        (
-            matches!(state.signature.as_str(), "verified" | "present"),
-            "signed",
-        ),
+        (state.signature == "verified", "signed"),
+        (state.signature == "present", "unverified"),
         (state.signature == "untrusted", "untrusted"),
         (!state.immutable_by.is_empty(), "immutable"),
         (found.critical > 0, &format!("{} critical", found.critical)),

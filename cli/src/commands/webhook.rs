@@ -22,7 +22,7 @@ pub(crate) enum Command {
         /// Webhook name.
         name: String,
     },
-    /// Let owners use a host for webhooks, and as the OIDC issuer of robots. `get allowed-host` lists the hosts.
+    /// Let owners use a host for webhooks. `get allowed-host` lists the hosts.
     Allow {
         /// Such as ci.example.com, '*.example.com' or 10.0.0.5:8080.
         host: String,

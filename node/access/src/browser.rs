@@ -52,13 +52,13 @@ impl Access {
         })
     }
 
-    /// Counts the resources that a team's owners write, for the same reason.
-    pub fn count_team_changes(&self, team: &str, count: usize) -> Result<(), AccessError> {
+    /// Counts the resources that an owner writes, for the same reason.
+    pub fn count_owner_changes(&self, owner: &str, count: usize) -> Result<(), AccessError> {
         let taken = self
             .team_changes
-            .take_many(&team.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
+            .take_many(&owner.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
         taken.map_err(|retry_after| AccessError::Throttled {
-            reason: "too many changes by this team",
+            reason: "too many changes by this owner",
             retry_after,
         })
     }

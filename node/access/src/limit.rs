@@ -24,10 +24,11 @@ impl TokenLimit {
                 "a token has at most {PATTERNS_MAX} patterns"
             )));
         }
-        let role = if token.role.is_empty() {
-            Role::Admin
-        } else {
-            token.role.parse()?
+        let role = match token.role.as_str() {
+            "" if token.repositories.is_empty() => Role::Admin,
+            // An owner's token could make robots that outlive it, so that must be asked for.
+            "" => Role::Maintain,
+            role => role.parse()?,
         };
         let texts = token
             .repositories

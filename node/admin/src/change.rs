@@ -85,10 +85,7 @@ impl Admin {
             Ok((plan, changed, resource::revision(view)?))
         });
         let (plan, changed, revision) = planned.await?;
-        if let Some(team) = authority
-            .as_ref()
-            .and_then(|authority| authority.patterns().first())
-        {
+        if authority.is_some_and(|authority| !authority.is_admin()) {
             // Only writes count, so that a revocation always works.
             let writes = plan
                 .commands
@@ -99,8 +96,9 @@ impl Admin {
                     Command::ChangeResources(change) => change.puts.len(),
                     _ => 0,
                 });
-            let namespace = team.prefix().split('/').next().unwrap_or_default();
-            self.access.count_team_changes(namespace, writes.sum())?;
+
+            self.access
+                .count_owner_changes(principal.name(), writes.sum())?;
         }
         let (admin, name) = (self.clone(), principal.name().to_owned());
         self.tracked(async move {

@@ -93,6 +93,8 @@ plan.warnings.push(format!("the grants, robot tokens and webhooks that {} made s
             for member in members {
                 let member = Subject::account(member)?;
                 self.check_known(view, &member, &mut plan)?;
+let team = crate::tokens::team_of(view, &member.to_string())?;
+plan.warnings.extend((!team.is_empty()).then(|| format!("the owners of {team} make the tokens of {member}, and so get the group's grants")));
                 let body = pb::Membership {
                     member: member.to_string(),
                     group: group.to_string(),
@@ -190,12 +192,8 @@ pub(crate) fn beyond_team(
     let team = resource::get::<Robots>(view, name.as_str())?
         .and_then(|robot| RepositoryPattern::parse(&robot.body.team));
     let team = team.filter(|team| !team.contains(&grant.repositories));
-    Ok(team.map(|team| {
-        format!(
-            "also serves the owners of {}, who make the tokens of robot:{name}",
-            team.as_str()
-        )
-    }))
+    Ok(team
+        .map(|_| format!("reaches beyond the team of robot:{name}, whose owners make its tokens")))
 }
 
 fn group_name(text: &str) -> Result<Name> {

@@ -133,7 +133,7 @@ impl Admin {
     ) -> Result<CreateTokenReply> {
         principal
             .authority()?
-            .require_delegated(role <= Role::Owner)?;
+            .require_delegated(role < Role::Owner)?;
         let (admin, principal, team) = (self.clone(), principal.clone(), team.to_owned());
         self.tracked(async move {
             let robot = Robot {

@@ -3,6 +3,7 @@
 use access::Name;
 use access::vault::Vault;
 use metadata::event;
+use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
 use prost::Message as _;
@@ -53,6 +54,18 @@ impl Admin {
             authority.admit::<Webhooks>(view, name, &mut definition)?;
             let mut plan = Plan::default();
             let existing = resource::get::<Webhooks>(view, name)?;
+            // Whoever replaces a team's webhook must not send it the events of other teams.
+            if let Some(team) = existing
+                .as_ref()
+                .and_then(|one| RepositoryPattern::parse(&one.body.team))
+                .filter(|_| request.replace && authority.is_admin())
+            {
+                Authority::Owner {
+                    name: "the webhook's team".to_owned(),
+                    patterns: vec![team],
+                }
+                .admit::<Webhooks>(view, name, &mut definition)?;
+            }
             let slot = vault.get(&secret_name)?;
             if existing.is_some() && !request.replace {
                 return Err(AdminError::Exists(format!("the webhook {name}")));

@@ -127,7 +127,14 @@ async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome 
     if format == Format::Json {
         println!("{:#}", json!(done));
     } else if rewind.moved_tags + rewind.restored_manifests == 0 {
-        println!("nothing to rewind since {time} UTC");
+        println!(
+            "nothing {} since {time} UTC",
+            if done.skipped_count > 0 {
+                "can be rewound"
+            } else {
+                "to rewind"
+            }
+        );
     } else {
         print_moves(&done.tags, false);
         let verb = if dry_run { "would rewind" } else { "rewound" };

@@ -87,7 +87,7 @@ pub struct Layer {
 pub struct Attachment {
     /// Of that manifest.
     pub digest: String,
-    /// `signature`, `sbom`, `attestation`, `report` or `artifact`.
+    /// `signature`, `sbom`, `attestation` or `artifact`.
     pub kind: &'static str,
     /// Its artifact type, or the type of its first layer.
     pub media_type: String,
@@ -95,6 +95,13 @@ pub struct Attachment {
     pub size_bytes: u64,
     /// Its first eight layers.
     pub files: Vec<Layer>,
+}
+
+impl Attachment {
+    /// Its kind, or `report`.
+    pub fn detailed_kind(&self) -> &'static str {
+        summary::detailed_kind(self.kind, &self.media_type)
+    }
 }
 
 impl Catalog {

@@ -59,7 +59,12 @@ fn attachments(
             ),
             Attached::Referrer(one) => (
                 one.digest,
-                summary::kind_of(None, one.artifact_type.iter(), one.annotations.iter()),
+                summary::detailed_kind(
+                    summary::kind_of(None, one.artifact_type.iter(), one.annotations.iter()),
+                    one.artifact_type
+                        .as_ref()
+                        .map_or("", oci::MediaType::as_str),
+                ),
             ),
         };
         found.push(ListedAttachment {
@@ -70,6 +75,34 @@ fn attachments(
     found.truncate(ATTACHMENTS_MAX);
     found.sort_by(|a, b| b.kind.cmp(&a.kind));
     Ok(found)
+}
+
+/// The image itself, or an index's platforms.
+fn scanned_images(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    listed: &ListedTag,
+    digest: Digest,
+) -> Result<Vec<Digest>> {
+    if listed
+        .image
+        .as_ref()
+        .is_some_and(|image| image.kind != "index")
+    {
+        return Ok(vec![digest]);
+    }
+    let closure = query::closure(
+        view,
+        name,
+        [digest],
+        query::Attachments::None,
+        PLATFORMS_MAX,
+    )?;
+    Ok(closure
+        .manifests
+        .into_iter()
+        .map(|(digest, ..)| digest)
+        .collect())
 }
 
 impl States {
@@ -109,26 +142,10 @@ impl States {
                 attachments: attachments(view, name, &digest)?,
                 ..TagState::default()
             };
-            let images = if !has_scans {
-                Vec::new()
-            } else if listed
-                .image
-                .as_ref()
-                .is_some_and(|image| image.kind != "index")
-            {
-                vec![digest]
+            let images = if has_scans {
+                scanned_images(view, name, listed, digest)?
             } else {
-                query::closure(
-                    view,
-                    name,
-                    [digest],
-                    query::Attachments::None,
-                    PLATFORMS_MAX,
-                )?
-                .manifests
-                .into_iter()
-                .map(|(digest, ..)| digest)
-                .collect()
+                Vec::new()
             };
             for image in images {
                 if let Some(result) = scan::counts_of(view, name, &image)? {

@@ -169,9 +169,21 @@ pub(super) fn kind_of<'m>(
             "signature"
         }
         _ if has(&["in-toto", "dsse.envelope"]) || !predicates.is_empty() => "attestation",
-        _ if has(&["trivy.report", "sarif"]) => "report",
+
         _ if has(&["sigstore.bundle"]) => "signature",
         Some(config) if IMAGE_CONFIGS.contains(&config) => "image",
         _ => "artifact",
+    }
+}
+
+/// `kind`, or `report` for that of a scanner, which the API has always called an artifact.
+pub(super) fn detailed_kind(kind: &'static str, media_type: &str) -> &'static str {
+    if ["trivy.report", "sarif"]
+        .iter()
+        .any(|mark| media_type.contains(mark))
+    {
+        "report"
+    } else {
+        kind
     }
 }

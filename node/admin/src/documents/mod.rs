@@ -293,7 +293,11 @@ fn prune<K: Described>(
             K::NAME
         )
     }));
-    Ok((others.len() - pruned, pruned))
+    // The rules of teams leave the administrators their room.
+    let counted = others
+        .iter()
+        .filter(|other| !(authority.is_admin() && K::is_by_owner(&other.body)));
+    Ok((counted.count() - pruned, pruned))
 }
 
 fn remove<K: Described>(

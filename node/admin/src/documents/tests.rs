@@ -46,6 +46,7 @@ fn an_owner_changes_nothing_of_the_administrators() {
         "immutable = [{repositories='shop*'}]",
         "quota = [{repositories='shop/a', limit='9GB'}]",
         "quota = []",
+        "grant = [{subject='robot:shop.a', role='owner', repositories='shop/a/*'}]",
         "grant = [{subject='user:ann', role='admin', repositories='shop/*'}]",
         "grant = [{subject='anonymous', role='push', repositories='shop/*'}]",
         "membership = [{member='ann', group='admins'}]",

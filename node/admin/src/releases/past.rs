@@ -48,6 +48,8 @@ pub(super) struct Since {
     first: Option<LogIndex>,
     /// The repositories in which tags or manifests were deleted, each with the first such entry.
     emptied: BTreeMap<RepositoryName, LogIndex>,
+    /// The manifests that were deleted, and not pushed, since.
+    deleted: BTreeSet<(RepositoryName, Digest)>,
     /// Deletions may be missing, because the log no longer reaches back.
     pub(super) is_partial: bool,
 }
@@ -65,12 +67,23 @@ impl Since {
                 return Ok(since);
             };
             let at = *since.first.insert(LogIndex(event.revision));
-            if matches!(event.action.as_str(), "tag.delete" | "manifest.delete") {
-                since.emptied.extend(
-                    event::repository(&event)
-                        .filter(|name| pattern.matches(name))
-                        .map(|name| (name, at)),
-                );
+            let Some(name) = event::repository(&event)
+                .filter(|name| event.principal != SCANNER && pattern.matches(name))
+            else {
+                continue;
+            };
+            let image = Digest::parse(&event.digest)
+                .ok()
+                .map(|digest| (name.clone(), digest));
+            match (event.action.as_str(), image) {
+                ("tag.delete" | "manifest.delete" | "manifest.collect", image) => {
+                    since.emptied.insert(name, at);
+                    since.deleted.extend(image);
+                }
+                ("manifest.push" | "tag.set", Some(image)) => {
+                    since.deleted.remove(&image);
+                }
+                _ => {}
             }
         }
         Ok(Since {
@@ -86,6 +99,8 @@ struct Restores<'a> {
     name: &'a RepositoryName,
     ordered: Vec<Digest>,
     planned: BTreeSet<Digest>,
+    /// Those that were asked for in vain.
+    failed: BTreeSet<Digest>,
 }
 
 impl<'a> Restores<'a> {
@@ -95,11 +110,18 @@ impl<'a> Restores<'a> {
             name,
             ordered: Vec::new(),
             planned: BTreeSet::new(),
+            failed: BTreeSet::new(),
         }
     }
 
     /// Plans all that `root` needs, or nothing and returns what is gone for good.
     fn add(&mut self, root: Digest) -> Result<Option<Digest>> {
+        let gone = self.walk(root)?;
+        self.failed.extend(gone);
+        Ok(gone)
+    }
+
+    fn walk(&mut self, root: Digest) -> Result<Option<Digest>> {
         let (view, name) = (self.view, self.name);
         // Each with whether its index may lack it; `None` once its children are done.
         let (mut pending, mut seen, mut found) =
@@ -186,13 +208,33 @@ impl Past {
         // An index may have lost a platform while its tag stayed.
         for (tag, digest) in unmoved {
             if let Some(gone) = Restores::new(view, name).add(digest)? {
+                restores.failed.insert(gone);
                 self.skip(format!("{name}:{tag}"), too_old(gone));
             }
         }
         if let Some(first) = first {
             self.restore_deleted(&mut restores, first)?;
         }
-        self.add(restores, moves)
+        let mut kept = Vec::new();
+        for one in moves {
+            if !only_adds_signatures(view, name, &one, first)? {
+                kept.push(one);
+            }
+        }
+        let named = self.add(restores, kept)?;
+        for (_, digest) in since
+            .deleted
+            .iter()
+            .filter(|(other, digest)| other == name && !named.contains(digest))
+        {
+            if query::references(view, name, digest)?.is_none() {
+                self.skip(
+                    format!("{name}@{digest}"),
+                    "too old: it can no longer be restored",
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Also those without a tag: signatures, platforms, and images that are pulled by digest.
@@ -205,17 +247,13 @@ impl Past {
                 let was_there =
                     one.record.manifest.pushed_at < first && first <= one.record.deleted_index;
                 // The scanner has replaced the reports that it deleted.
-                if let DeleteReason::Asked { by } = &one.record.reason
-                    && was_there
-                    && by != SCANNER
-                {
-                    self.undone.insert(by.clone());
-                    if let Some(gone) = restores
+                if was_there
+                    && !matches!(&one.record.reason, DeleteReason::Asked { by } if by == SCANNER)
+                    && let Some(gone) = restores
                         .add(one.digest)?
                         .filter(|_| one.record.tags.is_empty())
-                    {
-                        self.skip(format!("{}@{}", restores.name, one.digest), too_old(gone));
-                    }
+                {
+                    self.skip(format!("{}@{}", restores.name, one.digest), too_old(gone));
                 }
             }
             after = page.get(PAGE - 1).map(|last| last.digest);
@@ -262,10 +300,15 @@ impl Past {
                 }
             }
         })?;
-        self.add(Restores::new(view, name), moves)
+        self.add(Restores::new(view, name), moves).map(drop)
     }
 
-    fn add(&mut self, mut restores: Restores<'_>, mut moves: Vec<Move>) -> Result<()> {
+    /// Returns the digests that it has named as too old.
+    fn add(
+        &mut self,
+        mut restores: Restores<'_>,
+        mut moves: Vec<Move>,
+    ) -> Result<BTreeSet<Digest>> {
         let name = restores.name;
         let immutable = policy::matching::<Immutables>(restores.view, name)?;
         let (mut tags, mut staying) = (Vec::new(), BTreeSet::new());
@@ -321,8 +364,39 @@ impl Past {
         if self.tags.len() + self.skipped.len() + publish.restored.len() > CHANGES_MAX {
             return Err(Invalid(format!("one rewind changes at most {CHANGES_MAX} tags and manifests; use a narrower pattern or a later time")).into());
         }
-        Ok(())
+        Ok(restores.failed)
     }
+}
+
+/// An image of that time keeps the signatures that it got later, as it keeps later referrers: a rule may require them now.
+fn only_adds_signatures(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    change: &Move,
+    first: Option<LogIndex>,
+) -> Result<bool> {
+    let Some(((image, _), now)) = change.tag.attachment().zip(change.from) else {
+        return Ok(false);
+    };
+    let record = query::manifest(view, name, &image)?
+        .or(query::deleted_manifest(view, name, &image)?.map(|deleted| deleted.manifest));
+    // An unknown image may be in another repository.
+    if record.is_some_and(|record| Some(record.pushed_at) >= first) {
+        return Ok(false);
+    }
+    let Some(then) = change.to else {
+        return Ok(true);
+    };
+    let both =
+        query::parsed_manifest(view, name, &then)?.zip(query::parsed_manifest(view, name, &now)?);
+    Ok(both.is_some_and(|(then, now)| {
+        then.layers()
+            .iter()
+            .all(|layer| now.layers().contains(layer))
+            && then
+                .manifests()
+                .all(|child| now.manifests().any(|other| other == child))
+    }))
 }
 
 fn too_old(gone: Digest) -> String {

@@ -4,7 +4,7 @@ use access::kinds::{Grants, Memberships, Robots};
 use access::{Name, Role, Rule, Subject};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
-use proto::resource::{Grant, Robot, Webhook};
+use proto::resource::{Grant, OidcTrust, Robot, Webhook};
 use webhook::{AllowedHosts, Webhooks};
 
 use super::{Authority, Delegated};
@@ -17,6 +17,18 @@ fn require_allowed(view: &dyn MetadataView, url: &str) -> Result<()> {
     Err(AdminError::Forbidden(format!(
         "teams may not use {url}; an administrator can allow its host with `clusterctl webhook allow`"
     )))
+}
+
+/// Discovery fetches whatever URL an issuer names, so an administrator must have used that issuer first.
+fn require_known_issuer(view: &dyn MetadataView, trust: &OidcTrust) -> Result<()> {
+    let is_same = |other: &OidcTrust| other.jwks.is_empty() && other.issuer == trust.issuer;
+    if trust.jwks.is_empty()
+        && resource::select::<Robots, _>(view, None, 1, |robot| robot.body.oidc.filter(is_same))?
+            .is_empty()
+    {
+        return Err(AdminError::Forbidden("no robot trusts this issuer yet; give its keys as jwks, or have an administrator add the first such robot".to_owned()));
+    }
+    Ok(())
 }
 
 impl Delegated for Grants {
@@ -41,6 +53,16 @@ impl Delegated for Grants {
                 "only an administrator can let anonymous do more than pull".to_owned(),
             ));
         }
+        // Limits are per owner, and owners can make any number of robots.
+        if stored.is_none()
+            && rule.role == Role::Owner
+            && !matches!(rule.subject, Subject::User(_) | Subject::Group(_))
+        {
+            return Err(AdminError::Forbidden(format!(
+                "only an administrator can make {} an owner",
+                rule.subject
+            )));
+        }
         grant.by_owner = stored.is_none_or(|stored| stored.body.by_owner);
         Ok(())
     }
@@ -61,13 +83,10 @@ impl Delegated for Robots {
     ) -> Result<()> {
         let stored = resource::get::<Robots>(view, name)?
             .filter(|stored| authority.manages::<Robots>(stored));
-        if let Some(trust) = &robot.oidc
-            && stored
-                .as_ref()
-                .is_none_or(|stored| stored.body.oidc != robot.oidc)
-        {
-            require_allowed(view, &trust.issuer)?;
-        }
+        robot
+            .oidc
+            .iter()
+            .try_for_each(|trust| require_known_issuer(view, trust))?;
         if let Some(stored) = stored {
             robot.team = stored.body.team;
             return Ok(());

@@ -55,7 +55,9 @@ fn has(images: &Images, body: &str) -> bool {
 fn rewind(images: &Images, unix_ms: u64) -> Vec<String> {
     let (view, mut past) = (images.log.snapshot(), Past::default());
     let since = Since::read(&view, &"*".parse().unwrap(), unix_ms).unwrap();
-    past.rewind(&view, &images.name, unix_ms, &since).unwrap();
+    if query::repository_exists(&view, &images.name).unwrap() {
+        past.rewind(&view, &images.name, unix_ms, &since).unwrap();
+    }
     past.note_removed(&view, &since).unwrap();
     images.apply(Command::Publish(past.publish));
     assert!(
@@ -119,7 +121,29 @@ fn a_collected_repository_is_named_even_if_its_name_is_used_again() {
     collect(&images);
     assert_eq!(rewind(&images, 1), ["app"]);
     push(&images, "new", &["v2"]);
-    assert_eq!(rewind(&images, 1), ["app"]);
+    assert_eq!(rewind(&images, 1).last().unwrap(), "app");
+}
+
+#[test]
+fn a_later_signature_stays_and_a_purged_manifest_is_named() {
+    let images = Images::new("app");
+    push(at(1, &images), "old", &["v1"]);
+    push(&images, "pinned", &[]);
+    push(
+        at(2, &images),
+        "signature",
+        &[Tag::attached(&Images::digest("old"), "sig").as_str()],
+    );
+    let signed = tags(&images);
+    push(&images, "passing", &[]);
+    delete(&images, "passing");
+    delete(&images, "pinned");
+    collect(&images);
+    assert_eq!(
+        rewind(&images, 1),
+        [format!("app@{}", Images::digest("pinned"))]
+    );
+    assert_eq!(tags(&images), signed);
 }
 
 proptest::proptest! {

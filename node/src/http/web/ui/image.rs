@@ -105,7 +105,7 @@ impl ImagePage<'_> {
         attached
             .files
             .iter()
-            .map(|layer| self.file_url(attached.kind, layer))
+            .map(|layer| self.file_url(attached.detailed_kind(), layer))
             .collect()
     }
 }
