@@ -30,6 +30,7 @@ pub(crate) fn read(program: &Command, words: &[OsString]) -> Result<ArgMatches, 
 fn with_aliases(command: Command) -> Command {
     let command = match command.get_name() {
         "list" => command.alias("ls"),
+        _ if command.get_all_aliases().any(|alias| alias == "list") => command.alias("ls"),
         "remove" | "delete" | "revoke" => command.alias("rm"),
         _ => command,
     };

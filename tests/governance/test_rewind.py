@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import re
 from pathlib import Path
 
 from harness import artifacts, pki
@@ -43,8 +44,27 @@ def test_a_rewind_undoes_a_bad_rule_and_can_be_rolled_back(cluster, name):
     admin(node, "immutable", "add", app, "v2")
     partial = attempt(node, "release", "rewind", every, "--to", before, "-o", "json")
     assert (partial.returncode, [one["name"] for one in json.loads(partial.stdout)["skipped"]]) == (1, [f"{app}:v2"])
+    assert f"still points to {digest_of(registry, app, 'v2')}" in partial.stdout
     artifacts.image(registry, app, "v1")
     assert "has moved" in refused(node, "release", "rollback", json.loads(partial.stdout)["name"])
+
+
+def test_a_rewind_brings_back_deleted_blobs_and_states_what_the_quota_lacks(cluster, name):
+    node, registry = cluster.nodes[0], cluster.registry()
+    images = [artifacts.image(registry, name, f"v{number}", 100 << 10) for number in range(3)]
+    layer, before = f"/v2/{name}/blobs/{registry.manifest(name, 'v0').json()['layers'][0]['digest']}", now()
+    for path in [*(f"/v2/{name}/manifests/{image['digest']}" for image in images), layer]:
+        assert registry.request("DELETE", path).status == 202
+    admin(node, "gc", "run")
+    admin(node, "quota", "set", name, "150KiB")
+    assert re.search(r"needs 30\d", refused(node, "release", "rewind", name, "--to", before))
+    admin(node, "quota", "set", name, "310KiB")
+    admin(node, "immutable", "add", name, "v1")
+    admin(node, "retention", "add", name, "--untagged", "7d")
+    (warning,) = admin(node, "release", "rewind", name, "--to", before)["warnings"]
+    assert "cannot be rolled back" in warning
+    assert registry.request("GET", layer).status == 200
+    admin(node, "check")
 
 
 def test_a_rewind_keeps_added_signatures_and_brings_back_replaced_ones(cluster, name, tmp_path):
@@ -82,6 +102,10 @@ def test_the_audit_log_names_the_operator(cluster, name):
     admin(node, "immutable", "rm", name)
     events = admin(node, "audit", "list", "--principal", "clusterctl:ann.lee")
     assert [event["action"] for event in events] == ["gc.resume", "gc.pause", "gc.run", "immutable.put"]
+
+
+def test_ls_works_wherever_list_does(cluster):
+    assert admin(cluster.nodes[0], "sync", "ls") == admin(cluster.nodes[0], "sync", "list")
 
 
 def test_a_public_key_is_named_as_such(cluster):

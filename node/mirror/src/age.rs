@@ -20,15 +20,32 @@ pub fn last_change(
     name: &RepositoryName,
     tag: &Tag,
 ) -> Result<Option<TagChange>, ViewError> {
-    let mut history = query::tag_history(view, name, tag, 2 * TAG_HISTORY_MAX)?.into_iter();
-    Ok(history.next().map(|mut last| {
-        let is_copied =
-            last.subject == IMPORT_SUBJECT || last.subject.starts_with(SYNC_SUBJECT_PREFIX);
-        if is_copied || history.any(|earlier| earlier.digest == last.digest) {
-            last.source_time.get_or_insert(Timestamp(0));
-        }
-        last
-    }))
+    Ok(dated(&query::tag_history(
+        view,
+        name,
+        tag,
+        2 * TAG_HISTORY_MAX,
+    )?))
+}
+
+/// When the image of a tag with this history, newest first, was pushed.
+pub fn known_age(history: &[TagChange]) -> Option<Timestamp> {
+    let last = dated(history)?;
+    Some(last.source_time.unwrap_or(last.proposed_at))
+        .filter(|time| time.0 > 0 && last.digest.is_some())
+}
+
+fn dated(history: &[TagChange]) -> Option<TagChange> {
+    let mut last = history.first()?.clone();
+    let is_copied = last.subject == IMPORT_SUBJECT || last.subject.starts_with(SYNC_SUBJECT_PREFIX);
+    if is_copied
+        || history[1..]
+            .iter()
+            .any(|earlier| earlier.digest == last.digest)
+    {
+        last.source_time.get_or_insert(Timestamp(0));
+    }
+    Some(last)
 }
 
 /// As [`TAG_TIME_HEADER`] gives it.

@@ -16,7 +16,7 @@ mod remote;
 mod store;
 pub mod sync;
 
-pub use age::{TAG_TIME_HEADER, last_change};
+pub use age::{TAG_TIME_HEADER, known_age, last_change};
 pub use error::{MirrorError, optional};
 pub use local::Local;
 pub use remote::{Challenge, Connector, normalize_endpoint};

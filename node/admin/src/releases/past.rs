@@ -5,6 +5,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metadata::ids::Timestamp;
+
 use metadata::apply::{SCANNER, TAG_HISTORY_MAX};
 use metadata::command::{Publish, RestoreManifest, TagUpdate, TagUpdates};
 use metadata::event;
@@ -27,6 +29,7 @@ struct Move {
     tag: Tag,
     from: Option<Digest>,
     to: Option<Digest>,
+    pushed_at: Option<Timestamp>,
 }
 
 /// The way back.
@@ -140,7 +143,7 @@ impl<'a> Restores<'a> {
             let named = query::references(view, name, &digest)?.unwrap_or_default();
             if deleted.is_some() {
                 for blob in named.blobs {
-                    if query::linked_blob(view, name, &blob)?.is_none() {
+                    if query::blob(view, &blob)?.is_none() {
                         return Ok(Some(blob));
                     }
                 }
@@ -194,12 +197,18 @@ impl Past {
             if is_forgotten {
                 self.skip(
                     format!("{name}:{tag}"),
-                    format!("too old: it has changed more than {TAG_HISTORY_MAX} times since"),
+                    format!("too old: it has changed more than {TAG_HISTORY_MAX} times since")
+                        + &left_at(from),
                 );
             } else if from != to {
                 self.undone
                     .extend(later.iter().map(|change| change.subject.clone()));
-                moves.push(Move { tag, from, to });
+                moves.push(Move {
+                    tag,
+                    from,
+                    to,
+                    pushed_at: mirror::known_age(earlier),
+                });
             } else if since.emptied.contains_key(name) {
                 unmoved.extend(to.map(|digest| (tag, digest)));
             }
@@ -288,12 +297,16 @@ impl Past {
     ) -> Result<()> {
         let mut moves = Vec::new();
         query::tag_histories(view, name, |tag, changes| {
-            if let Some([done, before]) = changes.windows(2).find(|pair| pair[0].index == at) {
+            if let [done, earlier @ ..] =
+                &changes[changes.partition_point(|change| change.index > at)..]
+                && let Some(before) = earlier.first().filter(|_| done.index == at)
+            {
                 if done.digest == changes[0].digest {
                     moves.push(Move {
                         tag,
                         from: done.digest,
                         to: before.digest,
+                        pushed_at: mirror::known_age(earlier),
                     });
                 } else {
                     self.skip(format!("{name}:{tag}"), "it has moved since");
@@ -313,7 +326,13 @@ impl Past {
         let immutable = policy::matching::<Immutables>(restores.view, name)?;
         let (mut tags, mut staying) = (Vec::new(), BTreeSet::new());
         moves.sort_by_cached_key(|one| (one.tag.attachment().is_some(), one.tag.clone()));
-        for Move { tag, from, to } in moves {
+        for Move {
+            tag,
+            from,
+            to,
+            pushed_at,
+        } in moves
+        {
             // An image that keeps its tag keeps its signature.
             if to.is_none()
                 && tag
@@ -329,7 +348,7 @@ impl Past {
             };
             if let Some(reason) = obstacle {
                 staying.extend(from);
-                self.skip(format!("{name}:{tag}"), reason);
+                self.skip(format!("{name}:{tag}"), reason + &left_at(from));
                 continue;
             }
             let [before, after] = [from, to]
@@ -344,7 +363,7 @@ impl Past {
                 tag,
                 digest: to,
                 exists: from.is_some(),
-                source_time: None,
+                source_time: pushed_at,
             });
         }
         let publish = &mut self.publish;
@@ -401,4 +420,10 @@ fn only_adds_signatures(
 
 fn too_old(gone: Digest) -> String {
     format!("too old: {gone} can no longer be restored")
+}
+
+fn left_at(digest: Option<Digest>) -> String {
+    digest.map_or_else(String::new, |digest| {
+        format!("; it still points to {digest}, which was set later")
+    })
 }

@@ -1,5 +1,6 @@
 //! Rewinds: releases that point tags to where they were at a time.
 
+use std::collections::BTreeSet;
 use std::slice::from_ref;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,6 +11,7 @@ use metadata::policy::{self, Releases};
 use metadata::query;
 use metadata::resource::{self, ABSENT, Invalid, Stored};
 use metadata::view::MetadataView;
+use oci::glob_matches;
 use proto::admin::{NamedRelease, RewindReply, RewindRequest};
 use proto::resource::{Release, Rewind};
 use runtime::Clock;
@@ -44,7 +46,7 @@ fn parse_time(text: &str) -> Result<u64> {
     Err(Invalid(problem).into())
 }
 
-/// Rules that would undo the rewind.
+/// Rules that would undo the rewind, or prevent its rollback.
 fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     let syncs = past
         .undone
@@ -53,21 +55,50 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     let mut warnings = Vec::from_iter(syncs.map(|rule| {
         format!("the sync rule {rule} made some of these changes, and may make them again")
     }));
-    let revived = past
+    let threat = |rule: &str| {
+        format!(
+            "the retention rule {rule} may delete what is restored; if it is wrong, change it now"
+        )
+    };
+    for one in &past.publish.repositories {
+        let covers_revived = |rule: &str| {
+            one.tags
+                .iter()
+                .any(|tag| !tag.exists && glob_matches(policy::patterns(rule).1, tag.tag.as_str()))
+        };
+        let rules = policy::matching::<Retentions>(view, &one.repository)?
+            .into_iter()
+            .map(|rule| rule.name);
+        warnings.extend(
+            rules
+                .filter(|rule| covers_revived(rule))
+                .map(|rule| threat(&rule)),
+        );
+        let rules = policy::matching::<policy::Immutables>(view, &one.repository)?
+            .into_iter()
+            .map(|rule| rule.name);
+        warnings.extend(rules.filter(|rule| covers_revived(rule)).map(|rule| format!("the rule {rule} makes a restored tag immutable, so this rewind cannot be rolled back")));
+    }
+    let tagged = BTreeSet::from_iter(
+        past.publish
+            .repositories
+            .iter()
+            .flat_map(|one| &one.tags)
+            .filter_map(|tag| tag.digest),
+    );
+    let untagged = past
         .publish
-        .repositories
+        .restored
         .iter()
-        .filter(|one| one.tags.iter().any(|tag| !tag.exists))
-        .map(|one| &one.repository);
-    for name in std::collections::BTreeSet::from_iter(
-        revived.chain(past.publish.restored.iter().map(|one| &one.repository)),
-    ) {
-        for rule in policy::matching::<Retentions>(view, name)? {
-            warnings.push(format!(
-                "the retention rule {} may delete what is restored; if it is wrong, change it now",
-                rule.name
-            ));
-        }
+        .filter(|one| !tagged.contains(&one.digest));
+    for name in BTreeSet::from_iter(untagged.map(|one| &one.repository)) {
+        let rules = policy::matching::<Retentions>(view, name)?;
+        warnings.extend(
+            rules
+                .iter()
+                .filter(|rule| rule.body.untagged_ms > 0)
+                .map(|rule| threat(&rule.name)),
+        );
     }
     warnings.sort();
     warnings.dedup();

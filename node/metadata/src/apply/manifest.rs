@@ -289,7 +289,7 @@ fn attach(
         review::edge_added(scope, repository, &named)?;
     }
     put_referrer(scope, repository, digest, stored);
-    quota::recount(scope, repository, &stored.references.blobs)
+    quota::count_added(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn put_referrer(

@@ -1,11 +1,11 @@
 //! `Publish`: many changes that become visible together.
 
 use super::{Refusal, Scope, immutable, index, manifest, resource, restore, review, tag};
-use crate::command::{DeleteManifest, Publish, PutManifest, TagUpdates};
+use crate::command::{DeleteManifest, Publish, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key;
 use crate::policy::Releases;
-use crate::record::BlobRecord;
+
 use crate::resource::Kind as _;
 use crate::response::{Rejection, Response};
 
@@ -25,11 +25,19 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
         }
         resource::put(scope, record)?;
     }
-    for one in &command.restored {
-        restore::without_tags(scope, one)?;
-    }
+    let names = command.restored.iter().map(|one| &one.repository).collect();
+    super::quota::check_total(scope, names, |scope| {
+        command
+            .restored
+            .iter()
+            .try_for_each(|one| restore::without_tags(scope, one))
+    })?;
     for put in &command.manifests {
-        link_blobs(scope, put)?;
+        review::link_stored(
+            scope,
+            &put.repository,
+            put.facts.blobs.iter().map(|blob| &blob.digest),
+        )?;
         manifest::put(scope, put)?;
     }
     let mut repositories = command.repositories.iter();
@@ -57,22 +65,6 @@ fn remove(
         return Err(Rejection::PreconditionFailed { current: None }.into());
     }
     manifest::delete(scope, command).map(drop)
-}
-
-/// A blob that the cluster lacks is left for the manifest's own check to name.
-fn link_blobs(scope: &mut Scope<'_, '_>, put: &PutManifest) -> Result<(), Refusal> {
-    let rule = scope.rule_of(&put.repository)?;
-    let repository = scope.repository_or_new(&put.repository)?;
-    for digest in put.facts.blobs.iter().map(|blob| &blob.digest) {
-        if !scope.exists(&key::link(repository, digest))?
-            && let Some(before) = scope.load::<BlobRecord>(&key::blob(digest))?
-        {
-            let mut after = before.clone();
-            review::link(scope, repository, rule, digest, &mut after)?;
-            index::put_blob(scope, digest, Some(&before), &after)?;
-        }
-    }
-    Ok(())
 }
 
 fn update_tags(

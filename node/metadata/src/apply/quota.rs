@@ -3,7 +3,7 @@
 //! A marker for each quota, blob and repository makes counting idempotent. That lets a new quota count what exists in
 //! bounded steps while pushes and deletes go on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oci::{Digest, RepositoryName, glob_matches};
 use proto::resource::{QuotaBlob, QuotaUsage};
@@ -80,11 +80,62 @@ pub(super) fn check_stored(
     )
 }
 
+/// Refuses `change` if all that it adds exceeds a quota of these repositories. The caller must then discard its writes.
+pub(super) fn check_total(
+    scope: &mut Scope<'_, '_>,
+    names: BTreeSet<&RepositoryName>,
+    change: impl FnOnce(&mut Scope<'_, '_>) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let mut before = BTreeMap::new();
+    for name in names {
+        for quota in policy::matching::<Quotas>(scope.state, name)? {
+            let id = policy::quota_id(&quota);
+            let used_bytes = usage(scope, &id)?.used_bytes;
+            before.insert(id, (quota, used_bytes));
+        }
+    }
+    change(scope)?;
+    for (id, (quota, used_bytes)) in before {
+        let (needed_bytes, limit_bytes) = (
+            usage(scope, &id)?.used_bytes.saturating_sub(used_bytes),
+            quota.body.limit_bytes,
+        );
+        if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
+            return Err(Rejection::QuotaExceeded {
+                rule: quota.name,
+                used_bytes,
+                limit_bytes,
+                needed_bytes,
+            }
+            .into());
+        }
+    }
+    Ok(())
+}
+
 /// Call it after the edges to `blobs` have changed.
 pub(super) fn recount(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
     blobs: &[Digest],
+) -> Result<(), ApplyError> {
+    update(scope, repository, blobs, false)
+}
+
+/// [`recount`] after edges were only added. It skips the scan of a counted blob's edges, which steps over every deleted one.
+pub(super) fn count_added(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    blobs: &[Digest],
+) -> Result<(), ApplyError> {
+    update(scope, repository, blobs, true)
+}
+
+fn update(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    blobs: &[Digest],
+    only_adds: bool,
 ) -> Result<(), ApplyError> {
     if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
         return Ok(());
@@ -97,6 +148,14 @@ pub(super) fn recount(
         let id = policy::quota_id(&quota);
         let mut counted = usage(scope, &id)?;
         for digest in blobs {
+            if only_adds
+                && scope.exists(&key::resource(
+                    QuotaBlobs::NAME,
+                    &marker(&id, digest, &state.name),
+                ))?
+            {
+                continue;
+            }
             count(
                 scope,
                 (&id, &mut counted),
@@ -184,13 +243,17 @@ fn count_some(
     Ok(())
 }
 
+fn marker(id: &str, digest: &Digest, name: &RepositoryName) -> String {
+    format!("{id} {digest} {name}")
+}
+
 fn count(
     scope: &mut Scope<'_, '_>,
     (id, counted): (&str, &mut QuotaUsage),
     (name, repository): (&RepositoryName, RepositoryId),
     digest: &Digest,
 ) -> Result<(), ApplyError> {
-    let marker = format!("{id} {digest} {name}");
+    let marker = marker(id, digest, name);
     match (
         resource::get::<QuotaBlobs>(scope.state, &marker)?,
         is_named_as_blob(scope, repository, digest)?,

@@ -31,27 +31,28 @@ pub(super) fn references(
     )
 }
 
-/// Returns its repository and the tags that it had.
-fn undelete(
-    scope: &mut Scope<'_, '_>,
+fn find(
+    scope: &Scope<'_, '_>,
     command: &RestoreManifest,
-) -> Result<(RepositoryId, Vec<Tag>), Refusal> {
+) -> Result<(RepositoryId, DeletedManifestRecord), Refusal> {
     let repository = scope.known_repository(&command.repository)?;
     if scope.exists(&key::manifest(repository, &command.digest))? {
         return Err(Rejection::NotDeleted.into());
     }
     let deleted = load(scope, repository, &command.digest)?.ok_or(Rejection::ManifestUnknown)?;
-    let references = check(scope, repository, &command.digest, &deleted)?;
-    quota::check_stored(scope, &command.repository, &references.blobs)?;
-    bring_back(scope, repository, &command.digest, &deleted, references)?;
-    Ok((repository, deleted.tags))
+    Ok((repository, deleted))
 }
 
+/// For a rewind, which also undoes the deletion of its blobs, and checks quotas itself.
 pub(super) fn without_tags(
     scope: &mut Scope<'_, '_>,
     command: &RestoreManifest,
 ) -> Result<(), Refusal> {
-    let (repository, _) = undelete(scope, command)?;
+    let (repository, deleted) = find(scope, command)?;
+    let blobs = references(scope, repository, &command.digest)?.blobs;
+    review::link_stored(scope, &command.repository, &blobs)?;
+    let references = check(scope, repository, &command.digest, &deleted)?;
+    bring_back(scope, repository, &command.digest, &deleted, references)?;
     Ok(review::manifest_pushed(scope, repository, &command.digest)?)
 }
 
@@ -59,9 +60,13 @@ pub(super) fn manifest(
     scope: &mut Scope<'_, '_>,
     command: &RestoreManifest,
 ) -> Result<Response, Refusal> {
-    let (repository, former) = undelete(scope, command)?;
+    let (repository, deleted) = find(scope, command)?;
+    let references = check(scope, repository, &command.digest, &deleted)?;
+    quota::check_stored(scope, &command.repository, &references.blobs)?;
+    bring_back(scope, repository, &command.digest, &deleted, references)?;
+
     let mut tags = Vec::new();
-    for tag in former {
+    for tag in deleted.tags {
         if !scope.exists(&key::tag(repository, &tag))? {
             index::put_tag(scope, repository, &tag, None, Some(command.digest))?;
             tags.push(tag);
@@ -117,7 +122,7 @@ fn bring_back(
         referrer: deleted.referrer.clone(),
     };
     manifest::put_referrer(scope, repository, digest, &stored);
-    quota::recount(scope, repository, &stored.references.blobs)
+    quota::count_added(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Response, Refusal> {

@@ -44,6 +44,26 @@ pub(super) fn link(
     Ok(())
 }
 
+/// A blob that the cluster lacks is left for the manifest's own check to name.
+pub(super) fn link_stored<'d>(
+    scope: &mut Scope<'_, '_>,
+    name: &oci::RepositoryName,
+    digests: impl IntoIterator<Item = &'d Digest>,
+) -> Result<(), super::Refusal> {
+    let rule = scope.rule_of(name)?;
+    let repository = scope.repository_or_new(name)?;
+    for digest in digests {
+        if !scope.exists(&key::link(repository, digest))?
+            && let Some(before) = scope.load::<BlobRecord>(&key::blob(digest))?
+        {
+            let mut after = before.clone();
+            link(scope, repository, rule, digest, &mut after)?;
+            index::put_blob(scope, digest, Some(&before), &after)?;
+        }
+    }
+    Ok(())
+}
+
 /// The blob was stored for a later `Publish`. Unless it has a link, it is garbage from now on, which only a hold keeps.
 pub(super) fn staged(scope: &Scope<'_, '_>, rule: RuleId, blob: &mut BlobRecord) {
     if blob.rules.is_empty() {

@@ -1,5 +1,9 @@
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use metadata::command::{Command, DeleteManifest, DeleteTag, GcLimits, GcStep, Precondition};
-use metadata::ids::Timestamp;
+use metadata::view::ViewError;
+
 use metadata::testing::images::Images;
 use metadata::{invariants, resource};
 use proptest::collection::vec;
@@ -144,6 +148,66 @@ fn a_later_signature_stays_and_a_purged_manifest_is_named() {
         [format!("app@{}", Images::digest("pinned"))]
     );
     assert_eq!(tags(&images), signed);
+}
+
+#[test]
+fn a_tag_gets_its_age_back() {
+    let images = Images::new("app");
+    push(at(7, &images), "old", &["v1"]);
+    delete(at(9, &images), "old");
+    rewind(&images, 8);
+    let last = mirror::last_change(
+        &images.log.snapshot(),
+        &images.name,
+        &Tag::parse("v1").unwrap(),
+    );
+    assert_eq!(last.unwrap().unwrap().source_time, Some(Timestamp(7)));
+}
+
+/// A scan steps over every deleted key, so repeating one for each image is quadratic.
+#[test]
+fn the_edges_of_a_shared_layer_are_scanned_once() {
+    struct Watched<'a>(&'a dyn MetadataView, AtomicUsize);
+    impl MetadataView for Watched<'_> {
+        fn get(&self, key: &[u8]) -> std::result::Result<Option<Vec<u8>>, ViewError> {
+            self.0.get(key)
+        }
+        fn scan(
+            &self,
+            prefix: &[u8],
+            after: Option<&[u8]>,
+            visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+        ) -> std::result::Result<(), ViewError> {
+            if prefix
+                .windows(32)
+                .any(|part| part == Images::digest("shared").as_bytes())
+            {
+                self.1.fetch_add(1, Ordering::Relaxed);
+            }
+            self.0.scan(prefix, after, visit)
+        }
+        fn applied(&self) -> LogIndex {
+            self.0.applied()
+        }
+    }
+    let (images, bodies) = (Images::new("app"), ["a", "b", "c"]);
+    images.apply(
+        resource::put::<policy::Quotas>("app", proto::resource::Quota { limit_bytes: 999 }, None)
+            .unwrap(),
+    );
+    for body in bodies {
+        images.push(at(1, &images).image(body, &["shared"], &[body]));
+    }
+    for body in bodies {
+        delete(at(2, &images), body);
+    }
+    let (state, mut past) = (images.log.snapshot(), Past::default());
+    let view = Watched(&state, AtomicUsize::new(0));
+    past.rewind(&view, &images.name, 1, &Since::default())
+        .unwrap();
+    assert_eq!(past.publish.restored.len(), 3);
+    metadata::apply::try_out(&view, Command::Publish(past.publish)).unwrap();
+    assert_eq!(view.1.into_inner(), 1);
 }
 
 proptest::proptest! {
