@@ -124,6 +124,8 @@ def test_an_administrator_runs_the_registry(page, secured):
 
     admin(node, "repo", "delete", "undo/app")
     page.get_by_role("link", name="Garbage collection").click()
+    submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="9")
+    expect(page.get_by_role("status")).to_contain_text("exists; edit it")
     page.get_by_role("link", name="Dry run").click()
     page.get_by_role("link", name=index["digest"][7:19]).click()
     expect(page.locator("#explanation")).to_contain_text("undo/app")

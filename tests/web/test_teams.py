@@ -223,6 +223,8 @@ def test_limited_tokens_and_disabled_accounts(secured, node, shop):
         assert registry.request("POST", f"/v2/{shop.app}/blobs/uploads/").status == 403
     assert caller(token, node).request("GET", "/v2/_catalog").json()["repositories"] == [shop.app]
     Api(node, token).call("POST", "tokens", {"lifetime_ms": 0}, 403)
+    shop.api.call("POST", "tokens", {"lifetime_ms": 0, "repositories": []}, 400)
+    assert b"this token" in caller(token, node).manifest("private/app", "v1").body
 
     Api(node, basic("root", admin(node, "token", "create", "root", "--repos", shop.all)["token"])).get("grants", 403)
     logins = [basic(shop.name), bearer(basic(shop.name), node)]

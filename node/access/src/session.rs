@@ -111,8 +111,16 @@ impl Session {
             if self.is_anonymous() {
                 return Err(AccessError::LoginRequired);
             }
+            // The token may be limited to less than its account has.
+            let is_token = self.identity.login.as_ref().is_some_and(|login| {
+                matches!(
+                    (&login.subject, &login.proof),
+                    (Subject::User(_), Proof::Token(_))
+                )
+            });
+            let whose = if is_token { "this token of " } else { "" };
             return Err(AccessError::Denied {
-                principal: self.principal().to_owned(),
+                principal: format!("{whose}{}", self.principal()),
                 role,
                 repository: repository.clone(),
             });

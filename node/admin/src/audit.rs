@@ -10,7 +10,7 @@ use crate::{Admin, AdminError, Principal, Result, blocking};
 
 const PAGE_MAX: usize = 1000;
 /// Events that one page looks at, however few match.
-const SCANNED_MAX: u64 = 5000;
+const SCANNED_MAX: u64 = 100_000;
 
 /// Which events to list. `*` matches any characters, and an empty pattern everything.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +76,9 @@ impl Admin {
         limit: usize,
     ) -> Result<EventPage> {
         let authority = principal.authority()?;
-        self.read_unchecked(|view| {
+        self.read_unchecked(|_| Ok(())).await?;
+        let (admin, filter) = (self.clone(), filter.clone());
+        let search = move |view: &dyn MetadataView| {
             let chain = event::chain(view)?;
             let before = before.unwrap_or(u64::MAX).min(chain.last + 1);
             let recent = (chain.removed + 1..before)
@@ -98,8 +100,8 @@ impl Admin {
                 );
             }
             Ok(page)
-        })
-        .await
+        };
+        blocking(move || admin.look(search)).await
     }
 
     /// Recomputes this node's chain. `anchor` is the sequence and hash of an event as somebody noted them earlier: it

@@ -161,7 +161,7 @@ impl Authority {
         match resource::get::<K>(view, name)? {
             Some(stored) if self.manages::<K>(&stored) => Ok(stored),
             Some(stored) if self.sees::<K>(&stored) => Err(AdminError::Forbidden(format!(
-                "{described} belongs to an administrator"
+                "{described} belongs to an administrator or a wider team"
             ))),
             _ => Err(AdminError::NotFound(described)),
         }

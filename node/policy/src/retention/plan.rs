@@ -26,7 +26,7 @@ metadata::plain_kind! {
     }
     fn summary(rule: &RetentionRule) -> String {
         if rule.untagged_ms > 0 {
-            return format!("after {} ms", rule.untagged_ms);
+            return format!("after {}", humantime::format_duration(Duration::from_millis(rule.untagged_ms)));
         }
         format!("last {}, pushed {} ms, pulled {} ms, tags {:?}", rule.keep_last, rule.pushed_within_ms, rule.pulled_within_ms, rule.keep_tags)
     }

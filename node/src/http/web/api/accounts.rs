@@ -102,12 +102,12 @@ struct NewToken {
     owner: Option<String>,
     /// 0: it never expires.
     lifetime_ms: u64,
-    /// The highest role that it has; its owner's by default.
+    /// The highest role that it has; by default its owner's, or `maintain` with `repositories`.
     #[serde(default)]
     role: String,
     /// The patterns that it is limited to; its owner's by default.
-    #[serde(default)]
-    repositories: Vec<String>,
+    #[schema(min_items = 1)]
+    repositories: Option<Vec<String>>,
     #[serde(default)]
     description: String,
 }
@@ -358,12 +358,18 @@ async fn create_token(
     call: Extension<Call>,
     Json(new): Json<NewToken>,
 ) -> Result<Json<CreateTokenReply>> {
+    if new.repositories.as_ref().is_some_and(Vec::is_empty) {
+        let reason = "repositories is empty; leave it out for a token without that limit";
+        return Err(
+            admin::AdminError::Invalid(metadata::resource::Invalid(reason.to_owned())).into(),
+        );
+    }
     let request = CreateTokenRequest {
         owner: new.owner.unwrap_or_else(|| call.who.name().to_owned()),
         lifetime_ms: new.lifetime_ms,
         description: new.description,
         role: new.role,
-        repositories: new.repositories,
+        repositories: new.repositories.unwrap_or_default(),
     };
     Ok(Json(
         call.services.admin.issue_token(&call.who, request).await?,

@@ -240,24 +240,33 @@ async fn add_rule(
             Err(error) => redirect(&call, &tab.url(), Err(error)),
         };
     }
-    let applied = governance
-        .apply(
-            &call.who,
-            &ApplyRequest {
-                document,
-                ..ApplyRequest::default()
-            },
+    let apply = async |dry_run| {
+        governance
+            .apply(
+                &call.who,
+                &ApplyRequest {
+                    document: document.clone(),
+                    dry_run,
+                    prune: false,
+                },
+            )
+            .await
+    };
+    if draft.is("edit", "")
+        && apply(true)
+            .await
+            .is_ok_and(|plan| plan.resources.iter().any(|one| one.action == "update"))
+    {
+        let exists = admin::AdminError::Precondition(
+            "a rule with these patterns exists; edit it below".to_owned(),
+        );
+        return redirect(&call, &tab.url(), Err(exists));
+    }
+    let notice = apply(false).await.map(|reply| {
+        noted(
+            "Saved the rule.".to_owned(),
+            reply.change.unwrap_or_default().warnings,
         )
-        .await;
-    let notice = applied.map(|reply| {
-        let replaces =
-            draft.is("edit", "") && reply.resources.iter().any(|one| one.action == "update");
-        let done = if replaces {
-            "Saved the rule in place of the one with the same patterns."
-        } else {
-            "Saved the rule."
-        };
-        noted(done.to_owned(), reply.change.unwrap_or_default().warnings)
     });
     redirect(&call, &tab.url(), notice)
 }
