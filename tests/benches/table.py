@@ -1,4 +1,4 @@
-"""The main table: docker-registry, nginx, version 0.1.0 and this build, in interleaved rounds."""
+"""The main table: docker-registry, nginx, the last release and this build, in interleaved rounds."""
 
 import contextlib
 import hashlib
@@ -22,6 +22,7 @@ from harness.shell import run
 
 MIB = 1 << 20
 LARGE, ROUND_TRIP_SECONDS = 256 * MIB, 0.05
+AT_LEVEL_TAGS = '[registry]\nread_level = "tags"\n'
 ACCEPT = "application/vnd.docker.distribution.manifest.v2+json"
 
 
@@ -78,6 +79,7 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
         if bench.options.previous:
             add(f"release-{nodes}", lambda where: start_argosy(where, bench.options.previous, nodes), {})  # noqa: B023
         add(f"argosy-{nodes}", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", nodes), {})  # noqa: B023
+    add("tags-3", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", 3, AT_LEVEL_TAGS), {})
     add("nginx-tls", lambda where: start_nginx(Path(where), identity), secure)
     for nodes in (1, 3):
         add(f"secure-{nodes}", lambda where: secured(where, nodes), secure)  # noqa: B023
@@ -118,21 +120,30 @@ def one_round(bench: Any, column: Column, number: int) -> dict[str, float]:
         return result
 
     figures = {}
+
+    def rate(title: str, scenario: str, **keys: object) -> None:
+        result = load(scenario, **keys)
+        figures[f"{title}, 1/s"] = result["ops"]
+        if not column.is_static:
+            figures[f"{title}, CPU µs"] = result["cpu_op"]
+
     if not column.is_static:
         before = column.server.cpu_seconds()
         pushed = load("push", count=2, size=LARGE, repository="bench/large")
         column.blob = pushed["digest"]
         figures["push 256 MiB, MB/s"] = pushed["mbs"]
         figures["its CPU, ns/byte"] = (column.server.cpu_seconds() - before) / (2 * LARGE) * 1e9
+        figures["its first pull, MB/s"] = load("pull", path=f"/v2/bench/large/blobs/{column.blob}")["mbs"]
         images = {"clients": 8, "count": 200, "repository": f"bench/images{number}", "seed": 1_000_000 + number}
-        figures["push small images, 1/s"] = load("images", **images)["ops"]
-        figures["pull small images, 1/s"] = load("pull-images", **images)["ops"]
+        rate("push small images", "images", **images)
+        rate("pull small images", "pull-images", **images)
         load("tags", count=1, repository="bench/tags")
     path = f"/v2/bench/large/blobs/{column.blob or 'any'}"
     load("pull", clients=3, count=3, path=path)
     figures["pull 256 MiB, MB/s"] = load("pull", clients=8, count=16, path=path)["mbs"]
     gets = {"clients": 32, "count": 10**7, "seconds": 2, "accept": ACCEPT}
-    figures["manifest GET, 1/s"] = load("manifests", path="/v2/bench/tags/manifests/tag-000000", **gets)["ops"]
+    rate("blob HEAD", "heads", path=path, **gets)
+    rate("manifest GET", "manifests", path="/v2/bench/tags/manifests/tag-000000", **gets)
     return figures
 
 

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use scenarios::{Outcome, Plan};
 
 const USAGE: &str = "usage: load SCENARIO key=value...
-scenarios: push pull images pull-images manifests list mounts deletes tags repositories
+scenarios: push pull images pull-images manifests heads list mounts deletes tags repositories
 keys: endpoints=HOST:PORT,... clients=N count=N size=BYTES repository=NAME path=PATH accept=TYPE seed=N seconds=S rate=N
       ca=FILE authorization=VALUE";
 

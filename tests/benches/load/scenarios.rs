@@ -109,7 +109,8 @@ impl Plan {
 pub(crate) fn run(scenario: &str, plan: &Plan) -> Result<Outcome, Failure> {
     match scenario {
         "push" => push(plan),
-        "pull" | "manifests" | "list" => get(plan),
+        "pull" | "manifests" | "list" => repeat(plan, "GET"),
+        "heads" => repeat(plan, "HEAD"),
         "images" => images(plan),
         "pull-images" => pull_images(plan),
         "mounts" => mounts(plan),
@@ -279,11 +280,11 @@ fn push(plan: &Plan) -> Result<Outcome, Failure> {
     Ok(Outcome { digest, ..outcome })
 }
 
-/// `count` times GET `path`.
-fn get(plan: &Plan) -> Result<Outcome, Failure> {
+/// `count` requests for `path`.
+fn repeat(plan: &Plan, method: &str) -> Result<Outcome, Failure> {
     let accept = format!("Accept: {}\r\n", plan.accept);
     spread(plan, plan.count, |client, _| {
-        Ok(send(client, "GET", &plan.path, &accept, &[], 200)?.body_bytes)
+        Ok(send(client, method, &plan.path, &accept, &[], 200)?.body_bytes)
     })
 }
 
