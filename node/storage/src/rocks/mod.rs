@@ -40,7 +40,7 @@ pub struct StorageOptions {
     pub block_cache_bytes: usize,
     /// Size of one write buffer of the state; at most two exist. Default 8 MiB.
     pub state_write_buffer_bytes: usize,
-    /// Size of one write buffer of the log; at most two exist. Default 8 MiB.
+    /// Size of one write buffer of the log; at most two exist. Default 4 MiB.
     pub log_write_buffer_bytes: usize,
     /// Write-ahead logs of one database together; reaching it flushes the oldest write buffer.
     /// Bounds what is replayed at start. Default 64 MiB.
@@ -59,7 +59,7 @@ impl Default for StorageOptions {
         StorageOptions {
             block_cache_bytes: 8 << 20,
             state_write_buffer_bytes: 8 << 20,
-            log_write_buffer_bytes: 8 << 20,
+            log_write_buffer_bytes: 4 << 20,
             max_wal_bytes: 64 << 20,
             large_value_bytes: 64 << 10,
             max_open_files: 256,

@@ -29,13 +29,16 @@ use crate::failpoints;
 use crate::layout::RAFT;
 use crate::state::{Applied, StateCheckpoint, StateStore};
 
+/// A larger commit frees its changes as it copies them, and the lookups start empty.
+const INHERITED_CHANGES_MAX: usize = 4096;
+
 /// The state on disk.
 pub struct RocksState {
     dir: PathBuf,
     options: StorageOptions,
     cache: Cache,
     current: RwLock<Arc<Generation>>,
-    /// Made by the first reader after a change.
+    /// Made by a commit, or by the first reader that finds none.
     version: RwLock<Option<Arc<Version>>>,
     /// Held while the state changes or is copied: a commit during an install would be lost with the old
     /// generation, one during a checkpoint could be in it by half.
@@ -115,9 +118,15 @@ impl RocksState {
         Ok(Arc::clone(slot.insert(version)))
     }
 
-    fn drop_version(&self) {
+    /// To be called under the writer's lock, after `changes` were written.
+    fn advance_version(&self, changes: Option<Changes>) {
+        let next =
+            changes.and_then(|changes| Some((Version::of(self.generation()).ok()?, changes)));
         let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
         let outdated = slot.take();
+        *slot = next
+            .zip(outdated.as_ref())
+            .map(|((next, changes), previous)| Arc::new(next.after(previous, changes)));
         drop(slot);
         drop(outdated);
     }
@@ -154,7 +163,7 @@ impl RocksState {
         drop(current);
         // Readers in flight keep it until they are done.
         previous.set_obsolete(true);
-        self.drop_version();
+        self.advance_version(None);
         Ok(())
     }
 }
@@ -183,17 +192,26 @@ impl StateStore for RocksState {
         let database = generation.database();
         let keys = family(database, KEYS);
         let mut batch = WriteBatch::default();
-        for (key, value) in changes {
-            match value {
-                Some(value) => batch.put_cf(&keys, key, value),
-                None => batch.delete_cf(&keys, key),
-            }
-        }
+        let mut add = |key: &[u8], value: Option<&[u8]>| match value {
+            Some(value) => batch.put_cf(&keys, key, value),
+            None => batch.delete_cf(&keys, key),
+        };
+        let kept = if changes.len() <= INHERITED_CHANGES_MAX {
+            changes
+                .iter()
+                .for_each(|(key, value)| add(key, value.as_deref()));
+            Some(changes)
+        } else {
+            changes
+                .into_iter()
+                .for_each(|(key, value)| add(&key, value.as_deref()));
+            None
+        };
         batch.put_cf(&family(database, META), APPLIED, encode_applied(&applied)?);
         self.owner.sign(database, &mut batch);
         failpoints::hit("apply_before_batch")
             .and_then(|()| database.write(batch).map_err(std::io::Error::other))
-            .inspect(|()| self.drop_version())
+            .inspect(|()| self.advance_version(kept))
             .and_then(|()| failpoints::hit("apply_after_batch"))
             .map_err(StorageError::database("commit to the state"))
     }

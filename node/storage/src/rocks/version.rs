@@ -1,22 +1,31 @@
-//! One snapshot for all readers between two commits, with the values that they looked up.
+//! One snapshot for all readers between two commits, with the values and short scans that they read.
 //!
 //! A request reads the same few keys several times, and a snapshot of its own would take RocksDB's mutex twice each time.
+//! A commit updates these lookups and hands them to the next snapshot (decision 50).
 
-use std::collections::HashMap;
-use std::ops::ControlFlow;
+use std::collections::{HashMap, VecDeque};
+use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use metadata::changes::Changes;
 use metadata::ids::LogIndex;
 use metadata::view::{MetadataView, ViewError};
+use quick_cache::DefaultHashBuilder;
 
 use super::generation::Generation;
 use super::state::RocksView;
 
 /// The lookups are forgotten when they outgrow this.
-const LOOKUPS_BYTES: usize = 1 << 20;
+const LOOKUPS_BYTES: usize = 2 << 20;
 const VALUE_MAX_BYTES: usize = 16 << 10;
 /// The map's slot and two allocations.
 const OVERHEAD_BYTES: usize = 96;
+/// Every commit checks each of them.
+const SCANS_MAX: usize = 16;
+/// A longer prefix holds a digest, and is seldom scanned twice.
+const PREFIX_MAX_BYTES: usize = 32;
+
+type Rows = Arc<[(Vec<u8>, Vec<u8>)]>;
 
 self_cell::self_cell!(
     struct Snapshot {
@@ -34,8 +43,47 @@ pub(super) struct Version {
 
 #[derive(Default)]
 struct Lookups {
-    values: HashMap<Vec<u8>, Option<Vec<u8>>>,
+    values: HashMap<Vec<u8>, Option<Vec<u8>>, DefaultHashBuilder>,
     bytes: usize,
+    /// All rows under a prefix, oldest scan first.
+    scans: VecDeque<(Vec<u8>, Rows)>,
+}
+
+fn size_of_entry(key: &[u8], value: Option<&[u8]>) -> usize {
+    key.len() + value.map_or(0, <[u8]>::len) + OVERHEAD_BYTES
+}
+
+impl Lookups {
+    fn insert(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        let bytes = size_of_entry(&key, value.as_deref());
+        if bytes > VALUE_MAX_BYTES {
+            return;
+        }
+        if self.bytes + bytes > LOOKUPS_BYTES {
+            *self = Lookups::default();
+        }
+        self.bytes += bytes;
+        self.values.insert(key, value);
+    }
+
+    fn apply(&mut self, changes: Changes) {
+        self.scans.retain(|(prefix, _)| {
+            let mut from =
+                changes.range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
+            from.next().is_none_or(|(key, _)| !key.starts_with(prefix))
+        });
+        for (key, value) in changes {
+            if let Some(old) = self.values.remove(&key) {
+                self.bytes -= size_of_entry(&key, old.as_deref());
+                self.insert(key, value);
+            }
+        }
+    }
+
+    fn rows(&self, prefix: &[u8]) -> Option<Rows> {
+        let (_, rows) = self.scans.iter().find(|(known, _)| known == prefix)?;
+        Some(Arc::clone(rows))
+    }
 }
 
 impl Version {
@@ -46,19 +94,36 @@ impl Version {
         })
     }
 
+    /// Takes the lookups of `previous`, from which it differs by at most `changes`.
+    pub(super) fn after(self, previous: &Version, changes: Changes) -> Version {
+        let mut lookups = std::mem::take(
+            &mut *previous
+                .lookups
+                .write()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        lookups.apply(changes);
+        Version {
+            lookups: RwLock::new(lookups),
+            ..self
+        }
+    }
+
     fn remember(&self, key: &[u8], value: Option<&Vec<u8>>) {
-        let bytes = key.len() + value.map_or(0, Vec::len) + OVERHEAD_BYTES;
-        if bytes > VALUE_MAX_BYTES {
-            return;
+        if value.is_none_or(|value| value.len() < VALUE_MAX_BYTES)
+            && let Ok(mut lookups) = self.lookups.try_write()
+        {
+            lookups.insert(key.to_vec(), value.cloned());
         }
-        let Ok(mut lookups) = self.lookups.try_write() else {
-            return;
-        };
-        if lookups.bytes + bytes > LOOKUPS_BYTES {
-            *lookups = Lookups::default();
+    }
+
+    fn remember_scan(&self, prefix: &[u8], rows: Rows) {
+        if let Ok(mut lookups) = self.lookups.try_write() {
+            if lookups.scans.len() == SCANS_MAX {
+                lookups.scans.pop_front();
+            }
+            lookups.scans.push_back((prefix.to_vec(), rows));
         }
-        lookups.bytes += bytes;
-        lookups.values.insert(key.to_vec(), value.cloned());
     }
 }
 
@@ -80,10 +145,132 @@ impl MetadataView for Version {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        self.snapshot.borrow_dependent().scan(prefix, after, visit)
+        let view = self.snapshot.borrow_dependent();
+        if after.is_some() || prefix.len() > PREFIX_MAX_BYTES {
+            return view.scan(prefix, after, visit);
+        }
+        let known = self
+            .lookups
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .rows(prefix);
+        if let Some(rows) = known {
+            let _ = rows.iter().try_for_each(|(key, value)| visit(key, value));
+            return Ok(());
+        }
+        let (mut rows, mut bytes) = (Some(Vec::new()), 0);
+        view.scan(prefix, None, &mut |key, value| {
+            let flow = visit(key, value);
+            bytes += size_of_entry(key, Some(value));
+            match &mut rows {
+                Some(rows) if flow.is_continue() && bytes <= VALUE_MAX_BYTES => {
+                    rows.push((key.to_vec(), value.to_vec()))
+                }
+                _ => rows = None,
+            }
+            flow
+        })?;
+        if let Some(rows) = rows {
+            self.remember_scan(prefix, rows.into());
+        }
+        Ok(())
     }
 
     fn applied(&self) -> LogIndex {
         self.snapshot.borrow_dependent().applied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::contract::state::applied;
+    use crate::memory::MemoryStateStore;
+    use crate::rocks::{RocksState, StorageOptions};
+    use crate::state::StateStore;
+
+    /// The key's value, then up to `limit` rows under it.
+    fn observe(view: &dyn MetadataView, key: &[u8], limit: usize) -> Vec<Option<Vec<u8>>> {
+        let mut seen = vec![view.get(key).unwrap()];
+        view.scan(key, None, &mut |key, value| {
+            seen.push(Some([key, value].concat()));
+            if seen.len() > limit {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })
+        .unwrap();
+        seen
+    }
+
+    fn step() -> impl Strategy<Value = (Changes, Vec<(Vec<u8>, usize)>)> {
+        let value = (
+            any::<u8>(),
+            prop_oneof![9 => Just(1), 1 => Just(VALUE_MAX_BYTES)],
+        )
+            .prop_map(|(byte, len)| vec![byte; len]);
+        (
+            btree_map(vec(0..3_u8, 1..4), proptest::option::of(value), 0..4),
+            vec((vec(0..3_u8, 0..4), 1..9_usize), 0..9),
+        )
+    }
+
+    fn run(
+        state: &dyn StateStore,
+        changes: &Changes,
+        reads: &[(Vec<u8>, usize)],
+    ) -> Vec<Option<Vec<u8>>> {
+        state.commit(changes.clone(), applied(1)).unwrap();
+        let mut seen = Vec::new();
+        state
+            .read(&mut |view| {
+                seen.extend(
+                    reads
+                        .iter()
+                        .flat_map(|(key, limit)| observe(view, key, *limit)),
+                );
+                Ok(())
+            })
+            .unwrap();
+        seen
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        #[test]
+        fn inherited_lookups_are_never_stale(steps in vec(step(), 200)) {
+            let directory = tempfile::tempdir().unwrap();
+            let state = RocksState::open(directory.path(), &StorageOptions::default()).unwrap();
+            let model = MemoryStateStore::default();
+            for (changes, reads) in &steps {
+                prop_assert!(run(&state, changes, reads) == run(&model, changes, reads));
+            }
+        }
+    }
+
+    #[test]
+    fn an_old_reader_and_a_large_commit_leave_nothing_stale() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = RocksState::open(directory.path(), &StorageOptions::default()).unwrap();
+        for count in [1, 2, 5000_u16] {
+            let value = Some(count.to_be_bytes().to_vec());
+            let changes: Changes = (0..count)
+                .map(|key| (key.to_be_bytes().to_vec(), value.clone()))
+                .collect();
+            state
+                .read(&mut |old| {
+                    let before = observe(old, &[0, 0], 9);
+                    state.commit(changes.clone(), applied(1)).unwrap();
+                    assert_eq!(observe(old, &[0, 0], 9), before);
+                    Ok(())
+                })
+                .unwrap();
+            assert_eq!(run(&state, &Changes::new(), &[(vec![0, 0], 9)])[0], value);
+        }
     }
 }
