@@ -349,7 +349,7 @@ impl Default for StorageSection {
         StorageSection {
             inline_max_bytes: 128 * 1024,
             inline_memory_bytes: 32 << 20,
-            direct_io_after_bytes: 16 << 20,
+            direct_io_after_bytes: 512 << 20,
             min_free_bytes: 0,
             reserve_bytes: 64 << 20,
             trash_ttl_ms: 24 * 3_600_000,

@@ -173,6 +173,7 @@ impl Push {
         let staged = self.shared.blobs.stage(&self.name).await;
         let mut staged = staged.map_err(|error| blob_status(&error))?;
         staged.set_algorithm(self.algorithm);
+        staged.mark_replica();
         Ok(staged)
     }
 

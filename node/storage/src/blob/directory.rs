@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -48,6 +49,8 @@ pub struct DirectoryBlobs {
     questions: Arc<Semaphore>,
     options: BlobOptions,
     started: SystemTime,
+    /// False while the list of damaged copies, which every HEAD and push asks for, is known to be empty.
+    may_list_damage: Arc<AtomicBool>,
 }
 
 impl DirectoryBlobs {
@@ -58,8 +61,13 @@ impl DirectoryBlobs {
     /// When directories cannot be created or the index cannot be opened, for example because it is damaged.
     pub fn open(data: &Path, options: BlobOptions) -> Result<Self, BlobError> {
         let shelf = Arc::new(Shelf::open(data, &options)?);
+        let is_clean = shelf
+            .index
+            .note(super::DAMAGED)?
+            .is_none_or(|note| note.is_empty());
         Ok(DirectoryBlobs {
             shelf,
+            may_list_damage: Arc::new(AtomicBool::new(!is_clean)),
             names: Names::default(),
             memory: Budget::new(options.inline_memory_bytes),
             batches: Budget::new(options.inline_memory_bytes),
@@ -191,6 +199,7 @@ impl BlobStore for DirectoryBlobs {
             disk: Arc::clone(&self.shelf.disk),
             write_back_bytes: self.options.write_back_bytes,
             direct_after_bytes: self.options.direct_after_bytes,
+            is_replica: AtomicBool::new(false),
             _claim: self.names.claim(name)?,
         });
         let feed = Arc::new(Feed::new());
@@ -278,8 +287,17 @@ impl BlobStore for DirectoryBlobs {
         let Some(record) = self.shelf.index.record(&digest)? else {
             return Ok(None);
         };
-        self.blocking(move |shelf| shelf.reader(&digest, record))
-            .await
+        if let Some(body) = self.shelf.index.hot.get(&digest) {
+            return Ok(Some(BlobReader::memory(digest, body, record.checksums)));
+        }
+        self.blocking(move |shelf| {
+            let reader = shelf.reader(&digest, record)?;
+            if let Some(body) = reader.as_ref().and_then(BlobReader::intact_body) {
+                shelf.index.hot.insert(digest, body);
+            }
+            Ok(reader)
+        })
+        .await
     }
 
     async fn unlink_if_unneeded(
@@ -369,6 +387,8 @@ impl BlobStore for DirectoryBlobs {
 
     async fn verify(&self, digest: &Digest, pace: Pace<'_>) -> Result<Verified, BlobError> {
         let digest = *digest;
+        // The damage that a reader reported may be in memory.
+        self.shelf.index.hot.remove(&digest);
         let Some(record) = self.shelf.index.record(&digest)? else {
             return Ok(Verified::Absent);
         };
@@ -417,10 +437,15 @@ impl BlobStore for DirectoryBlobs {
     }
 
     async fn note(&self, name: &str) -> Result<Option<Vec<u8>>, BlobError> {
+        if name == super::DAMAGED && !self.may_list_damage.load(Ordering::Acquire) {
+            return Ok(None);
+        }
         Ok(self.shelf.index.note(name)?)
     }
 
     async fn save_note(&self, name: &str, note: Vec<u8>) -> Result<(), BlobError> {
+        self.may_list_damage
+            .fetch_or(name == super::DAMAGED, Ordering::AcqRel);
         let edit = Edit::default().put_note(name, note);
         self.shelf.index.write(edit).await
     }

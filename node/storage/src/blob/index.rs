@@ -13,6 +13,7 @@
 
 mod database;
 mod edit;
+mod hot;
 mod mark;
 mod reclaim;
 mod record;
@@ -48,6 +49,7 @@ pub(super) struct LocalIndex {
     database: Arc<Database>,
     writer: Writer,
     alarm: Alarm,
+    pub(super) hot: hot::HotBodies,
 }
 
 /// The identity is beside the mark. Refuses an index that somebody else wrote to.
@@ -74,6 +76,7 @@ impl LocalIndex {
             database,
             writer,
             alarm: Alarm::new(),
+            hot: hot::HotBodies::new(),
         })
     }
 
@@ -92,6 +95,7 @@ impl LocalIndex {
             database,
             writer,
             alarm: Alarm::new(),
+            hot: hot::HotBodies::new(),
         })
     }
 
@@ -218,11 +222,13 @@ impl LocalIndex {
 
     /// Writes, and returns when it is durable.
     pub(super) async fn write(&self, edit: Edit) -> Result<(), BlobError> {
+        self.hot.forget(&edit);
         self.writer.submit(edit).await?.wait().await
     }
 
     /// Starts a write from a blocking thread, to be waited for there.
     pub(super) fn submit_blocking(&self, edit: Edit) -> Result<Written, BlobError> {
+        self.hot.forget(&edit);
         self.writer.submit_blocking(edit)
     }
 

@@ -21,7 +21,7 @@ pub struct BlobOptions {
     /// Dirty bytes of one upload after which the kernel is told to start writing them out, so that the sync
     /// at the end finds little left to do. Default 8 MiB.
     pub write_back_bytes: u64,
-    /// An upload that nobody is reading bypasses the page cache from this offset on; `None`: never. Default 16 MiB.
+    /// An upload that nobody is reading bypasses the page cache from this offset on; `None`: never. Default 512 MiB.
     pub direct_after_bytes: Option<u64>,
     /// Free space that uploads must leave. Below it nothing new is staged (`BlobError::NoSpace`), so that the
     /// logs and the index, which share the disk, can still be written. `None`: 256 MiB or 1 % of the file
@@ -38,7 +38,7 @@ pub struct BlobOptions {
     pub quarantine_max_files: u64,
     /// Most that the quarantine holds. Default 16 GiB.
     pub quarantine_max_bytes: u64,
-    /// Write buffer of inline blobs; at most two exist. Default 16 MiB.
+    /// Write buffer of inline blobs; at most two exist. Default 8 MiB.
     pub index_write_buffer_bytes: usize,
     /// Removed inline blobs after which, when they are also a third of all, their space is reclaimed by copying
     /// those that are left. Default 64 MiB.
@@ -58,14 +58,14 @@ impl Default for BlobOptions {
             inline_memory_bytes: 32 << 20,
             batch_bytes: 512 << 10,
             write_back_bytes: 8 << 20,
-            direct_after_bytes: Some(16 << 20),
+            direct_after_bytes: Some(512 << 20),
             min_free_bytes: None,
             trash_ttl: Duration::from_secs(24 * 3600),
             trash_max_bytes: 16 << 30,
             trash_min_free_bytes: None,
             quarantine_max_files: 1000,
             quarantine_max_bytes: 16 << 30,
-            index_write_buffer_bytes: 16 << 20,
+            index_write_buffer_bytes: 8 << 20,
             index_reclaim_bytes: 64 << 20,
             index_max_wal_bytes: 64 << 20,
             index_cache_bytes: 4 << 20,

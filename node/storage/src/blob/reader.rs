@@ -64,6 +64,16 @@ impl BlobReader {
         }
     }
 
+    /// The bytes of an inline blob, if they are intact.
+    pub(super) fn intact_body(&self) -> Option<Bytes> {
+        match &self.source {
+            Source::Memory(bytes) if self.verify_blocking(0..self.size_bytes).is_ok() => {
+                Some(bytes.clone())
+            }
+            _ => None,
+        }
+    }
+
     /// Which blob.
     pub fn digest(&self) -> Digest {
         self.digest

@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use oci::{Algorithm, Digest, Hasher};
@@ -23,6 +24,8 @@ use crate::failpoints;
 
 /// Reading back, for a resumed upload or another digest algorithm.
 const READ_BACK_BYTES: usize = 512 * 1024;
+/// Of a peer's copy, which is less likely to be pulled soon than an upload.
+const REPLICA_CACHED_BYTES: u64 = 16 << 20;
 
 /// What a spool needs to know of its store.
 pub(super) struct SpoolTarget {
@@ -30,6 +33,7 @@ pub(super) struct SpoolTarget {
     pub disk: Arc<Disk>,
     pub write_back_bytes: u64,
     pub direct_after_bytes: Option<u64>,
+    pub is_replica: AtomicBool,
     /// Held until the last job is done.
     pub _claim: NameClaim,
 }
@@ -37,7 +41,10 @@ pub(super) struct SpoolTarget {
 impl SpoolTarget {
     /// Whether the bytes at `offset` should bypass the page cache. Readers would then have to wait for the disk.
     pub(super) fn is_direct(&self, offset: u64, feed: &Feed) -> bool {
-        self.direct_after_bytes.is_some_and(|after| offset >= after) && !feed.has_readers()
+        let is_cold = self.is_replica.load(Ordering::Relaxed) && offset >= REPLICA_CACHED_BYTES;
+        self.direct_after_bytes
+            .is_some_and(|after| is_cold || offset >= after)
+            && !feed.has_readers()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Bytes on their way in: appended, hashed and checksummed as they come, and readable while they come.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use oci::{Algorithm, Digest};
@@ -102,6 +103,13 @@ impl StagedBlob {
         self.algorithm == algorithm
     }
 
+    /// Says that the bytes come from a peer's push, so that they bypass the page cache sooner (decision 39).
+    pub fn mark_replica(&self) {
+        if let Some(target) = &self.target {
+            target.is_replica.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Appends. Returns when at most one batch is still in flight; its error surfaces on the next call.
     ///
     /// # Errors
@@ -147,11 +155,18 @@ impl StagedBlob {
         usize::try_from(unread_bytes.min(self.len_bytes % direct::ALIGNMENT as u64)).unwrap_or(0)
     }
 
+    pub(super) fn is_direct(&self, offset: u64) -> bool {
+        self.target
+            .as_ref()
+            .is_some_and(|target| target.is_direct(offset, &self.feed))
+    }
+
     fn is_batch_full(&self, is_granted: bool) -> bool {
         let offset = self.len_bytes - self.pending.len_bytes as u64;
-        let most_bytes = match &self.target {
-            Some(target) if target.is_direct(offset, &self.feed) => self.batch.most_bytes(),
-            _ => self.batch.most_bytes() / direct::BATCHES,
+        let most_bytes = if self.is_direct(offset) {
+            self.batch.most_bytes()
+        } else {
+            self.batch.most_bytes() / direct::BATCHES
         };
         let most_bytes = usize::try_from(most_bytes).unwrap_or(usize::MAX);
         let full_bytes = if is_granted {

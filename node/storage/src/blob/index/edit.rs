@@ -74,6 +74,14 @@ impl Edit {
         self.removed_bytes
     }
 
+    /// Whose bodies it writes or removes.
+    pub(super) fn bodies(&self) -> impl Iterator<Item = Digest> {
+        self.changes
+            .iter()
+            .filter(|change| change.family == Family::Bodies)
+            .filter_map(|change| Digest::from_key(&change.key))
+    }
+
     pub(super) fn into_changes(self) -> Vec<Change> {
         self.changes
     }

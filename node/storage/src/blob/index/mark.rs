@@ -29,6 +29,8 @@ struct Shared {
 
 struct State {
     reached: u64,
+    /// The thread waits for news, and not for its delay.
+    is_idle: bool,
     is_stopping: bool,
 }
 
@@ -56,6 +58,7 @@ impl IndexMark {
         let shared = Arc::new(Shared {
             state: Mutex::new(State {
                 reached: database.latest_sequence_number(),
+                is_idle: false,
                 is_stopping: false,
             }),
             changed: Condvar::new(),
@@ -73,8 +76,11 @@ impl IndexMark {
 
     /// Says that the index is durable up to a sequence number.
     pub(super) fn reached(&self, sequence: u64) {
-        self.shared.state().reached = sequence;
-        self.shared.changed.notify_one();
+        let mut state = self.shared.state();
+        state.reached = sequence;
+        if std::mem::take(&mut state.is_idle) {
+            self.shared.changed.notify_one();
+        }
     }
 }
 
@@ -117,6 +123,7 @@ impl Shared {
     fn next(&self, written: u64) -> (u64, bool) {
         let mut state = self.state();
         while state.reached <= written && !state.is_stopping {
+            state.is_idle = true;
             state = (self.changed.wait(state)).unwrap_or_else(PoisonError::into_inner);
         }
         let due = Instant::now() + DELAY;

@@ -360,3 +360,25 @@ async fn an_index_that_lost_its_description_is_not_made_anew() {
         "nothing was touched"
     );
 }
+
+#[tokio::test]
+async fn a_body_that_rots_in_memory_is_not_served_and_is_read_again() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (store, blob) = (open(directory.path()), bytes(INLINE, 5));
+    put(&store, &blob, ticket(1)).await;
+    assert!(is_whole(&store, &blob).await);
+    let hot = &store.shelf.index.hot;
+    assert_eq!(hot.get(&digest(&blob)).as_ref(), Some(&blob));
+    hot.insert(digest(&blob), bytes(INLINE, 6));
+    let reader = store
+        .open(&digest(&blob))
+        .await
+        .expect("opens")
+        .expect("is there");
+    assert_eq!(damaged_chunk(reader.read_at(0, 10).await), Some(0));
+    store
+        .verify(&digest(&blob), &|_| Box::pin(async {}))
+        .await
+        .expect("verified");
+    assert!(is_whole(&store, &blob).await);
+}

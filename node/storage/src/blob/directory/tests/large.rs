@@ -55,3 +55,14 @@ async fn a_pin_relies_on_the_commit_only_while_the_file_is_unchanged() {
     std::fs::write(blob_path(&store, &digest(&blob)), vec![0; LARGE]).expect("overwritten");
     assert!(pin(3).await.is_none());
 }
+
+#[tokio::test]
+async fn an_upload_stays_in_the_page_cache_and_a_replica_does_not() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = DirectoryBlobs::open(directory.path(), BlobOptions::default()).expect("opens");
+    let staged = store.stage("large").await.expect("staged");
+    let is_direct = || [15, 16, 511, 512].map(|mib| staged.is_direct(mib << 20));
+    assert_eq!(is_direct(), [false, false, false, true]);
+    staged.mark_replica();
+    assert_eq!(is_direct(), [false, true, true, true]);
+}

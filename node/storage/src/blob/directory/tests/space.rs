@@ -71,6 +71,7 @@ async fn an_upload_stops_at_the_reserve_and_can_go_on() {
     let full = DirectoryBlobs::open(directory.path(), options).expect("opens");
     let blob = bytes(4 << 20, 2);
     let target = Arc::new(SpoolTarget {
+        is_replica: false.into(),
         path: full.shelf.files.upload("upload").expect("a name"),
         disk: Arc::clone(&full.shelf.disk),
         write_back_bytes: 1 << 20,
