@@ -190,7 +190,7 @@ pub(crate) fn serve_http(
     let main = http::serve_behind(
         proxies,
         listeners.main,
-        front.site_router(site),
+        http::Routes::of(front, site),
         https,
         options,
         stop,

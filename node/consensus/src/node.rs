@@ -195,7 +195,8 @@ impl RaftNode {
     }
 
     async fn raft_failed(&self) -> LogError {
-        let mut metrics = self.cluster.raft.metrics();
+        // The full metrics change with every entry and every read. These close when Raft stops.
+        let mut metrics = self.cluster.raft.server_metrics();
         loop {
             match self.cluster.raft_stopped() {
                 Some(LogError::ShuttingDown) => std::future::pending::<()>().await,

@@ -203,7 +203,10 @@ impl Policies {
 
     /// Notes the pull, or fails with [`MirrorError::Denied`] and the reason.
     pub async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
-        if let Some(refusal) = Box::pin(self.refusal(pull, requester)).await? {
+        let rules = self.rules(pull.repository)?;
+        if rules.have_effect()
+            && let Some(refusal) = Box::pin(self.refusal_by(&rules, pull, requester)).await?
+        {
             return Err(MirrorError::Denied(refusal));
         }
         self.pulls

@@ -33,7 +33,7 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
     );
     span.set("rpc.system.name", || "grpc");
     let scope = RequestScope::traced(id, span.context()).by_operator(operator);
-    let response = scoped::answer(scope.clone(), call, next).await;
+    let response = scoped::answer(scope.clone(), next.run(call)).await;
     let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     scope.enter(|| tracing::debug!(path, elapsed_ms, "peer request"));
     // A failure in the middle of a stream is in its trailers, and shows in the caller's span.

@@ -29,8 +29,7 @@ pub(super) fn blob_headers(
     digest: &Digest,
     revision: LogIndex,
 ) -> response::Builder {
-    let builder = http::Response::builder()
-        .status(status)
+    let builder = headers::response(status)
         .header(ACCEPT_RANGES, BYTES)
         .header(CACHE_CONTROL, FOREVER)
         .header(CONTENT_TYPE, OCTETS)

@@ -44,10 +44,19 @@ pub(super) fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -
 
 /// Adds `Docker-Content-Digest` and the matching `ETag`.
 pub(super) fn with_digest(builder: response::Builder, digest: &Digest) -> response::Builder {
-    let digest = digest.to_string();
+    let quoted = ["\"", digest.algorithm().as_str(), ":", &digest.hex(), "\""].concat();
     builder
-        .header(http::header::ETAG, value(&format!("\"{digest}\"")))
-        .header(DOCKER_CONTENT_DIGEST, value(&digest))
+        .header(http::header::ETAG, value(&quoted))
+        .header(DOCKER_CONTENT_DIGEST, value(quoted.trim_matches('"')))
+}
+
+/// A response with room for all headers of a pull.
+pub(super) fn response(status: http::StatusCode) -> response::Builder {
+    let mut builder = http::Response::builder().status(status);
+    if let Some(headers) = builder.headers_mut() {
+        headers.reserve(12);
+    }
+    builder
 }
 
 /// Adds `Argosy-Revision`.

@@ -62,8 +62,7 @@ fn condition_on_digest(headers: &HeaderMap, digest: &Digest) -> Result<(), HttpE
 
 fn manifest_headers(status: StatusCode, found: &Seen<ManifestInfo>) -> response::Builder {
     let info = &found.value;
-    let builder = http::Response::builder()
-        .status(status)
+    let builder = super::headers::response(status)
         .header(CONTENT_TYPE, value(info.media_type.as_str()))
         .header(X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     with_revision(with_digest(builder, &info.digest), found.revision)

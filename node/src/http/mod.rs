@@ -23,6 +23,7 @@ mod read_buffer;
 mod read_level;
 mod refuse;
 mod request;
+mod routes;
 mod send_file;
 mod serve;
 mod token;
@@ -48,6 +49,7 @@ use tokio::sync::Semaphore;
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use location::Locations;
+pub(crate) use routes::Routes;
 pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};
 pub use web::WebServices;
@@ -311,7 +313,7 @@ impl Front {
             | Route::UploadStatus { .. }
             | Route::AppendUpload { .. }
             | Route::FinishUpload { .. }
-            | Route::CancelUpload { .. }) => self.answer_upload(head, route, body).await,
+            | Route::CancelUpload { .. }) => Box::pin(self.answer_upload(head, route, body)).await,
             Route::GetManifest {
                 repository,
                 reference,
@@ -324,10 +326,7 @@ impl Front {
                 repository,
                 reference,
                 tags,
-            } => {
-                self.put_manifest(head, &repository, &reference, tags, body)
-                    .await
-            }
+            } => Box::pin(self.put_manifest(head, &repository, &reference, tags, body)).await,
             Route::DeleteManifest {
                 repository,
                 reference,

@@ -1,27 +1,28 @@
 //! Accepting connections and speaking HTTP on them.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use futures::FutureExt as _;
 use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use hyper_util::service::TowerToHyperService;
 use tls::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
 
 use super::peer::Peer;
 use super::proxy_protocol;
 use super::read_buffer::{LimitedReader, ReadBuffers};
 use super::refuse::{Refusals, starts_tls};
+use super::routes::Routes;
 use super::send_file::{FileQueue, FileStream};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -81,14 +82,14 @@ pub async fn serve_either(
     options: ServeOptions,
     stop: CancellationToken,
 ) {
-    serve_behind(Vec::new(), listener, router, https, options, stop).await;
+    serve_behind(Vec::new(), listener, router.into(), https, options, stop).await;
 }
 
 /// [`serve_either`], accepting the PROXY protocol from `proxies`.
 pub(crate) async fn serve_behind(
     proxies: Vec<ipnet::IpNet>,
     listener: TcpListener,
-    router: Router,
+    router: Routes,
     https: Option<Https>,
     options: ServeOptions,
     stop: CancellationToken,
@@ -172,7 +173,7 @@ struct Server {
     builder: Builder<TokioExecutor>,
     buffers: ReadBuffers,
     header_timeout: Duration,
-    router: Router,
+    router: Routes,
     https: Option<Https>,
     stop: CancellationToken,
 }
@@ -204,7 +205,7 @@ impl Server {
             Some(https) if self.in_handshake(starts_tls(&stream)).await? => {
                 return Box::pin(self.secure(&https.tls, stream, peer, watcher)).await;
             }
-            Some(https) => &https.plain,
+            Some(https) => &Routes::from(https.plain.clone()),
         };
         let queue = FileQueue::default();
         let stream = FileStream::new(stream, queue.clone(), self.buffers.limit());
@@ -247,27 +248,24 @@ impl Server {
     async fn speak(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        router: &Router,
+        router: &Routes,
         peer: Peer,
         queue: Option<FileQueue>,
         watcher: Watcher,
     ) -> Result<(), BoxError> {
         let asked = CancellationToken::new();
         let silent = silence(asked.clone(), self.header_timeout);
-        let service = router
-            .clone()
-            .map_request(move |request: Request<Incoming>| {
-                asked.cancel();
-                let mut request = request.map(Body::new);
-                request.extensions_mut().insert(peer.clone());
-                if let Some(queue) = &queue {
-                    request.extensions_mut().insert(queue.clone());
-                }
-                request
-            });
-        let connection = self
-            .builder
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
+        let router = router.clone();
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            asked.cancel();
+            let mut request = request.map(Body::new);
+            request.extensions_mut().insert(peer.clone());
+            if let Some(queue) = &queue {
+                request.extensions_mut().insert(queue.clone());
+            }
+            router.call(request).map(Ok::<_, Infallible>)
+        });
+        let connection = self.builder.serve_connection(TokioIo::new(stream), service);
         tokio::select! {
             ended = watcher.watch(connection.into_owned()) => ended,
             () = silent => Err("timed out waiting for a request".into()),

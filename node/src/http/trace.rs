@@ -1,5 +1,6 @@
 //! Request ids, one span for each request, one line when it is answered.
 
+use std::pin::pin;
 use std::time::Instant;
 
 use axum::body::Body;
@@ -18,19 +19,34 @@ use crate::scoped;
 const UPLOAD_ID_SHOWN: usize = 20;
 
 /// Gives the request an id (the client's, when it is harmless), a span, and an access line.
-pub(super) async fn trace(mut request: Request<Body>, next: Next) -> Response {
+pub(super) async fn trace(request: Request<Body>, next: Next) -> Response {
+    around(request, |request| next.run(request)).await
+}
+
+/// [`trace`] around any handler.
+pub(super) async fn around<F: Future<Output = Response>>(
+    mut request: Request<Body>,
+    handler: impl FnOnce(Request<Body>) -> F,
+) -> Response {
     let mut measurement = Measurement::start(&mut request);
     let named = headers::text(request.headers(), REQUEST_ID);
     let scope = RequestScope::traced(named, measurement.span.context());
-    let started = Instant::now();
-    let method = request.method().clone();
-    let path = loggable(request.uri().path());
-    measurement.span.set("url.path", || path.clone());
+    let is_logged = tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG;
+    let logged = is_logged.then(|| {
+        (
+            Instant::now(),
+            request.method().clone(),
+            loggable(request.uri().path()),
+        )
+    });
+    measurement
+        .span
+        .set("url.path", || loggable(request.uri().path()));
     measurement
         .span
         .set("argosy.request.id", || scope.id().to_owned());
-    let mut response = scoped::answer(scope.clone(), request, next).await;
-    if tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG {
+    let mut response = scoped::answer(scope.clone(), pin!(handler(request))).await;
+    if let Some((started, method, path)) = logged {
         let status = response.status().as_u16();
         let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         scope.enter(|| tracing::debug!(%method, path, status, elapsed_ms, "request"));

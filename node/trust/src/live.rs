@@ -161,7 +161,12 @@ fn acceptor(
     credentials: &Credentials,
     callers: Arc<dyn ClientCertVerifier>,
 ) -> Result<TlsAcceptor, TrustError> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let mut provider = aws_lc_rs::default_provider();
+    // Every replicated byte is encrypted and decrypted, and this suite takes 10 rounds instead of 14.
+    provider.cipher_suites.sort_by_key(|one| {
+        one.suite() != tokio_rustls::rustls::CipherSuite::TLS13_AES_128_GCM_SHA256
+    });
+    let provider = Arc::new(provider);
     let own = certificates(&credentials.certificate_pem)?;
     let key = PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).map_err(unusable)?;
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -170,6 +175,7 @@ fn acceptor(
         .with_client_cert_verifier(callers)
         .with_single_cert(own, key)
         .map_err(unusable)?;
+    config.ignore_client_order = true;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

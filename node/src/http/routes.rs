@@ -1,0 +1,69 @@
+//! Sends `/v2/` past the router, whose layers are cloned and boxed for each request.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, HttpBody as _};
+use axum::extract::{Request, State};
+use axum::response::Response;
+use futures::future::{BoxFuture, FutureExt as _};
+use http::header::CONTENT_LENGTH;
+use tower::ServiceExt as _;
+
+use super::{Front, Site, distribution, trace};
+
+/// What a port serves.
+#[derive(Clone)]
+pub(crate) struct Routes {
+    router: Router,
+    /// `None` when the router has layers that `/v2/` needs.
+    direct: Option<Arc<Front>>,
+}
+
+impl From<Router> for Routes {
+    fn from(router: Router) -> Routes {
+        Routes {
+            router,
+            direct: None,
+        }
+    }
+}
+
+impl Routes {
+    pub(crate) fn of(front: Arc<Front>, site: Site) -> Routes {
+        Routes {
+            direct: (site.cors_origins.is_empty() && site.prefix.is_empty()).then(|| front.clone()),
+            router: front.site_router(site),
+        }
+    }
+
+    pub(super) fn call(&self, request: Request) -> BoxFuture<'static, Response> {
+        let Some(front) = self
+            .direct
+            .clone()
+            .filter(|_| request.uri().path().starts_with("/v2/"))
+        else {
+            return self
+                .router
+                .clone()
+                .oneshot(request)
+                .map(|Ok(response)| response)
+                .boxed();
+        };
+        let is_head = request.method() == http::Method::HEAD;
+        Box::pin(async move {
+            let mut response =
+                trace::around(request, |request| distribution(State(front), request)).await;
+            if let Some(length) = response.size_hint().exact() {
+                response
+                    .headers_mut()
+                    .entry(CONTENT_LENGTH)
+                    .or_insert_with(|| length.into());
+            }
+            if is_head {
+                *response.body_mut() = Body::empty();
+            }
+            response
+        })
+    }
+}
