@@ -124,8 +124,6 @@ def test_an_administrator_runs_the_registry(page, secured):
 
     admin(node, "repo", "delete", "undo/app")
     page.get_by_role("link", name="Garbage collection").click()
-    submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="9")
-    expect(page.get_by_role("status")).to_contain_text("exists; edit it")
     page.get_by_role("link", name="Dry run").click()
     page.get_by_role("link", name=index["digest"][7:19]).click()
     expect(page.locator("#explanation")).to_contain_text("undo/app")
@@ -164,6 +162,9 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     expect(page.get_by_role("status")).to_contain_text("expected a duration")
     expect(page.get_by_label("Pushed within")).to_have_value("soon")
     submit(page, "Save rule", Pushed_within="", Keep_the_last="1")
+    expect(page.get_by_role("status")).to_contain_text("Saved")
+    submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="9")
+    expect(page.get_by_role("status")).to_contain_text("exists; edit it")
     page.get_by_role("link", name="Dry run").click()
     expect(page.get_by_role("row", name="ruled/app:old")).to_contain_text("delete")
     page.get_by_role("link", name="Scans").click()

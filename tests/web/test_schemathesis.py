@@ -25,6 +25,8 @@ HARMLESS = {
     "POST /repositories/{name}/-/tags/{tag}/rollback",
     "POST /repositories/{name}/-/deleted/{digest}/restore",
     "POST /repositories/{name}/-/images/{reference}/scan",
+    "POST /releases/rewind",
+    "PUT /repositories/{name}/-/description",
     "PUT /users/{name}/password",
 }
 CHECKS = (
