@@ -151,18 +151,19 @@ def test_commands_explain_and_list(cluster):
         1,
         "no: group:release team has create on rel/*, but this needs push\n",
     )
-    assert {"name": "gina", "groups": ["release team"]} in admin(node, "user", "list")
+    assert {"name": "gina", "groups": ["release team"], "is_disabled": False} in admin(node, "user", "list")
     assert admin(node, "group", "list") == [{"name": "release team", "members": ["user:gina"]}]
     token = admin(node, "token", "create", "gina", "--expires", "never", "--description", "laptop")
     listed = admin(node, "token", "list")
-    assert {"id": token["id"], "owner": "user:gina", "expires_unix_ms": None, "description": "laptop"} in listed
+    expected = {"id": token["id"], "owner": "user:gina", "expires_unix_ms": None, "description": "laptop"}
+    assert {**expected, "role": "", "repositories": [], "last_used_unix_ms": None} in listed
     assert token["token"] not in json.dumps(listed)
     admin(node, "group", "remove", "release team")
     assert admin(node, "grant", "list", "group:release team") == []
 
     for words, message in [
         (["grant", "add", "gina", "pull", "*"], "use user:NAME"),
-        (["grant", "add", "user:gina", "owner", "*"], "unknown role"),
+        (["grant", "add", "user:gina", "boss", "*"], "unknown role"),
         (["grant", "add", "user:gina", "pull", "Team/*"], "invalid repository pattern"),
         (["grant", "add", "robot:typo", "pull", "*"], "robot:typo does not exist"),
         (["grant", "remove", "user:gina", "pull", "*"], "does not exist"),
