@@ -122,14 +122,16 @@ impl Digest {
 
     /// The value in lower-case hexadecimal, without the algorithm.
     pub fn hex(&self) -> String {
+        self.write_hex(&mut [0; 128]).to_owned()
+    }
+
+    fn write_hex<'b>(&self, buffer: &'b mut [u8; 128]) -> &'b str {
         const HEX: &[u8; 16] = b"0123456789abcdef";
-        let nibbles = self
-            .as_bytes()
-            .iter()
-            .flat_map(|byte| [byte >> 4, byte & 15]);
-        nibbles
-            .map(|nibble| char::from(HEX[usize::from(nibble)]))
-            .collect()
+        let raw = self.as_bytes();
+        for (pair, byte) in buffer.as_chunks_mut().0.iter_mut().zip(raw) {
+            *pair = [HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]];
+        }
+        std::str::from_utf8(&buffer[..raw.len() * 2]).unwrap_or_default()
     }
 
     /// The compact form for keys and records: one algorithm byte, then the raw value. Keys sort as digests do.
@@ -172,7 +174,9 @@ fn nibble(digit: u8) -> Option<u8> {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.algorithm(), self.hex())
+        f.write_str(self.algorithm().as_str())?;
+        f.write_str(":")?;
+        f.write_str(self.write_hex(&mut [0; 128]))
     }
 }
 

@@ -37,7 +37,9 @@ impl Tag {
 
     /// The tag that lists a manifest's referrers in a registry without the API (distribution spec, "Referrers Tag Schema").
     pub fn fallback(subject: &Digest) -> Tag {
-        Tag(format!("{}-{:.64}", subject.algorithm(), subject.hex()).into())
+        Tag([subject.algorithm().as_str(), "-", &subject.hex()[..64]]
+            .concat()
+            .into())
     }
 
     /// The tag that attaches something to a manifest. `suffix` is one of [`Tag::COSIGN_SUFFIXES`].

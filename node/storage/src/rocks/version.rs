@@ -3,7 +3,7 @@
 //! A request reads the same few keys several times, and a snapshot of its own would take RocksDB's mutex twice each time.
 //! A commit updates these lookups and hands them to the next snapshot (decision 50).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -20,10 +20,6 @@ const LOOKUPS_BYTES: usize = 2 << 20;
 const VALUE_MAX_BYTES: usize = 16 << 10;
 /// The map's slot and two allocations.
 const OVERHEAD_BYTES: usize = 96;
-/// Every commit checks each of them.
-const SCANS_MAX: usize = 16;
-/// A longer prefix holds a digest, and is seldom scanned twice.
-const PREFIX_MAX_BYTES: usize = 32;
 
 type Rows = Arc<[(Vec<u8>, Vec<u8>)]>;
 
@@ -45,8 +41,8 @@ pub(super) struct Version {
 struct Lookups {
     values: HashMap<Vec<u8>, Option<Vec<u8>>, DefaultHashBuilder>,
     bytes: usize,
-    /// All rows under a prefix, oldest scan first.
-    scans: VecDeque<(Vec<u8>, Rows)>,
+    /// All rows under a prefix, and their size.
+    scans: BTreeMap<Vec<u8>, (Rows, usize)>,
 }
 
 fn size_of_entry(key: &[u8], value: Option<&[u8]>) -> usize {
@@ -54,25 +50,27 @@ fn size_of_entry(key: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 impl Lookups {
-    fn insert(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        let bytes = size_of_entry(&key, value.as_deref());
+    /// False if the entry is too large to keep.
+    fn reserve(&mut self, bytes: usize) -> bool {
         if bytes > VALUE_MAX_BYTES {
-            return;
+            return false;
         }
         if self.bytes + bytes > LOOKUPS_BYTES {
             *self = Lookups::default();
         }
         self.bytes += bytes;
-        self.values.insert(key, value);
+        true
+    }
+
+    fn insert(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        if self.reserve(size_of_entry(&key, value.as_deref())) {
+            self.values.insert(key, value);
+        }
     }
 
     fn apply(&mut self, changes: Changes) {
-        self.scans.retain(|(prefix, _)| {
-            let mut from =
-                changes.range::<[u8], _>((Bound::Included(&prefix[..]), Bound::Unbounded));
-            from.next().is_none_or(|(key, _)| !key.starts_with(prefix))
-        });
         for (key, value) in changes {
+            self.forget_scans_over(&key);
             if let Some(old) = self.values.remove(&key) {
                 self.bytes -= size_of_entry(&key, old.as_deref());
                 self.insert(key, value);
@@ -80,9 +78,20 @@ impl Lookups {
         }
     }
 
+    /// Every cached prefix of `key` is also a prefix of the entry just before it, so each step shortens the key.
+    fn forget_scans_over(&mut self, mut key: &[u8]) {
+        while let Some((before, _)) = self
+            .scans
+            .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
+            .next_back()
+        {
+            key = &key[..before.iter().zip(key).take_while(|(a, b)| a == b).count()];
+            self.bytes -= self.scans.remove(key).map_or(0, |(_, bytes)| bytes);
+        }
+    }
+
     fn rows(&self, prefix: &[u8]) -> Option<Rows> {
-        let (_, rows) = self.scans.iter().find(|(known, _)| known == prefix)?;
-        Some(Arc::clone(rows))
+        self.scans.get(prefix).map(|(rows, _)| Arc::clone(rows))
     }
 }
 
@@ -117,12 +126,11 @@ impl Version {
         }
     }
 
-    fn remember_scan(&self, prefix: &[u8], rows: Rows) {
-        if let Ok(mut lookups) = self.lookups.try_write() {
-            if lookups.scans.len() == SCANS_MAX {
-                lookups.scans.pop_front();
-            }
-            lookups.scans.push_back((prefix.to_vec(), rows));
+    fn remember_scan(&self, prefix: &[u8], rows: Rows, bytes: usize) {
+        if let Ok(mut lookups) = self.lookups.try_write()
+            && lookups.reserve(bytes)
+        {
+            lookups.scans.insert(prefix.to_vec(), (rows, bytes));
         }
     }
 }
@@ -146,7 +154,7 @@ impl MetadataView for Version {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
         let view = self.snapshot.borrow_dependent();
-        if after.is_some() || prefix.len() > PREFIX_MAX_BYTES {
+        if after.is_some() {
             return view.scan(prefix, after, visit);
         }
         let known = self
@@ -158,7 +166,7 @@ impl MetadataView for Version {
             let _ = rows.iter().try_for_each(|(key, value)| visit(key, value));
             return Ok(());
         }
-        let (mut rows, mut bytes) = (Some(Vec::new()), 0);
+        let (mut rows, mut bytes) = (Some(Vec::new()), size_of_entry(prefix, None));
         view.scan(prefix, None, &mut |key, value| {
             let flow = visit(key, value);
             bytes += size_of_entry(key, Some(value));
@@ -171,7 +179,7 @@ impl MetadataView for Version {
             flow
         })?;
         if let Some(rows) = rows {
-            self.remember_scan(prefix, rows.into());
+            self.remember_scan(prefix, rows.into(), bytes);
         }
         Ok(())
     }
