@@ -2,10 +2,14 @@
 //!
 //! A node asks the leader and other voters at once ([`crate::standing`]), and lets the leader confirm its quorum with a
 //! heartbeat only when their answers prove nothing: during an election, or when it reaches too few of them.
+//!
+//! The only voter asks nobody while its log ends at the last read index: every later commit, and every change of voters
+//! that could lead to another leader, would be appended there first.
 
 mod batch;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -42,6 +46,9 @@ type Caller = oneshot::Sender<ReadIndex>;
 /// Answers read indexes.
 pub(crate) struct Reads {
     callers: mpsc::Sender<Caller>,
+    cluster: Arc<Cluster>,
+    log: LogAdapter,
+    committed_alone: Arc<AtomicU64>,
 }
 
 impl Reads {
@@ -49,8 +56,11 @@ impl Reads {
     pub(crate) fn new(cluster: Arc<Cluster>, log: LogAdapter, quorum: Arc<QuorumContact>) -> Reads {
         let (callers, waiting) = mpsc::channel(CALLERS);
         let timeout = quorum.election_timeout;
-        let askers =
-            (0..ROUNDS_AT_ONCE).map(|_| Rounds::new(cluster.clone(), log.clone(), timeout));
+        let committed_alone = Arc::new(AtomicU64::new(u64::MAX));
+        let askers = (0..ROUNDS_AT_ONCE).map(|_| Rounds {
+            committed_alone: committed_alone.clone(),
+            ..Rounds::new(cluster.clone(), log.clone(), timeout)
+        });
         let ask = move |mut rounds: Rounds| {
             let quorum = quorum.clone();
             async move {
@@ -61,11 +71,20 @@ impl Reads {
         };
         // A task of its own: a caller may give up while others still wait for the same answer.
         tokio::spawn(batch::run(waiting, askers.collect(), ask));
-        Reads { callers }
+        Reads {
+            callers,
+            cluster,
+            log,
+            committed_alone,
+        }
     }
 
     /// The index that must be applied to see everything acknowledged before this call. One attempt.
     pub(crate) async fn read_index(&self) -> ReadIndex {
+        let known = LogIndex(self.committed_alone.load(Ordering::SeqCst));
+        if known == self.log.appended() && self.cluster.raft_stopped().is_none() {
+            return Ok(known);
+        }
         let (caller, answer) = oneshot::channel();
         let asked = self.callers.send(caller).await;
         asked.map_err(|_| Obstacle::ShuttingDown)?;
@@ -80,6 +99,8 @@ pub(crate) struct Rounds {
     timeout: Duration,
     calls: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<StandingCall>>>>,
     nearest: Option<Nearest>,
+    /// The last read index that this node gave as the only voter.
+    committed_alone: Arc<AtomicU64>,
 }
 
 /// The voters that completed the leader's majority.
@@ -97,6 +118,7 @@ impl Rounds {
             timeout,
             calls: Mutex::default(),
             nearest: None,
+            committed_alone: Arc::default(),
         }
     }
 
@@ -150,6 +172,9 @@ impl Rounds {
     /// The read index and who proved it, if these voters do.
     async fn ask_voters(&self, voters: &[Member]) -> Option<(LogIndex, Vec<NodeId>)> {
         let own = Standing::of(&self.cluster, &self.log).await.ok();
+        if let Some(index) = own.as_ref().and_then(Standing::committed_alone) {
+            self.committed_alone.store(index.0, Ordering::SeqCst);
+        }
         let (mut answers, mut answered) = (Answers::default(), Vec::new());
         answers.add(self.cluster.node, own.filter(Standing::leads)?);
         let mut asked: FuturesUnordered<_> = voters.iter().map(|one| self.standing(one)).collect();

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ pub(crate) struct LogAdapter {
     log: Arc<dyn LogStore>,
     state: Arc<dyn StateStore>,
     size: Arc<LogSize>,
+    appended: Arc<AtomicU64>,
 }
 
 impl LogAdapter {
@@ -50,7 +52,17 @@ impl LogAdapter {
         max_bytes: u64,
     ) -> LogAdapter {
         let size = Arc::new(LogSize::new(max_bytes));
-        LogAdapter { log, state, size }
+        LogAdapter {
+            log,
+            state,
+            size,
+            appended: Arc::default(),
+        }
+    }
+
+    /// The highest index that this process has begun to append.
+    pub(crate) fn appended(&self) -> LogIndex {
+        LogIndex(self.appended.load(Ordering::SeqCst))
     }
 
     /// Counts the entries from before this start; to be called before any is appended. Reads all of them.
@@ -303,6 +315,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let size_bytes: usize = entries.iter().map(|(_, bytes)| bytes.len()).sum();
         if let Some((last_index, _)) = entries.last() {
             self.size.add(*last_index, size_bytes as u64);
+            self.appended.fetch_max(*last_index, Ordering::SeqCst);
         }
         let synced = Box::new(move |result: Result<(), StorageError>| {
             callback.io_completed(result.map_err(io::Error::other));

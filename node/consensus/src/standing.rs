@@ -106,6 +106,13 @@ impl Standing {
         self.leadership.is_some()
     }
 
+    /// The commit index of a leader that is the only voter.
+    pub(crate) fn committed_alone(&self) -> Option<LogIndex> {
+        let known = self.leadership.as_ref()?;
+        is_majority(&known.configurations, |voter| voter == self.vote.node_id)
+            .then_some(known.committed)
+    }
+
     pub(crate) fn to_wire(&self) -> wire::StandingResponse {
         let voters = |nodes: &BTreeSet<u64>| wire::Voters {
             nodes: nodes.iter().copied().collect(),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::MetadataLog;
 
@@ -108,4 +109,30 @@ async fn a_learner_that_hears_only_a_deposed_leader_reads_nothing_old() {
     set_cut(false);
     reader.barrier(soon()).await.unwrap();
     assert!(has_tag(reader, "after"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_reads_alone_until_another_is_promoted() {
+    let cluster = TestCluster::formed(2).await;
+    let (leader, other) = (cluster.leader().await, cluster.follower().await);
+    let node = cluster.node(leader);
+    node.demote(NodeId(other), true, soon()).await.unwrap();
+    for tag in ["first", "second"] {
+        let index = put(cluster.node(other), tag).await.unwrap();
+        assert!(node.barrier(soon()).await.unwrap() >= index);
+    }
+    eventually("a read index without a round", || {
+        node.reads.read_index().now_or_never().is_some()
+    })
+    .await;
+
+    node.promote(NodeId(other), soon()).await.unwrap();
+    node.barrier(soon()).await.unwrap();
+    cluster.set_way_cut(leader, other, true);
+    cluster.set_way_cut(other, leader, true);
+    assert!(
+        node.barrier(Instant::now() + Duration::from_secs(1))
+            .await
+            .is_err()
+    );
 }
