@@ -16,7 +16,7 @@ pub struct BlobOptions {
     /// Default 32 MiB.
     pub inline_memory_bytes: u64,
     /// Bytes that are hashed and written in one go on a blocking thread. An upload holds at most four such
-    /// batches, of 64 KiB when there is no memory for larger ones. Direct writes take four times as much. Default 512 KiB.
+    /// batches, of 64 KiB when there is no memory for larger ones. Direct writes take four times as much. Default 256 KiB.
     pub batch_bytes: usize,
     /// Dirty bytes of one upload after which the kernel is told to start writing them out, so that the sync
     /// at the end finds little left to do. Default 8 MiB.
@@ -56,7 +56,7 @@ impl Default for BlobOptions {
         BlobOptions {
             inline_limit_bytes: 128 << 10,
             inline_memory_bytes: 32 << 20,
-            batch_bytes: 512 << 10,
+            batch_bytes: 256 << 10,
             write_back_bytes: 8 << 20,
             direct_after_bytes: Some(512 << 20),
             min_free_bytes: None,
