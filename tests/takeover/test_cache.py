@@ -276,3 +276,16 @@ def test_docker_and_containerd_use_it_as_their_mirror(origin, tmp_path):
         fetch = ["content", "fetch", "--hosts-dir", tmp_path / "hosts", "other.test/library/nginx:alpine"]
         machine.run("ctr", "--address", machine.directory / "containerd.sock", *fetch)
         wait_for(lambda: stored(node, "other/library/nginx") == stored(node, "hub/library/nginx") != {}, "both", 30)
+
+
+def test_health_warns_while_an_upstream_fails(origin):
+    artifacts.image(client(origin), "app", "v1")
+    with Cluster(1) as cluster, tap(origin) as upstream:
+        node, registry = cluster.nodes[0], cluster.registry()
+        admin(node, "upstream", "add", "up", upstream.url)
+        upstream.after = lambda exchange: setattr(exchange, "status", 503)
+        assert registry.manifest("up/app", "v1").status >= 500
+        assert "upstream:up" in str(admin(node, "health")["warnings"])
+        upstream.after = lambda exchange: None
+        assert [registry.manifest("up/app", tag).status for tag in ("v1", "absent")] == [200, 404]
+        assert "upstream:up" not in str(admin(node, "health"))

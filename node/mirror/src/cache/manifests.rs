@@ -213,7 +213,7 @@ impl Cache {
     /// What the tag points to upstream, with that manifest at hand.
     async fn ask_upstream(&self, target: &Target, tag: &Reference) -> Result<Digest> {
         let remote = self.remote(&target.upstream)?;
-        let digest = remote.resolve(&target.remote, tag).await?;
+        let digest = self.observe(&target.upstream, remote.resolve(&target.remote, tag).await)?;
         // Docker Hub limits GET and not HEAD, so the tag may move to what cannot be had.
         self.document(target, digest).await.map(|_| digest)
     }
@@ -225,9 +225,11 @@ impl Cache {
         }
         let download = async {
             LOOKUPS.add([&target.upstream.name, "miss"], 1);
-            self.remote(&target.upstream)?
-                .manifest(&target.remote, &reference)
-                .await
+            let remote = self.remote(&target.upstream)?;
+            self.observe(
+                &target.upstream,
+                remote.manifest(&target.remote, &reference).await,
+            )
         };
         self.manifests
             .pending

@@ -1,6 +1,7 @@
 //! Which upstream, if any, serves a repository name.
 
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::query::{self, browse};
@@ -9,6 +10,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::RepositoryName;
 use proto::resource::{CachedManifest, Upstream};
 use registry::{Caller, Freshness};
+use runtime::Job;
 
 use super::Cache;
 use crate::remote::Remote;
@@ -62,6 +64,8 @@ pub(super) struct Entry {
     /// `None` for the one from the node's configuration.
     pub(super) revision: Option<LogIndex>,
     remote: OnceLock<Arc<Remote>>,
+    /// Listed from a failed request until the next response.
+    outage: Mutex<Option<Job>>,
 }
 
 impl Entry {
@@ -71,6 +75,7 @@ impl Entry {
             settings,
             revision,
             remote: OnceLock::new(),
+            outage: Mutex::default(),
         })
     }
 }
@@ -258,6 +263,29 @@ impl Cache {
     /// For a request that another node forwarded.
     pub(super) fn target(&self, local: &str) -> Result<Option<Target>> {
         Ok(self.table()?.by_prefix(&RepositoryName::parse(local)?))
+    }
+
+    /// Makes an outage or a rate limit a warning in `health`. Cached images are still served, so it is no more than that.
+    pub(super) fn observe<T>(&self, entry: &Entry, outcome: Result<T>) -> Result<T> {
+        const ACTION: &str = "fetch from an upstream";
+        let mut outage = entry.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        let job = || {
+            Job::new(
+                &self.work,
+                format!("upstream:{}", entry.name),
+                ACTION,
+                Duration::ZERO,
+            )
+            .advisory(true)
+        };
+        match &outcome {
+            Err(error) if error.is_retryable() => outage
+                .get_or_insert_with(job)
+                .progress()
+                .stalled(ACTION, &error.to_string()),
+            _ => *outage = None,
+        }
+        outcome
     }
 
     pub(super) fn remote(&self, entry: &Entry) -> Result<Arc<Remote>> {
