@@ -78,7 +78,8 @@ impl Autopilot {
             }
             Action::Remove(node) => self
                 .raft
-                .remove(
+                .remove_as(
+                    crate::PRINCIPAL,
                     node,
                     RemoveOptions::default(),
                     Instant::now() + REMOVE_TIMEOUT,

@@ -136,11 +136,22 @@ impl RaftNode {
         options: RemoveOptions,
         deadline: Instant,
     ) -> Result<Vec<GivenUp>, MembershipError> {
+        self.remove_as(OPERATOR, node, options, deadline).await
+    }
+
+    /// [`RaftNode::remove`] under another name in the audit log.
+    pub async fn remove_as(
+        &self,
+        principal: &str,
+        node: NodeId,
+        options: RemoveOptions,
+        deadline: Instant,
+    ) -> Result<Vec<GivenUp>, MembershipError> {
         let _turn = self.begin_change(deadline).await?;
         let mut given_up = Vec::new();
         if !facts::is_removed(&*self.state, node)? {
             self.check_removable(node, options)?;
-            given_up = self.forget(node, options, deadline).await?;
+            given_up = self.forget(principal, node, options, deadline).await?;
             // The lease may have expired during those writes.
             self.confirm_leads(deadline).await?;
         }
@@ -212,6 +223,7 @@ impl RaftNode {
     /// Sees to it that nothing is counted on the node, and forgets it.
     async fn forget(
         &self,
+        principal: &str,
         node: NodeId,
         options: RemoveOptions,
         deadline: Instant,
@@ -231,7 +243,7 @@ impl RaftNode {
             }
             log_hit("member_before_remove")?;
             let forget = Command::RemoveNode(RemoveNode { node });
-            match self.decided(forget, deadline).await {
+            match self.decided_for(principal, forget, deadline).await {
                 // A push that came through the node meanwhile.
                 Err(MembershipError::Refused(Rejection::NodeHoldsCopies(_)))
                     if Instant::now() + PAUSE < deadline => {}

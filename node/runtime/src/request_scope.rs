@@ -110,7 +110,7 @@ impl RequestScope {
     }
 
     /// Makes a future that will run elsewhere part of the request, or of the span, that is current here.
-    pub(crate) fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
         CURRENT
             .scope(RequestScope::current(), work)
             .in_current_span()

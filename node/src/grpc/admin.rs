@@ -339,10 +339,10 @@ impl AdminFront {
             force: wanted.force,
             allow_few: wanted.allow_few,
         };
-        let removing = tokio::spawn(async move {
+        let removing = tokio::spawn(runtime::RequestScope::inherit(async move {
             let deadline = Instant::now() + REMOVE_TIME;
             raft.remove(node, options, deadline).await
-        });
+        }));
         let failed = |error: tokio::task::JoinError| MembershipError::Fatal(error.to_string());
         removing.await.map_err(failed)?
     }
