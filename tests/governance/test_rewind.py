@@ -5,11 +5,14 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, docker_pull, docker_push, refused
 from harness.probes import admin, attempt, leader_of
 from harness.registry import encode
+from harness.shell import run
 from harness.signatures import cosign
 
 
@@ -85,6 +88,10 @@ def test_untagged_images_are_listed_and_expire():
         old, _ = (artifacts.index(registry, "app", "latest", 50_000) for _ in range(2))
         (listed,) = admin(node, "manifest", "list", "app", "--untagged")
         assert (listed["digest"], listed["image"]["size_bytes"] // 50_000) == (old["digest"], 2)
+        for verb, status in [("rm", 404), ("restore", 200)]:
+            admin(node, "manifest", verb, f"app@{old['digest']}")
+            assert registry.manifest("app", old["digest"]).status == status
+        assert "does not exist" in refused(node, "manifest", "rm", "app", "sha256:" + "0" * 64)
         admin(node, "retention", "add", "app", "--untagged", "200ms")
         Path("rules.toml").write_text(attempt(node, "get", "retention").stdout)
         assert [one["action"] for one in admin(node, "apply", "-f", "rules.toml")["resources"]] == ["keep"]
@@ -102,6 +109,29 @@ def test_the_audit_log_names_the_operator(cluster, name):
     admin(node, "immutable", "rm", name)
     events = admin(node, "audit", "list", "--principal", "clusterctl:ann.lee")
     assert [event["action"] for event in events] == ["gc.resume", "gc.pause", "gc.run", "immutable.put"]
+
+
+@pytest.mark.full
+def test_the_audit_log_names_who_removed_a_node():
+    with Cluster(4) as cluster:
+        node, leaving, _ = (node for node in cluster.nodes if node is not leader_of(cluster.nodes))
+        assert attempt(node, "certs", "operator", "--out", "bob.pem", "--name", "bob").returncode == 0
+        for verb in ("drain", "remove"):
+            admin(node, "--identity", "bob.pem", "member", verb, str(cluster.nodes.index(leaving) + 1))
+        events = admin(node, "audit", "list", "--principal", "clusterctl:bob")
+        assert [event["action"] for event in events] == ["member.remove", "node.remove", "node.state"]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(1800)
+def test_the_last_release_gets_no_robot_of_a_team(monkeypatch):
+    previous = Path(run(Path(__file__).parents[1] / "previous", seconds=1500)).parent
+    with monkeypatch.context() as patch:
+        patch.setenv("ARGOSY_BIN_DIR", str(previous))
+        with Cluster(1) as old:
+            patch.undo()
+            assert "too old" in refused(old.nodes[0], "robot", "add", "ci", "--team", "shop/*")
+            assert admin(old.nodes[0], "robot", "list") == []
 
 
 def test_ls_works_wherever_list_does(cluster):

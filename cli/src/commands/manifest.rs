@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use proto::admin::{
-    DeletedManifest, DeletedManifestsRequest, ListManifestsRequest, ListedManifest,
-    RestoreManifestRequest,
+    DeleteManifestRequest, DeletedManifest, DeletedManifestsRequest, ListManifestsRequest,
+    ListedManifest, RestoreManifestRequest,
 };
 use serde_json::{Value, json};
 
@@ -21,6 +21,13 @@ pub(crate) enum Command {
         /// Only those that no tag, index or subject needs.
         #[arg(long)]
         untagged: bool,
+    },
+    /// Delete a manifest with its tags. It can be restored for gc.undelete_ms.
+    Delete {
+        /// Repository name, or REPOSITORY@DIGEST.
+        repository: String,
+        /// Manifest digest, unless given as REPOSITORY@DIGEST.
+        digest: Option<String>,
     },
     /// List deleted manifests and how long they can still be restored.
     ListDeleted {
@@ -63,6 +70,20 @@ pub(crate) async fn run(
                 },
             )
             .await
+        }
+        Command::Delete { repository, digest } => {
+            let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
+            let image = format!("{repository}@{digest}");
+            let request = client::request(DeleteManifestRequest { repository, digest });
+            client::content(endpoints)
+                .await?
+                .delete_manifest(request)
+                .await?;
+            match format {
+                Format::Json => println!("{:#}", json!({ "deleted": image })),
+                Format::Table => println!("deleted {image}; `manifest restore` undoes it"),
+            }
+            Ok(())
         }
         Command::ListDeleted { repository, limit } => {
             list_deleted(endpoints, format, repository.unwrap_or_default(), limit).await

@@ -155,7 +155,9 @@ fn show(format: Format, one: &Repository) {
         "manifests:  {manifests}, and {} deleted that can be restored",
         one.deleted_manifests
     );
-    println!("untagged:   {}", one.untagged);
+    if one.untagged > 0 {
+        println!("untagged:   {}", one.untagged);
+    }
     println!(
         "blobs:      {}\nsize:       {size}\nunique:     {unique}\nlast push:  {pushed}",
         one.blobs

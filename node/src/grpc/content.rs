@@ -55,6 +55,18 @@ impl Content for ContentService {
         reply(deleted.map(|deleted_manifests| wire::DeleteRepositoryReply { deleted_manifests }))
     }
 
+    async fn delete_manifest(
+        &self,
+        request: Request<wire::DeleteManifestRequest>,
+    ) -> Reply<wire::DeleteManifestReply> {
+        let wanted = request.get_ref();
+        let deleted = self
+            .0
+            .delete_image(OPERATOR, &wanted.repository, &wanted.digest)
+            .await;
+        reply(deleted.map(|()| wire::DeleteManifestReply {}))
+    }
+
     async fn set_description(
         &self,
         request: Request<wire::SetDescriptionRequest>,

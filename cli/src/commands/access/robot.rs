@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use proto::admin::{AddRobotRequest, RemoveAccountRequest};
+use proto::admin::{AddRobotRequest, ListAccessRequest, RemoveAccountRequest};
 use proto::resource::{Claim, OidcTrust, Robot};
 use serde_json::{Value, json};
 
@@ -104,6 +104,9 @@ pub(crate) async fn run(
             replace,
             team,
         } => {
+            if team.is_some() {
+                require_teams(endpoints).await?;
+            }
             let robot = Robot {
                 description: token.description.clone(),
                 oidc: oidc.trust()?,
@@ -148,6 +151,20 @@ pub(crate) async fn run(
         Command::List => list(endpoints, format).await?,
     }
     Ok(())
+}
+
+/// Version 0.2.0 would drop the team and report success. It also lacks the kind `disabled`, and says so.
+async fn require_teams(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let probe = request(ListAccessRequest {
+        kind: "disabled".to_owned(),
+        after: String::new(),
+    });
+    match client::access(endpoints).await?.list(probe).await {
+        Err(status) if status.code() == tonic::Code::InvalidArgument => Err(CommandError::Refused(
+            "this node is too old for --team; upgrade it first".to_owned(),
+        )),
+        reply => Ok(reply.map(drop)?),
+    }
 }
 
 async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
