@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from harness import artifacts, pki
 from harness.browser import confirm, log_in, submit
-from harness.cluster import wait_for
+from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, refused
 from harness.logins import add_user, basic, bearer, caller, ping
 from harness.probes import admin
@@ -182,6 +182,25 @@ def test_a_webhook_of_a_team_gets_its_events_at_an_allowed_host(node, shop):
         shop.api.call("DELETE", f"webhooks/{wanted['name']}")
 
 
+def test_a_replaced_webhook_stays_with_its_narrower_team(node, shop):
+    admin(node, "webhook", "allow", "127.0.0.1:9")
+    team, hook = f"{shop.name}/eu/*", {"name": f"{shop.name}.eu.cd", "url": "http://127.0.0.1:9"}
+    europe = Api(node, add_user(node, f"{shop.name}-eu", "owner", team))
+    europe.call("POST", "webhooks", hook)
+    shop.api.call("POST", "webhooks", {**hook, "replace": True})
+    assert [one["repositories"] for one in europe.get("webhooks")["webhooks"]] == [[team]]
+    europe.call("DELETE", f"webhooks/{hook['name']}")
+
+
+def test_an_owner_saves_no_retention_rule_while_deletes_are_off():
+    with Cluster(1, settings="[registry]\ndeletes_enabled = false\n") as cluster:
+        node, rule = cluster.nodes[0], {"retention": [{"repositories": "shop/*", "keep_last": 0}]}
+        root, ann = add_user(node, "root", "admin", "*"), add_user(node, "ann", "owner", "shop/*")
+        admin(node, "auth", "enable")
+        Api(node, ann).call("POST", "resources", rule, 409)
+        Api(node, root).call("POST", "resources", rule)
+
+
 def test_findings_and_pulls_show_where_they_matter(page, secured, node, shop):
     artifacts.image(shop.registry, shop.app, "bad", text="CRITICAL=1 LOW=44")
     artifacts.image(shop.registry, shop.app, "fair", text="MEDIUM=50")
@@ -232,6 +251,9 @@ def test_limited_tokens_and_disabled_accounts(secured, node, shop):
     for verb, status in [("disable", 401), ("enable", 200)]:
         admin(node, "user", verb, shop.name)
         assert {ping(login, one) for login in logins for one in secured.nodes} == {status}
+    shop.api.call("POST", "robots", {"name": f"{shop.name}.ci"})
+    admin(node, "robot", "disable", f"{shop.name}.ci")
+    assert [one["is_disabled"] for one in shop.api.get("robots")["items"]] == [True]
     assert "does not exist" in refused(node, "user", "disable", "misspelt")
     root = Api(node, basic("root"))
     root.call("POST", "resources", {"disabled": [{"account": "root"}]}, 409)

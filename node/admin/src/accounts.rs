@@ -9,6 +9,7 @@ use metadata::view::MetadataView;
 use proto::resource as pb;
 
 use crate::change::Plan;
+use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
 impl Admin {
@@ -148,16 +149,32 @@ impl Admin {
         .await
     }
 
-    /// A page of the robots that the principal manages, after the name `after`.
+    /// A page of the robots that the principal manages, after the name `after`, each with whether it is disabled.
     pub async fn robots(
         &self,
         principal: &Principal,
         after: Option<&str>,
-    ) -> Result<Vec<Stored<pb::Robot>>> {
+    ) -> Result<Vec<(Stored<pb::Robot>, bool)>> {
         let authority = principal.authority()?;
-        self.read_unchecked(|view| authority.list::<Robots>(view, after, PAGE))
+        self.read_unchecked(|view| robots_of(view, &authority, after))
             .await
     }
+}
+
+pub(crate) fn robots_of(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    after: Option<&str>,
+) -> Result<Vec<(Stored<pb::Robot>, bool)>> {
+    let with_state = |robot: Stored<pb::Robot>| {
+        let is_disabled = Subject::Robot(Name::account(&robot.name)?).is_disabled(view)?;
+        Ok((robot, is_disabled))
+    };
+    authority
+        .list::<Robots>(view, after, PAGE)?
+        .into_iter()
+        .map(with_state)
+        .collect()
 }
 
 /// Commands that delete the chosen resources among those under a prefix.

@@ -69,6 +69,14 @@ impl Governance {
             listed,
             warnings,
         } = planned.await?;
+        if !authority.is_admin()
+            && command
+                .puts
+                .iter()
+                .any(|put| put.kind == policy::retention::Retentions::NAME)
+        {
+            self.registry.require_deletes()?;
+        }
         let changed = listed.iter().filter(|one| one.action != "keep").count();
         let mut plan = Plan {
             last: (changed > 0).then_some(Command::ChangeResources(command)),
@@ -146,12 +154,13 @@ impl Governance {
             self.registry.require_deletes()?;
         }
         let (policies, subject) = (self.policies.clone(), principal.name().to_owned());
-
+        let turn = authority.long_call()?;
         let run = self
             .admin
             .work
             .token()
             .run_until_cancelled_owned(async move {
+                let _turn = turn;
                 policies.retain_all(&patterns, dry_run, &subject).await
             });
         self.admin

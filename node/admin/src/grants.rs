@@ -9,7 +9,7 @@ use proto::resource as pb;
 
 use crate::accounts::deletions;
 use crate::change::Plan;
-use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result, teams};
 
 impl Admin {
     /// Gives a subject a role on each of the patterns.
@@ -29,7 +29,7 @@ impl Admin {
                 let mut grant = rule.grant();
                 authority.admit::<Grants>(view, &rule.name(), &mut grant)?;
                 plan.warnings
-                    .extend(beyond_team(view, &grant)?.map(|text| format!("the grant {text}")));
+                    .extend(warning(view, &grant)?.map(|text| format!("the grant {text}")));
                 add_missing::<Grants>(view, &rule.name(), grant, &mut plan)?;
             }
             authority.check_room::<Grants>(view, plan.commands.len())?;
@@ -69,11 +69,11 @@ impl Admin {
                     rule.subject
                 );
                 authority.require(rule.repositories.as_str())?;
-let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
-plan.commands.push(resource::delete_stored::<Grants>(&stored));
-if rule.role == Role::Owner {
-plan.warnings.push(format!("the grants, robot tokens and webhooks that {} made stay; the audit log lists them", rule.subject));
-}
+                let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
+                plan.commands
+                    .push(resource::delete_stored::<Grants>(&stored));
+                plan.warnings
+                    .extend((rule.role == Role::Owner).then(|| left_behind(&rule.subject)));
             }
             Ok(plan)
         })
@@ -93,8 +93,9 @@ plan.warnings.push(format!("the grants, robot tokens and webhooks that {} made s
             for member in members {
                 let member = Subject::account(member)?;
                 self.check_known(view, &member, &mut plan)?;
-let team = crate::tokens::team_of(view, &member.to_string())?;
-plan.warnings.extend((!team.is_empty()).then(|| format!("the owners of {team} make the tokens of {member}, and so get the group's grants")));
+                let team = crate::tokens::team_of(view, &member.to_string())?;
+                plan.warnings
+                    .extend((!team.is_empty()).then(|| serves_owners(&team, &member)));
                 let body = pb::Membership {
                     member: member.to_string(),
                     group: group.to_string(),
@@ -181,8 +182,53 @@ plan.warnings.extend((!team.is_empty()).then(|| format!("the owners of {team} ma
     }
 }
 
+fn left_behind(owner: &Subject) -> String {
+    format!(
+        "the grants, robot tokens and webhooks that {owner} made stay; the audit log lists them"
+    )
+}
+
+fn serves_owners(team: &str, robot: &Subject) -> String {
+    format!("the owners of {team} make the tokens of {robot}, and so get the group's grants")
+}
+
+/// What whoever adds the grant should know.
+pub(crate) fn warning(
+    view: &dyn MetadataView,
+    grant: &pb::Grant,
+) -> std::result::Result<Option<String>, ViewError> {
+    Ok(beyond_team(view, grant)?.or(shared_prefix(view, grant)?))
+}
+
+fn shared_prefix(
+    view: &dyn MetadataView,
+    grant: &pb::Grant,
+) -> std::result::Result<Option<String>, ViewError> {
+    let Some(rule) = Rule::of(grant)
+        .ok()
+        .filter(|rule| rule.role == Role::Owner && !grant.by_owner)
+    else {
+        return Ok(None);
+    };
+    let prefix = teams::name_prefix(&grant.repositories);
+    let own = Grants::of(view, &rule.subject)?;
+    let other = teams::granted_teams(view)?.into_iter().find(|other| {
+        !other.overlaps(&grant.repositories)
+            && teams::name_prefix(other.as_str()) == prefix
+            && own
+                .iter()
+                .all(|own| own.body.repositories != other.as_str())
+    });
+    Ok(other.map(|other| {
+        format!(
+            "shares the prefix {prefix} of robots and webhooks with the team {}",
+            other.as_str()
+        )
+    }))
+}
+
 /// The warning for a grant that lets a team's robot out of its pattern.
-pub(crate) fn beyond_team(
+fn beyond_team(
     view: &dyn MetadataView,
     grant: &pb::Grant,
 ) -> std::result::Result<Option<String>, ViewError> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use access::kinds::{Grants, Robots};
-use access::{Name, Role, Subject};
+use access::Role;
+use access::kinds::Grants;
 use metadata::policy::{QuotaUsages, Quotas, quota_id};
 use metadata::query;
 use metadata::resource::{self, Stored};
@@ -95,14 +95,6 @@ impl Admin {
                         repositories: quota.name,
                     })
                 });
-            let robots = team
-                .list::<Robots>(view, None, PAGE)?
-                .into_iter()
-                .map(|robot| {
-                    let is_disabled =
-                        Subject::Robot(Name::account(&robot.name)?).is_disabled(view)?;
-                    Ok((robot, is_disabled))
-                });
             Ok(Namespace {
                 quotas: quotas.collect::<Result<_>>()?,
                 grants: team
@@ -110,7 +102,7 @@ impl Admin {
                     .into_iter()
                     .map(|grant| grant.body)
                     .collect(),
-                robots: robots.collect::<Result<_>>()?,
+                robots: crate::accounts::robots_of(view, &team, None)?,
                 tokens: tokens::list(view, None, |owner| {
                     Ok(team.owns(&tokens::team_of(view, owner)?))
                 })?,

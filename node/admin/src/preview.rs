@@ -10,6 +10,7 @@ use metadata::view::MetadataView;
 use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
 use runtime::Clock;
 
+use crate::catalog::is_attached;
 use crate::{AdminError, Governance, Principal, Result, TIMEOUT, blocking, documents};
 
 /// Tags that are listed, or checked against the pull rules.
@@ -53,10 +54,6 @@ impl From<proto::admin::RetainReply> for Preview {
             warnings: Vec::new(),
         }
     }
-}
-
-fn is_attached(tag: &str) -> bool {
-    Tag::parse(tag).is_ok_and(|tag| tag.attachment().is_some())
 }
 
 fn counted(count: u64, noun: &str) -> String {
@@ -154,7 +151,9 @@ impl Governance {
         changes.warnings.extend(
             (rule.action == "update").then(|| format!("saving replaces the rule {}", rule.name)),
         );
+        let turn = authority.long_call()?;
         let planned = blocking(move || {
+            let _turn = turn;
             admin.look(|view| {
                 plan(
                     &documents::state_after(view, &changes.command),

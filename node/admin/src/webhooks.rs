@@ -51,6 +51,7 @@ impl Admin {
         let mut secret = webhook::new_secret(&request.url, &request.headers)?;
         let mut shown = Some(webhook::signing_secret(&secret));
         self.change_unchecked(principal, |view| {
+            let requested = definition.clone();
             authority.admit::<Webhooks>(view, name, &mut definition)?;
             let mut plan = Plan::default();
             let existing = resource::get::<Webhooks>(view, name)?;
@@ -58,8 +59,9 @@ impl Admin {
             if let Some(team) = existing
                 .as_ref()
                 .and_then(|one| RepositoryPattern::parse(&one.body.team))
-                .filter(|_| request.replace && authority.is_admin())
+                .filter(|_| request.replace)
             {
+                definition = requested;
                 Authority::Owner {
                     name: "the webhook's team".to_owned(),
                     patterns: vec![team],

@@ -1,12 +1,16 @@
 //! Rules by repository pattern, and the kinds of resources that apply itself reads or writes.
 
 use oci::{Digest, RepositoryName, Tag, glob_matches};
-use proto::resource::{ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult};
+use proto::resource::{
+    Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult,
+};
 
 use crate::ids::LogIndex;
-use crate::resource::{self, Kind, Stored};
+use crate::resource::{self, Invalid, Kind, Stored};
 use crate::view::{MetadataView, ViewError};
 use crate::{key, scan};
+
+const DESCRIPTION_MAX_CHARS: usize = 500;
 
 /// Declares a kind whose body has no secret.
 #[macro_export]
@@ -55,6 +59,18 @@ plain_kind! {
 plain_kind! {
     /// Results of vulnerability scans, by [`image_name`].
     pub ScanResults(ScanResult) = "scan-result", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    /// By repository name; each is collected with its repository.
+    pub Descriptions(Description) = "description",
+    const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
+    fn validate(name: &str, body: &Description) -> Result<(), Invalid> {
+        RepositoryName::parse(name).map_err(|error| Invalid(error.to_string()))?;
+        if body.text.chars().count() > DESCRIPTION_MAX_CHARS || body.text.contains(char::is_control) {
+            return Err(Invalid(format!("a description is one line of at most {DESCRIPTION_MAX_CHARS} characters")));
+        }
+        Ok(())
+    }
 }
 plain_kind! {
     /// Releases, by name.

@@ -156,6 +156,7 @@ impl Policies {
             .pop()
         {
             after = Some(name.clone());
+            tokio::task::coop::consume_budget().await;
             if !patterns
                 .iter()
                 .any(|pattern| glob_matches(pattern, name.as_str()))

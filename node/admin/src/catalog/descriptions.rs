@@ -1,28 +1,13 @@
 //! Descriptions of repositories.
 
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::policy::Descriptions;
 use metadata::query;
-use metadata::resource::{self, Invalid};
+use metadata::resource;
 use oci::RepositoryName;
 use proto::resource::Description;
 
 use super::{Catalog, unknown};
 use crate::{Change, Principal, Result};
-
-const CHARS_MAX: usize = 500;
-
-metadata::plain_kind! {
-    /// By repository name.
-    pub(crate) Descriptions(Description) = "description",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
-    fn validate(name: &str, body: &Description) -> std::result::Result<(), Invalid> {
-        RepositoryName::parse(name).map_err(|error| Invalid(error.to_string()))?;
-        if body.text.chars().count() > CHARS_MAX || body.text.contains(char::is_control) {
-            return Err(Invalid(format!("a description is one line of at most {CHARS_MAX} characters")));
-        }
-        Ok(())
-    }
-}
 
 impl Catalog {
     /// Needs the role maintain. An empty text removes the description.

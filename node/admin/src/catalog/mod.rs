@@ -23,6 +23,7 @@ pub use changes::DeletedPage;
 pub use config::{Chart, ImageConfig};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
+pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 
 use crate::{Admin, AdminError, Principal, Result, blocking, deadline};

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use access::Role;
 use metadata::pattern::RepositoryPattern;
+use metadata::policy::Descriptions;
 use metadata::query::browse::{self, Usage};
 use metadata::resource;
 use metadata::view::MetadataView;
 use oci::RepositoryName;
 use proto::admin::{Repository, RepositoryPage};
 
-use super::descriptions::Descriptions;
 use super::{Catalog, unknown};
 use crate::{Principal, Result};
 

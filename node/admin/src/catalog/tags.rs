@@ -199,7 +199,7 @@ impl Catalog {
 }
 
 /// Only the suffixes that tools use: some pipelines tag an image with its own digest.
-fn is_attached(tag: &str) -> bool {
+pub(crate) fn is_attached(tag: &str) -> bool {
     tag.starts_with("sha256-")
         && tag.split_once('.').is_some_and(|(digest, suffix)| {
             digest.len() == 71 && Tag::COSIGN_SUFFIXES.contains(&suffix)

@@ -42,7 +42,7 @@ impl Described for Grants {
         _: &str,
         grant: &pb::Grant,
     ) -> Result<Option<String>, ViewError> {
-        crate::grants::beyond_team(view, grant)
+        crate::grants::warning(view, grant)
     }
 
     fn write(_: &str, grant: &pb::Grant) -> Value {

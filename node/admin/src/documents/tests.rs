@@ -107,6 +107,52 @@ fn owning_more_of_the_same_gives_no_more_room() {
 }
 
 #[test]
+fn a_narrower_team_shares_the_room_unless_an_administrator_made_it() {
+    let (state, bob) = (administered(), owner(&["shop/eu/*"]));
+    let robots =
+        Vec::from_iter((0..100).map(|n| format!("[[robot]]\nname='shop.r{n}'\n"))).concat();
+    apply(&state, &owner(&["shop/*"]), &robots, false).unwrap();
+    let handover =
+        "grant = [{subject='user:eve', role='owner', repositories='shop/*', by_owner=true}]";
+    apply(&state, &Authority::Admin, handover, true).unwrap();
+    let grant = "grant = [{subject='user:bob', role='owner', repositories='shop/eu/*'}]";
+    for (who, has_room) in [(owner(&["shop/*"]), false), (Authority::Admin, true)] {
+        apply(&state, &who, grant, false).unwrap();
+        assert_eq!(
+            apply(&state, &bob, "robot = [{name='shop.eu.ci'}]", false).is_ok(),
+            has_room
+        );
+    }
+}
+
+#[test]
+fn a_second_team_with_the_same_prefix_draws_a_warning() {
+    for (user, pattern, warnings) in [
+        ("bob", "shop-*", 1),
+        ("bob", "shop/*", 0),
+        ("ann", "shop", 0),
+    ] {
+        let text =
+            format!("grant = [{{subject='user:{user}', role='owner', repositories='{pattern}'}}]");
+        assert_eq!(
+            apply(&administered(), &Authority::Admin, &text, false)
+                .unwrap()
+                .len(),
+            warnings
+        );
+    }
+}
+
+#[test]
+fn only_owners_are_limited_in_long_calls() {
+    let ann = owner(&["shop/*"]);
+    let turns = [(); 4].map(|()| ann.long_call().unwrap());
+    assert!(ann.long_call().is_err() && Authority::Admin.long_call().is_ok());
+    drop(turns);
+    assert!(ann.long_call().is_ok());
+}
+
+#[test]
 fn a_quota_without_a_unit_draws_a_warning() {
     for (limit, warnings) in [("500", 1), ("'500'", 1), ("'500B'", 0), ("0", 0)] {
         let text = format!("quota = [{{repositories='a', limit={limit}}}]");

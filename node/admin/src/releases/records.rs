@@ -1,6 +1,7 @@
 //! The records of releases. Each team has its own names and its own history.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use access::Role;
 use metadata::policy::{Releases, patterns};
@@ -16,6 +17,8 @@ use crate::{AdminError, Principal, Result};
 
 /// For each team. Older ones are forgotten, and can no longer be rolled back.
 const RELEASES_MAX: usize = 1000;
+/// With those of the teams that its owners made, of which there can be any number.
+const NESTED_RELEASES_MAX: usize = 10_000;
 const LISTED: usize = 100;
 
 pub(super) fn key(name: &str, release: &Release) -> String {
@@ -41,17 +44,7 @@ pub(super) fn complete(
     release: Release,
 ) -> Result<Release> {
     let (owners, targets) = (teams::owners(view)?, targets(&release));
-    let teams = owners
-        .iter()
-        .map(|owner| &owner.repositories)
-        .filter(|team| !team.matches_all() && targets.iter().all(|target| team.contains(target)));
-    let team = teams.reduce(|best, team| {
-        if best.contains(team.as_str()) {
-            team
-        } else {
-            best
-        }
-    });
+    let team = teams::narrowest(owners.iter().map(|owner| &owner.repositories), &targets);
     Ok(Release {
         principal: metadata::entry::attributed(principal.name(), RequestScope::current_operator()),
         unix_ms: Clock::system().unix_ms(),
@@ -142,9 +135,20 @@ pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec
 
 /// The keys of a team's releases beyond the limit.
 pub(super) fn surplus(view: &dyn MetadataView, team: &str) -> Result<Vec<String>> {
-    Ok(newest_first(view, |release| release.team == team)?
-        .skip(RELEASES_MAX)
-        .collect())
+    let mut keys =
+        BTreeSet::from_iter(newest_first(view, |release| release.team == team)?.skip(RELEASES_MAX));
+    let granted = teams::granted_teams(view)?;
+    if let Some(outer) = teams::narrowest(&granted, &[team]).filter(|outer| outer.as_str() != team)
+    {
+        keys.extend(
+            newest_first(view, |release| {
+                outer.contains(&release.team)
+                    && teams::narrowest(&granted, &[&release.team]) == Some(outer)
+            })?
+            .skip(NESTED_RELEASES_MAX),
+        );
+    }
+    Ok(keys.into_iter().collect())
 }
 
 #[cfg(test)]
@@ -173,5 +177,27 @@ mod tests {
         let forgotten =
             ["", "quiet/*", "busy/*"].map(|team| surplus(&state.log.snapshot(), team).unwrap());
         assert_eq!(forgotten.concat(), ["r2 busy/*"]);
+    }
+
+    #[test]
+    fn narrower_teams_share_a_limit() {
+        let state = Images::new("a");
+        for team in ["shop/*", "shop/0"] {
+            let owner = access::Rule::parse("user:ann", "owner", team).unwrap();
+            state.apply(
+                resource::put::<access::kinds::Grants>(&owner.name(), owner.grant(), None).unwrap(),
+            );
+        }
+        for number in 0..NESTED_RELEASES_MAX + 2 {
+            let release = Release {
+                team: format!("shop/{number}"),
+                ..Release::default()
+            };
+            state.apply(resource::put::<Releases>(&key("r", &release), release, None).unwrap());
+        }
+        assert_eq!(
+            surplus(&state.log.snapshot(), "shop/7").unwrap(),
+            ["r shop/1"]
+        );
     }
 }

@@ -8,7 +8,8 @@ use access::kinds::Grants;
 use access::{Role, Rule};
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind, Stored};
-use metadata::view::MetadataView;
+use metadata::view::{MetadataView, ViewError};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(crate) use self::rules::overlapping;
 use crate::{AdminError, Principal, Result};
@@ -121,6 +122,17 @@ impl Authority {
         }
     }
 
+    /// Owners must not fill the web server's slots with calls that read whole namespaces.
+    pub(crate) fn long_call(&self) -> Result<Option<SemaphorePermit<'static>>> {
+        static TURNS: Semaphore = Semaphore::const_new(4);
+        let turn = (!self.is_admin()).then(|| TURNS.try_acquire()).transpose();
+        turn.map_err(|_| {
+            AdminError::Unavailable(
+                "this node is busy with other rewinds, previews or retention runs".to_owned(),
+            )
+        })
+    }
+
     /// Refuses owners unless `is_delegated`.
     pub(crate) fn require_delegated(&self, is_delegated: bool) -> Result<()> {
         match self {
@@ -191,7 +203,7 @@ impl Authority {
         Ok(())
     }
 
-    /// Refuses to let an owner create `added` more.
+    /// Refuses to let an owner create `added` more. A team that an owner made shares the room of the one around it.
     pub(crate) fn check_room<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -200,9 +212,21 @@ impl Authority {
         if self.is_admin() || added == 0 {
             return Ok(());
         }
-        let most = K::OWNER_MAX * self.outermost().count();
+        let granted = granted_teams(view)?;
+        let mut patterns = Vec::from_iter(self.patterns().iter().map(|owned| {
+            narrowest(&granted, &[owned.as_str()])
+                .unwrap_or(owned)
+                .clone()
+        }));
+        patterns.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        patterns.dedup();
+        let teams = Authority::Owner {
+            name: String::new(),
+            patterns,
+        };
+        let most = K::OWNER_MAX * teams.outermost().count();
         let held = resource::select::<K, _>(view, None, most, |stored| {
-            self.manages::<K>(&stored).then_some(())
+            teams.manages::<K>(&stored).then_some(())
         })?;
         if held.len() + added > most {
             return Err(AdminError::Precondition(format!(
@@ -279,4 +303,39 @@ pub(crate) fn owners(view: &dyn MetadataView) -> Result<Vec<Rule>> {
                 .filter(|rule| rule.role == Role::Owner)
         },
     )?)
+}
+
+/// The teams that administrators have made, and the widest of those that owners have left outside them after a handover.
+pub(crate) fn granted_teams(
+    view: &dyn MetadataView,
+) -> std::result::Result<Vec<RepositoryPattern>, ViewError> {
+    let mut grants = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
+        let rule = Rule::of(&grant.body).ok()?;
+        (rule.role == Role::Owner).then_some((grant.body.by_owner, rule.repositories))
+    })?;
+    grants.sort_by_cached_key(|(by_owner, team)| (*by_owner, team.as_str().replace('*', "").len()));
+    let mut teams = Vec::new();
+    for (by_owner, team) in grants {
+        if !by_owner || narrowest(&teams, &[team.as_str()]).is_none() {
+            teams.push(team);
+        }
+    }
+    Ok(teams)
+}
+
+/// The narrowest of the teams that contain all `targets`. Owning everything makes no team.
+pub(crate) fn narrowest<'t>(
+    teams: impl IntoIterator<Item = &'t RepositoryPattern>,
+    targets: &[&str],
+) -> Option<&'t RepositoryPattern> {
+    teams
+        .into_iter()
+        .filter(|team| !team.matches_all() && targets.iter().all(|target| team.contains(target)))
+        .reduce(|best, team| {
+            if best.contains(team.as_str()) {
+                team
+            } else {
+                best
+            }
+        })
 }

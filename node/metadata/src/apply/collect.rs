@@ -13,10 +13,12 @@ use crate::codec::CodecError;
 use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc, RemoveLinks};
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
+use crate::policy::Descriptions;
 use crate::record::{
     BlobRecord, Collected, DeleteReason, EdgeKind, GcRecord, LinkRecord, ReferrerReviewRecord,
     RepositoryStateRecord,
 };
+use crate::resource::Kind as _;
 use crate::response::{BlobsDeleted, CollectedManifest, GcStepped, Rejection, Response};
 use crate::scan;
 use crate::view::ViewError;
@@ -328,6 +330,7 @@ impl Step {
                 continue;
             }
             scope.delete(key::repository(&before.name));
+            scope.delete(key::resource(Descriptions::NAME, before.name.as_str()));
             scope.catalog_changed();
             scope.delete(key::of_repository(Table::TagList, repository));
             index::put_repository_state(scope, repository, &before, None);

@@ -36,7 +36,8 @@ metadata::plain_kind! {
     fn summary(rule: &ScanRule) -> String {
         let allowed: Vec<&str> = rule.allowed.iter().map(|one| one.id.as_str()).collect();
         let exempt = gate::exempt_summary(&rule.exempt);
-        format!("block {}, allow {:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
+        let allow = if allowed.is_empty() { "" } else { ", allow " };
+        format!("block {}{allow}{:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
     }
     fn feature_level(rule: &ScanRule) -> u32 {
         gate::feature_level(&rule.exempt, rule.by_owner)

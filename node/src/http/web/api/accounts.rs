@@ -74,6 +74,10 @@ struct Robot {
     team: String,
     #[serde(default)]
     description: String,
+    /// Present if an administrator has disabled it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(read_only)]
+    is_disabled: bool,
 }
 
 #[derive(Deserialize, ToSchema, IntoParams)]
@@ -196,17 +200,21 @@ async fn list_robots(
     call: Extension<Call>,
     Query(after): Query<After>,
 ) -> Result<Json<Page<Robot>>> {
-    page(
-        call.services
-            .admin
-            .robots(&call.who, after.after.as_deref())
-            .await?,
-        |stored| Robot {
-            name: stored.name,
-            description: stored.body.description,
-            team: stored.body.team,
-        },
-    )
+    let listed = call
+        .services
+        .admin
+        .robots(&call.who, after.after.as_deref())
+        .await?;
+    let items = Vec::from_iter(listed.into_iter().map(|(stored, is_disabled)| Robot {
+        name: stored.name,
+        description: stored.body.description,
+        team: stored.body.team,
+        is_disabled,
+    }));
+    Ok(Json(Page {
+        next: items.get(admin::PAGE - 1).map(|last| last.name.clone()),
+        items,
+    }))
 }
 
 /// Add a robot. It logs in with a token that is created for it.
