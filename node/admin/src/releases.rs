@@ -4,6 +4,7 @@ mod file;
 mod past;
 mod records;
 mod rewind;
+mod since;
 
 use std::collections::{BTreeMap, BTreeSet};
 

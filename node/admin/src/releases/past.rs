@@ -3,15 +3,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use metadata::ids::Timestamp;
+use std::collections::BTreeSet;
 
 use metadata::apply::{SCANNER, TAG_HISTORY_MAX};
 use metadata::command::{Publish, RestoreManifest, TagUpdate, TagUpdates};
-use metadata::event;
-use metadata::ids::LogIndex;
-use metadata::pattern::RepositoryPattern;
+use metadata::ids::{LogIndex, Timestamp};
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, DeleteReason};
 use metadata::resource::Invalid;
@@ -19,6 +15,7 @@ use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 use proto::resource::{ReleasedTag, SkippedImage};
 
+use super::since::{Since, Then};
 use crate::Result;
 
 /// Tags and manifests in one log entry.
@@ -42,58 +39,6 @@ pub(super) struct Past {
     pub(super) had_tags: bool,
     /// The principals whose changes are undone.
     pub(super) undone: BTreeSet<String>,
-}
-
-/// What the audit log adds to the histories of tags.
-#[derive(Default)]
-pub(super) struct Since {
-    /// The first entry that is known to be later.
-    first: Option<LogIndex>,
-    /// The repositories in which tags or manifests were deleted, each with the first such entry.
-    emptied: BTreeMap<RepositoryName, LogIndex>,
-    /// The manifests that were deleted, and not pushed, since.
-    deleted: BTreeSet<(RepositoryName, Digest)>,
-    /// Deletions may be missing, because the log no longer reaches back.
-    pub(super) is_partial: bool,
-}
-
-impl Since {
-    pub(super) fn read(
-        view: &dyn MetadataView,
-        pattern: &RepositoryPattern,
-        unix_ms: u64,
-    ) -> Result<Since> {
-        let (chain, mut since) = (event::chain(view)?, Since::default());
-        for sequence in (chain.removed + 1..=chain.last).rev() {
-            let Some(event) = event::get(view, sequence)?.filter(|event| event.unix_ms > unix_ms)
-            else {
-                return Ok(since);
-            };
-            let at = *since.first.insert(LogIndex(event.revision));
-            let Some(name) = event::repository(&event)
-                .filter(|name| event.principal != SCANNER && pattern.matches(name))
-            else {
-                continue;
-            };
-            let image = Digest::parse(&event.digest)
-                .ok()
-                .map(|digest| (name.clone(), digest));
-            match (event.action.as_str(), image) {
-                ("tag.delete" | "manifest.delete" | "manifest.collect", image) => {
-                    since.emptied.insert(name, at);
-                    since.deleted.extend(image);
-                }
-                ("manifest.push" | "tag.set", Some(image)) => {
-                    since.deleted.remove(&image);
-                }
-                _ => {}
-            }
-        }
-        Ok(Since {
-            is_partial: chain.removed > 0,
-            ..since
-        })
-    }
 }
 
 /// The manifests of one repository that come back, children first.
@@ -174,6 +119,13 @@ impl Past {
         });
     }
 
+    /// Most likely a mistyped pattern or year, which must not delete every tag.
+    pub(super) fn is_implausible(&self) -> bool {
+        !self.had_tags
+            && (!self.tags.is_empty()
+                || (self.publish.restored.is_empty() && self.skipped.is_empty()))
+    }
+
     /// Takes the tags and manifests of a repository back to `unix_ms`.
     pub(super) fn rewind(
         &mut self,
@@ -183,6 +135,7 @@ impl Past {
         since: &Since,
     ) -> Result<()> {
         let (mut moves, mut unmoved, mut first) = (Vec::new(), Vec::new(), since.first);
+        let mut staying = BTreeSet::new();
         query::tag_histories(view, name, |tag, changes| {
             let later = changes
                 .iter()
@@ -192,9 +145,10 @@ impl Past {
             let [from, to] = [changes, earlier].map(|changes| changes.first()?.digest);
             let is_forgotten =
                 earlier.is_empty() && later.last().is_some_and(|oldest| oldest.number > 1);
-            self.had_tags |= to.is_some() || is_forgotten;
+            self.had_tags |= to.is_some();
             first = later.iter().map(|change| change.index).chain(first).min();
             if is_forgotten {
+                staying.extend(from);
                 self.skip(
                     format!("{name}:{tag}"),
                     format!("too old: it has changed more than {TAG_HISTORY_MAX} times since")
@@ -221,21 +175,33 @@ impl Past {
                 self.skip(format!("{name}:{tag}"), too_old(gone));
             }
         }
-        if let Some(first) = first {
-            self.restore_deleted(&mut restores, first)?;
-        }
+        let then = since.then(name, first);
+        let earlier = self.restore_deleted(&mut restores, &then)?;
         let mut kept = Vec::new();
         for one in moves {
-            if !only_adds_signatures(view, name, &one, first)? {
+            if !only_adds_signatures(view, name, &one, &then)? {
                 kept.push(one);
             }
         }
-        let named = self.add(restores, kept)?;
-        for (_, digest) in since
-            .deleted
-            .iter()
-            .filter(|(other, digest)| other == name && !named.contains(digest))
-        {
+        let handled = self.add(restores, kept, staying)?;
+        self.note_unrestored(
+            view,
+            name,
+            then.deleted().filter(|digest| !handled.contains(digest)),
+        )?;
+        for digest in earlier.difference(&handled).filter(|_| since.is_partial) {
+            self.skip(format!("{name}@{digest}"), "the audit log no longer shows when it was deleted; `manifest restore` brings it back");
+        }
+        Ok(())
+    }
+
+    fn note_unrestored<'d>(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        deleted: impl Iterator<Item = &'d Digest>,
+    ) -> Result<()> {
+        for digest in deleted {
             if query::references(view, name, digest)?.is_none() {
                 self.skip(
                     format!("{name}@{digest}"),
@@ -247,17 +213,24 @@ impl Past {
     }
 
     /// Also those without a tag: signatures, platforms, and images that are pulled by digest.
-    fn restore_deleted(&mut self, restores: &mut Restores<'_>, first: LogIndex) -> Result<()> {
-        let mut after = None;
+    /// Returns the untagged ones that were deleted before the first entry that is known to be later.
+    fn restore_deleted(
+        &mut self,
+        restores: &mut Restores<'_>,
+        then: &Then<'_>,
+    ) -> Result<BTreeSet<Digest>> {
+        let (mut after, mut earlier) = (None, BTreeSet::new());
         loop {
             let page =
                 query::deleted_manifests(restores.view, restores.name, after.as_ref(), PAGE)?;
             for one in &page {
-                let was_there =
-                    one.record.manifest.pushed_at < first && first <= one.record.deleted_index;
                 // The scanner has replaced the reports that it deleted.
-                if was_there
-                    && !matches!(&one.record.reason, DeleteReason::Asked { by } if by == SCANNER)
+                if matches!(&one.record.reason, DeleteReason::Asked { by } if by == SCANNER) {
+                    continue;
+                }
+                if one.record.deleted_index < then.first {
+                    earlier.extend(one.record.tags.is_empty().then_some(one.digest));
+                } else if then.had(&one.digest, one.record.manifest.pushed_at)
                     && let Some(gone) = restores
                         .add(one.digest)?
                         .filter(|_| one.record.tags.is_empty())
@@ -267,7 +240,7 @@ impl Past {
             }
             after = page.get(PAGE - 1).map(|last| last.digest);
             if after.is_none() {
-                return Ok(());
+                return Ok(earlier);
             }
         }
     }
@@ -313,18 +286,20 @@ impl Past {
                 }
             }
         })?;
-        self.add(Restores::new(view, name), moves).map(drop)
+        self.add(Restores::new(view, name), moves, BTreeSet::new())
+            .map(drop)
     }
 
-    /// Returns the digests that it has named as too old.
+    /// `staying` has images that keep a later tag. Returns the digests that it restores, or has named as too old.
     fn add(
         &mut self,
         mut restores: Restores<'_>,
         mut moves: Vec<Move>,
+        mut staying: BTreeSet<Digest>,
     ) -> Result<BTreeSet<Digest>> {
         let name = restores.name;
         let immutable = policy::matching::<Immutables>(restores.view, name)?;
-        let (mut tags, mut staying) = (Vec::new(), BTreeSet::new());
+        let mut tags = Vec::new();
         moves.sort_by_cached_key(|one| (one.tag.attachment().is_some(), one.tag.clone()));
         for Move {
             tag,
@@ -383,7 +358,7 @@ impl Past {
         if self.tags.len() + self.skipped.len() + publish.restored.len() > CHANGES_MAX {
             return Err(Invalid(format!("one rewind changes at most {CHANGES_MAX} tags and manifests; use a narrower pattern or a later time")).into());
         }
-        Ok(restores.failed)
+        Ok(&restores.failed | &restores.planned)
     }
 }
 
@@ -392,7 +367,7 @@ fn only_adds_signatures(
     view: &dyn MetadataView,
     name: &RepositoryName,
     change: &Move,
-    first: Option<LogIndex>,
+    then: &Then<'_>,
 ) -> Result<bool> {
     let Some(((image, _), now)) = change.tag.attachment().zip(change.from) else {
         return Ok(false);
@@ -400,7 +375,7 @@ fn only_adds_signatures(
     let record = query::manifest(view, name, &image)?
         .or(query::deleted_manifest(view, name, &image)?.map(|deleted| deleted.manifest));
     // An unknown image may be in another repository.
-    if record.is_some_and(|record| Some(record.pushed_at) >= first) {
+    if record.is_some_and(|record| !then.had(&image, record.pushed_at)) {
         return Ok(false);
     }
     let Some(then) = change.to else {

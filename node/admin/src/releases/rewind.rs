@@ -17,7 +17,8 @@ use proto::resource::{Release, Rewind};
 use runtime::Clock;
 use tokio::sync::Semaphore;
 
-use super::past::{Past, Since};
+use super::past::Past;
+use super::since::Since;
 use super::{ATTEMPTS, records};
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
@@ -143,11 +144,7 @@ impl Governance {
             past.rewind(view, name, unix_ms, &since)?;
         }
         past.note_removed(view, &since)?;
-        // Most likely a mistyped pattern or year, which must not delete every tag.
-        if !past.had_tags
-            && past.publish.restored.is_empty()
-            && (past.skipped.is_empty() || !past.tags.is_empty())
-        {
+        if past.is_implausible() {
             return Err(AdminError::Precondition(format!(
                 "no tag of {} is known at {}",
                 pattern.as_str(),
@@ -185,6 +182,7 @@ impl Governance {
     ) -> Result<RewindReply> {
         let pattern = self.may_rewind(principal, request.repositories.trim())?;
         let to_unix_ms = parse_time(&request.to)?;
+        let _turn = principal.authority()?.long_call()?;
         for _ in 0..ATTEMPTS {
             let wanted = pattern.clone();
             let (mut past, warnings) = self
@@ -252,6 +250,7 @@ impl Governance {
             stored.created,
         );
         let pattern = self.may_rewind(principal, &rewind.repositories)?;
+        let _turn = principal.authority()?.long_call()?;
         let planned = self.plan(move |_, view| {
             let mut past = Past::default();
             for name in query::matching_repositories(view, &[pattern], None, usize::MAX)? {

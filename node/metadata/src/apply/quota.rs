@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::{Digest, RepositoryName, glob_matches};
-use proto::resource::{QuotaBlob, QuotaUsage};
+use proto::resource::{Quota, QuotaBlob, QuotaUsage};
 
 use super::resource::save;
 use super::{ApplyError, Refusal, Scope};
@@ -15,9 +15,10 @@ use crate::key::{self, Table};
 use crate::policy::{self, QuotaBlobs, QuotaUsages, Quotas};
 use crate::query::{self, browse};
 use crate::record::{BlobRecord, EdgeKind, RepositoryStateRecord};
-use crate::resource::{self, Kind as _};
+use crate::resource::{self, Kind as _, Stored};
 use crate::response::{Rejection, Response};
 use crate::scan;
+use crate::view::MetadataView as _;
 
 /// The scanner's reports are stored even over quota.
 pub const SCANNER: &str = "scanner";
@@ -42,16 +43,21 @@ pub(super) fn check(
                 needed_bytes = needed_bytes.saturating_add(*size_bytes);
             }
         }
-        let (used_bytes, limit_bytes) = (usage(scope, &id)?.used_bytes, quota.body.limit_bytes);
-        if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
-            return Err(Rejection::QuotaExceeded {
-                rule: quota.name,
-                used_bytes,
-                limit_bytes,
-                needed_bytes,
-            }
-            .into());
+        require_room(quota, usage(scope, &id)?.used_bytes, needed_bytes)?;
+    }
+    Ok(())
+}
+
+fn require_room(quota: Stored<Quota>, used_bytes: u64, needed_bytes: u64) -> Result<(), Refusal> {
+    let limit_bytes = quota.body.limit_bytes;
+    if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
+        return Err(Rejection::QuotaExceeded {
+            rule: quota.name,
+            used_bytes,
+            limit_bytes,
+            needed_bytes,
         }
+        .into());
     }
     Ok(())
 }
@@ -96,46 +102,18 @@ pub(super) fn check_total(
     }
     change(scope)?;
     for (id, (quota, used_bytes)) in before {
-        let (needed_bytes, limit_bytes) = (
-            usage(scope, &id)?.used_bytes.saturating_sub(used_bytes),
-            quota.body.limit_bytes,
-        );
-        if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
-            return Err(Rejection::QuotaExceeded {
-                rule: quota.name,
-                used_bytes,
-                limit_bytes,
-                needed_bytes,
-            }
-            .into());
-        }
+        let needed_bytes = usage(scope, &id)?.used_bytes.saturating_sub(used_bytes);
+        require_room(quota, used_bytes, needed_bytes)?;
     }
     Ok(())
 }
 
-/// Call it after the edges to `blobs` have changed.
+/// Call it after the edges from `manifest` to `blobs` have changed.
 pub(super) fn recount(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
+    manifest: &Digest,
     blobs: &[Digest],
-) -> Result<(), ApplyError> {
-    update(scope, repository, blobs, false)
-}
-
-/// [`recount`] after edges were only added. It skips the scan of a counted blob's edges, which steps over every deleted one.
-pub(super) fn count_added(
-    scope: &mut Scope<'_, '_>,
-    repository: RepositoryId,
-    blobs: &[Digest],
-) -> Result<(), ApplyError> {
-    update(scope, repository, blobs, true)
-}
-
-fn update(
-    scope: &mut Scope<'_, '_>,
-    repository: RepositoryId,
-    blobs: &[Digest],
-    only_adds: bool,
 ) -> Result<(), ApplyError> {
     if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
         return Ok(());
@@ -148,20 +126,8 @@ fn update(
         let id = policy::quota_id(&quota);
         let mut counted = usage(scope, &id)?;
         for digest in blobs {
-            if only_adds
-                && scope.exists(&key::resource(
-                    QuotaBlobs::NAME,
-                    &marker(&id, digest, &state.name),
-                ))?
-            {
-                continue;
-            }
-            count(
-                scope,
-                (&id, &mut counted),
-                (&state.name, repository),
-                digest,
-            )?;
+            let is_named = is_named_as_blob(scope, repository, digest, Some(manifest))?;
+            count(scope, (&id, &mut counted), &state.name, digest, is_named)?;
         }
         save::<QuotaUsages>(scope, &id, &counted);
     }
@@ -221,7 +187,8 @@ fn count_some(
                 Ok(key.get(links.len()..).and_then(Digest::from_key))
             })?;
             for digest in &page {
-                count(scope, (id, counted), (&name, repository), digest)?;
+                let is_named = is_named_as_blob(scope, repository, digest, None)?;
+                count(scope, (id, counted), &name, digest, is_named)?;
                 counted.digest = digest.to_key().into();
             }
             if page.len() == left {
@@ -243,21 +210,15 @@ fn count_some(
     Ok(())
 }
 
-fn marker(id: &str, digest: &Digest, name: &RepositoryName) -> String {
-    format!("{id} {digest} {name}")
-}
-
 fn count(
     scope: &mut Scope<'_, '_>,
     (id, counted): (&str, &mut QuotaUsage),
-    (name, repository): (&RepositoryName, RepositoryId),
+    name: &RepositoryName,
     digest: &Digest,
+    is_named: bool,
 ) -> Result<(), ApplyError> {
-    let marker = marker(id, digest, name);
-    match (
-        resource::get::<QuotaBlobs>(scope.state, &marker)?,
-        is_named_as_blob(scope, repository, digest)?,
-    ) {
+    let marker = format!("{id} {digest} {name}");
+    match (resource::get::<QuotaBlobs>(scope.state, &marker)?, is_named) {
         (None, true) => {
             let size_bytes = query::blob(scope.state, digest)?.map_or(0, |blob| blob.size_bytes);
             counted.used_bytes += if policy::is_counted(scope.state, id, digest)? {
@@ -279,20 +240,29 @@ fn count(
 }
 
 /// The same bytes may also be a manifest that an index names.
+///
+/// The search starts at the edge of the manifest that `changed`. From the first edge it would step over every deleted one,
+/// which is quadratic when many images of one base are deleted or restored.
 fn is_named_as_blob(
     scope: &Scope<'_, '_>,
     repository: RepositoryId,
     digest: &Digest,
+    changed: Option<&Digest>,
 ) -> Result<bool, ApplyError> {
-    let as_child = EdgeKind::Child.encode();
-    let found = scan::page(
-        scope.state,
-        &key::edges_of(digest, repository),
-        None,
-        1,
-        |_, value| Ok((value != as_child).then_some(())),
-    )?;
-    Ok(!found.is_empty())
+    let (edges, as_child) = (key::edges_of(digest, repository), EdgeKind::Child.encode());
+    let is_blob = |kind: &[u8]| kind != as_child;
+    let any_after = |after: Option<&[u8]>| {
+        scan::page(scope.state, &edges, after, 1, |_, kind| {
+            Ok(is_blob(kind).then_some(()))
+        })
+        .map(|found| !found.is_empty())
+    };
+    if let Some(own) = changed.map(|manifest| key::edge(digest, repository, manifest))
+        && (scope.state.get(&own)?.is_some_and(|kind| is_blob(&kind)) || any_after(Some(&own))?)
+    {
+        return Ok(true);
+    }
+    Ok(any_after(None)?)
 }
 
 fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {

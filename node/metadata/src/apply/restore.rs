@@ -49,9 +49,9 @@ pub(super) fn without_tags(
     command: &RestoreManifest,
 ) -> Result<(), Refusal> {
     let (repository, deleted) = find(scope, command)?;
-    let blobs = references(scope, repository, &command.digest)?.blobs;
-    review::link_stored(scope, &command.repository, &blobs)?;
-    let references = check(scope, repository, &command.digest, &deleted)?;
+    let references = references(scope, repository, &command.digest)?;
+    review::link_stored(scope, &command.repository, &references.blobs)?;
+    check(scope, repository, &references, &deleted)?;
     bring_back(scope, repository, &command.digest, &deleted, references)?;
     Ok(review::manifest_pushed(scope, repository, &command.digest)?)
 }
@@ -61,7 +61,8 @@ pub(super) fn manifest(
     command: &RestoreManifest,
 ) -> Result<Response, Refusal> {
     let (repository, deleted) = find(scope, command)?;
-    let references = check(scope, repository, &command.digest, &deleted)?;
+    let references = references(scope, repository, &command.digest)?;
+    check(scope, repository, &references, &deleted)?;
     quota::check_stored(scope, &command.repository, &references.blobs)?;
     bring_back(scope, repository, &command.digest, &deleted, references)?;
 
@@ -80,10 +81,9 @@ pub(super) fn manifest(
 fn check(
     scope: &Scope<'_, '_>,
     repository: RepositoryId,
-    digest: &Digest,
+    references: &ReferencesRecord,
     deleted: &DeletedManifestRecord,
-) -> Result<ReferencesRecord, Refusal> {
-    let references = references(scope, repository, digest)?;
+) -> Result<(), Refusal> {
     let mut unknown = Vec::new();
     for blob in &references.blobs {
         if !scope.exists(&key::link(repository, blob))? {
@@ -97,7 +97,7 @@ fn check(
         }
     }
     if unknown.is_empty() {
-        Ok(references)
+        Ok(())
     } else {
         Err(Rejection::ReferencesUnknown(unknown).into())
     }
@@ -122,7 +122,7 @@ fn bring_back(
         referrer: deleted.referrer.clone(),
     };
     manifest::put_referrer(scope, repository, digest, &stored);
-    quota::count_added(scope, repository, &stored.references.blobs)
+    quota::recount(scope, repository, digest, &stored.references.blobs)
 }
 
 pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Response, Refusal> {
@@ -139,7 +139,8 @@ pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Res
     let is_deleted = !scope.exists(&key::manifest(repository, &digest))?;
     if is_deleted {
         let deleted = load(scope, repository, &digest)?.ok_or(Rejection::ManifestUnknown)?;
-        let references = check(scope, repository, &digest, &deleted)?;
+        let references = references(scope, repository, &digest)?;
+        check(scope, repository, &references, &deleted)?;
         quota::check_stored(scope, &command.repository, &references.blobs)?;
         bring_back(scope, repository, &digest, &deleted, references)?;
     }

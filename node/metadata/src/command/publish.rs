@@ -3,6 +3,7 @@
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{DeleteManifest, PutManifest, PutResource, RestoreManifest};
+use crate::feature_level::GUARDS_LEVEL;
 use crate::ids::{LogIndex, Timestamp};
 
 /// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
@@ -27,6 +28,10 @@ impl Publish {
         let mut tags = self.repositories.iter().flat_map(|one| &one.tags);
         !self.removed.is_empty()
             || !self.restored.is_empty()
+            || self
+                .record
+                .as_ref()
+                .is_some_and(|record| record.feature_level >= GUARDS_LEVEL)
             || tags.any(|tag| tag.source_time.is_some())
     }
 }

@@ -150,6 +150,131 @@ fn a_later_signature_stays_and_a_purged_manifest_is_named() {
     assert_eq!(tags(&images), signed);
 }
 
+fn plan(images: &Images, unix_ms: u64, since: &Since) -> Past {
+    let mut past = Past::default();
+    past.rewind(&images.log.snapshot(), &images.name, unix_ms, since)
+        .unwrap();
+    past
+}
+
+#[test]
+fn a_busy_tag_proves_no_time_and_keeps_its_signature() {
+    let images = Images::new("app");
+    for change in 0..TAG_HISTORY_MAX + 100 {
+        push(at(2, &images), ["a", "b"][change % 2], &["busy"]);
+    }
+    push(
+        &images,
+        "signature",
+        &[Tag::attached(&Images::digest("b"), "sig").as_str()],
+    );
+    let past = plan(
+        &images,
+        1,
+        &Since {
+            first: Some(LogIndex(1)),
+            ..Since::default()
+        },
+    );
+    assert!(!past.had_tags && past.tags.is_empty());
+}
+
+#[test]
+fn a_second_push_does_not_hide_that_a_manifest_was_there() {
+    let images = Images::new("app");
+    push(at(1, &images), "pinned", &[]);
+    delete(at(2, &images), "pinned");
+    push(&images, "pinned", &[]);
+    push(
+        &images,
+        "signature",
+        &[Tag::attached(&Images::digest("pinned"), "sig").as_str()],
+    );
+    delete(&images, "pinned");
+    assert!(rewind(&images, 1).is_empty());
+    assert!(has(&images, "pinned") && tags(&images).len() == 1);
+}
+
+#[test]
+fn a_deletion_that_the_audit_log_has_lost_is_named() {
+    let images = Images::new("app");
+    push(at(1, &images), "pinned", &[]);
+    delete(at(2, &images), "pinned");
+    let skipped = |is_partial| {
+        plan(
+            &images,
+            1,
+            &Since {
+                is_partial,
+                ..Since::default()
+            },
+        )
+        .skipped
+        .len()
+    };
+    assert_eq!([false, true].map(skipped), [0, 1]);
+}
+
+#[test]
+fn a_rewind_that_only_deletes_tags_needs_its_feature_level() {
+    let release = proto::resource::Release {
+        rewind: Some(Default::default()),
+        ..Default::default()
+    };
+    let record = resource::put_command::<policy::Releases>("r", release, None).ok();
+    assert_eq!(
+        Command::Publish(Publish {
+            record,
+            ..Publish::default()
+        })
+        .feature_level(),
+        4
+    );
+}
+
+#[test]
+fn a_description_is_collected_with_its_repository() {
+    let images = Images::new("app");
+    push(&images, "old", &[]);
+    images.apply(resource::put::<policy::Descriptions>("app", Default::default(), None).unwrap());
+    let is_described = || {
+        resource::get::<policy::Descriptions>(&images.log.snapshot(), "app")
+            .unwrap()
+            .is_some()
+    };
+    delete(&images, "old");
+    assert!(is_described());
+    collect(&images);
+    assert!(!is_described());
+}
+
+#[test]
+fn what_was_restored_or_published_only_since_stays_deleted() {
+    let images = Images::new("app");
+    push(at(1, &images), "revoked", &[]);
+    delete(at(2, &images), "revoked");
+    rewind(at(3, &images), 1);
+    images.apply(Command::Publish(Publish {
+        manifests: vec![images.image("imported", &[], &[])],
+        ..Publish::default()
+    }));
+    for body in ["revoked", "imported"] {
+        assert!(has(&images, body));
+        delete(&images, body);
+        assert!(rewind(&images, 2).is_empty() && !has(&images, body));
+    }
+}
+
+#[test]
+fn a_restored_manifest_is_no_reason_to_delete_every_tag() {
+    let images = Images::new("app");
+    push(at(5, &images), "pinned", &[]);
+    push(&images, "new", &["v1"]);
+    delete(&images, "pinned");
+    let past = plan(&images, 1, &Since::default());
+    assert!(past.publish.restored.len() == 1 && past.is_implausible());
+}
+
 #[test]
 fn a_tag_gets_its_age_back() {
     let images = Images::new("app");
@@ -164,7 +289,7 @@ fn a_tag_gets_its_age_back() {
     assert_eq!(last.unwrap().unwrap().source_time, Some(Timestamp(7)));
 }
 
-/// A scan steps over every deleted key, so repeating one for each image is quadratic.
+/// A scan from the start steps over every deleted key, so repeating one for each image is quadratic.
 #[test]
 fn the_edges_of_a_shared_layer_are_scanned_once() {
     struct Watched<'a>(&'a dyn MetadataView, AtomicUsize);
@@ -178,9 +303,10 @@ fn the_edges_of_a_shared_layer_are_scanned_once() {
             after: Option<&[u8]>,
             visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
         ) -> std::result::Result<(), ViewError> {
-            if prefix
-                .windows(32)
-                .any(|part| part == Images::digest("shared").as_bytes())
+            if after.is_none()
+                && prefix
+                    .windows(32)
+                    .any(|part| part == Images::digest("shared").as_bytes())
             {
                 self.1.fetch_add(1, Ordering::Relaxed);
             }
@@ -190,7 +316,7 @@ fn the_edges_of_a_shared_layer_are_scanned_once() {
             self.0.applied()
         }
     }
-    let (images, bodies) = (Images::new("app"), ["a", "b", "c"]);
+    let (images, mut bodies) = (Images::new("app"), ["a", "b", "c"]);
     images.apply(
         resource::put::<policy::Quotas>("app", proto::resource::Quota { limit_bytes: 999 }, None)
             .unwrap(),
@@ -198,7 +324,20 @@ fn the_edges_of_a_shared_layer_are_scanned_once() {
     for body in bodies {
         images.push(at(1, &images).image(body, &["shared"], &[body]));
     }
-    for body in bodies {
+    bodies.sort_by_key(|body| Images::digest(body));
+    for (body, scans) in bodies.into_iter().zip([0, 0, 1]) {
+        let (state, repository, digest) = (
+            images.log.snapshot(),
+            images.name.clone(),
+            Images::digest(body),
+        );
+        let view = Watched(&state, AtomicUsize::new(0));
+        metadata::apply::try_out(
+            &view,
+            Command::DeleteManifest(DeleteManifest { repository, digest }),
+        )
+        .unwrap();
+        assert_eq!(view.1.into_inner(), scans);
         delete(at(2, &images), body);
     }
     let (state, mut past) = (images.log.snapshot(), Past::default());
@@ -207,7 +346,7 @@ fn the_edges_of_a_shared_layer_are_scanned_once() {
         .unwrap();
     assert_eq!(past.publish.restored.len(), 3);
     metadata::apply::try_out(&view, Command::Publish(past.publish)).unwrap();
-    assert_eq!(view.1.into_inner(), 1);
+    assert_eq!(view.1.into_inner(), 0);
 }
 
 proptest::proptest! {

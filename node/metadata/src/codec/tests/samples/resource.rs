@@ -80,7 +80,27 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                 LogIndex(7),
             )),
         ),
+        ("expire_untagged", expire_untagged()),
+        ("publish_restored", publish_restored()),
     ]
+}
+
+fn expire_untagged() -> Command {
+    Command::ExpireTags(ExpireTags {
+        overrides_owners: true,
+        untagged: vec![(digest("m"), crate::ids::LogTime(9))],
+        ..ExpireTags::new(repository("a"), Vec::new(), LogIndex(7))
+    })
+}
+
+fn publish_restored() -> Command {
+    Command::Publish(Publish {
+        restored: vec![crate::command::RestoreManifest {
+            repository: repository("a"),
+            digest: digest("m"),
+        }],
+        ..Publish::default()
+    })
 }
 
 fn publish() -> Publish {
