@@ -282,10 +282,11 @@ def test_health_warns_while_an_upstream_fails(origin):
     artifacts.image(client(origin), "app", "v1")
     with Cluster(1) as cluster, tap(origin) as upstream:
         node, registry = cluster.nodes[0], cluster.registry()
-        admin(node, "upstream", "add", "up", upstream.url)
-        upstream.after = lambda exchange: setattr(exchange, "status", 503)
-        assert registry.manifest("up/app", "v1").status >= 500
-        assert "upstream:up" in str(admin(node, "health")["warnings"])
-        upstream.after = lambda exchange: None
-        assert [registry.manifest("up/app", tag).status for tag in ("v1", "absent")] == [200, 404]
-        assert "upstream:up" not in str(admin(node, "health"))
+        admin(node, "upstream", "add", "up", upstream.url, "--ttl", "0")
+        for status in (503, 403):
+            upstream.after = lambda exchange, status=status: setattr(exchange, "status", status)
+            assert registry.manifest("up/app", "v1").status >= 400
+            assert "upstream:up" in str(admin(node, "health")["warnings"])
+            upstream.after = lambda exchange: None
+            assert [registry.manifest("up/app", tag).status for tag in ("v1", "absent")] == [200, 404]
+            assert "upstream:up" not in str(admin(node, "health"))

@@ -92,7 +92,11 @@ pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(
                 if job.is_leader_only { " (leader)" } else { "" }
             ),
             job.state.clone(),
-            output::duration(job.interval_ms),
+            if job.interval_ms == 0 {
+                "-".to_owned()
+            } else {
+                output::duration(job.interval_ms)
+            },
             job.last_success_unix_ms
                 .map_or_else(|| "-".to_owned(), output::moment),
             job.last_error_unix_ms.map_or_else(

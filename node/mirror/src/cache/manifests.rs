@@ -315,6 +315,11 @@ impl Cache {
                 LOOKUPS.add([name, "stale"], 1);
                 Ok((stale, Instant::now() + ttl.min(RETRY_INTERVAL)))
             }
+            // It was allowed before, so the login has probably expired.
+            Err(error @ MirrorError::Denied(_)) => {
+                self.warn(&target.upstream, &error);
+                Err(error)
+            }
             Err(error) => Err(error),
         }
     }

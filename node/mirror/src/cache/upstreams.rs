@@ -64,7 +64,7 @@ pub(super) struct Entry {
     /// `None` for the one from the node's configuration.
     pub(super) revision: Option<LogIndex>,
     remote: OnceLock<Arc<Remote>>,
-    /// Listed from a failed request until the next response.
+    /// Listed from a failed request until one succeeds.
     outage: Mutex<Option<Job>>,
 }
 
@@ -265,8 +265,20 @@ impl Cache {
         Ok(self.table()?.by_prefix(&RepositoryName::parse(local)?))
     }
 
-    /// Makes an outage or a rate limit a warning in `health`. Cached images are still served, so it is no more than that.
+    /// A refusal says nothing here: Docker Hub also refuses names that do not exist.
     pub(super) fn observe<T>(&self, entry: &Entry, outcome: Result<T>) -> Result<T> {
+        match &outcome {
+            Ok(_) | Err(MirrorError::NotFound(_)) => {
+                *entry.outage.lock().unwrap_or_else(PoisonError::into_inner) = None
+            }
+            Err(MirrorError::Denied(_)) => {}
+            Err(error) => self.warn(entry, error),
+        }
+        outcome
+    }
+
+    /// Only a warning in `health`, since the fault is usually outside this cluster.
+    pub(super) fn warn(&self, entry: &Entry, error: &MirrorError) {
         const ACTION: &str = "fetch from an upstream";
         let mut outage = entry.outage.lock().unwrap_or_else(PoisonError::into_inner);
         let job = || {
@@ -278,14 +290,10 @@ impl Cache {
             )
             .advisory(true)
         };
-        match &outcome {
-            Err(error) if error.is_retryable() => outage
-                .get_or_insert_with(job)
-                .progress()
-                .stalled(ACTION, &error.to_string()),
-            _ => *outage = None,
-        }
-        outcome
+        outage
+            .get_or_insert_with(job)
+            .progress()
+            .stalled(ACTION, &error.to_string());
     }
 
     pub(super) fn remote(&self, entry: &Entry) -> Result<Arc<Remote>> {
