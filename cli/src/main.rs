@@ -137,7 +137,7 @@ enum Command {
     /// List, delete and restore tags, and show their history.
     #[command(subcommand)]
     Tag(tag::Command),
-    /// List manifests, also untagged and deleted ones, and restore them.
+    /// List, delete and restore manifests, also untagged ones.
     #[command(subcommand)]
     Manifest(manifest::Command),
     /// Create, verify and restore backups.

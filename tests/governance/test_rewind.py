@@ -88,16 +88,28 @@ def test_untagged_images_are_listed_and_expire():
         old, _ = (artifacts.index(registry, "app", "latest", 50_000) for _ in range(2))
         (listed,) = admin(node, "manifest", "list", "app", "--untagged")
         assert (listed["digest"], listed["image"]["size_bytes"] // 50_000) == (old["digest"], 2)
-        for verb, status in [("rm", 404), ("restore", 200)]:
-            admin(node, "manifest", verb, f"app@{old['digest']}")
-            assert registry.manifest("app", old["digest"]).status == status
-        assert "does not exist" in refused(node, "manifest", "rm", "app", "sha256:" + "0" * 64)
         admin(node, "retention", "add", "app", "--untagged", "200ms")
         Path("rules.toml").write_text(attempt(node, "get", "retention").stdout)
         assert [one["action"] for one in admin(node, "apply", "-f", "rules.toml")["resources"]] == ["keep"]
         wait_for(lambda: admin(node, "retention", "run")["deleted_untagged"], "the expiry", 30)
         assert [one["tags"] for one in admin(node, "manifest", "list", "app")] == [["latest"], [], []]
         admin(node, "retention", "remove", "app", "--untagged")
+
+
+def test_an_index_is_deleted_with_the_platforms_that_nothing_else_needs(cluster, name):
+    node, registry = cluster.nodes[0], cluster.registry()
+    index = artifacts.index(registry, name, "v1")["digest"]
+    tagged, other = (one["digest"] for one in registry.manifest(name, index).json()["manifests"])
+    registry.push_manifest(name, "one", registry.manifest(name, tagged).body)
+    assert index in refused(node, "manifest", "rm", name, other)
+    before = now()
+    assert admin(node, "manifest", "rm", f"{name}@{index}") == {"tags": ["v1"], "platforms": 1}
+    assert [one["digest"] for one in admin(node, "manifest", "list", name)] == [tagged]
+    assert "does not exist" in refused(node, "manifest", "rm", name, index)
+    planned = admin(node, "release", "rewind", name, "--to", before, "--dry-run")
+    assert planned["restored"] == [f"{name}@{other}", f"{name}@{index}"]
+    admin(node, "manifest", "restore", name, index)
+    assert len(admin(node, "manifest", "list", name)) == 3
 
 
 def test_the_audit_log_names_the_operator(cluster, name):

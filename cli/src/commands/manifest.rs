@@ -22,7 +22,7 @@ pub(crate) enum Command {
         #[arg(long)]
         untagged: bool,
     },
-    /// Delete a manifest with its tags. It can be restored for gc.undelete_ms.
+    /// Delete a manifest with its tags, and an index with the platforms that nothing else needs. It can be restored for gc.undelete_ms.
     Delete {
         /// Repository name, or REPOSITORY@DIGEST.
         repository: String,
@@ -73,17 +73,12 @@ pub(crate) async fn run(
         }
         Command::Delete { repository, digest } => {
             let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
-            let image = format!("{repository}@{digest}");
-            let request = client::request(DeleteManifestRequest { repository, digest });
-            client::content(endpoints)
-                .await?
-                .delete_manifest(request)
-                .await?;
-            match format {
-                Format::Json => println!("{:#}", json!({ "deleted": image })),
-                Format::Table => println!("deleted {image}; `manifest restore` undoes it"),
-            }
-            Ok(())
+            delete(
+                endpoints,
+                format,
+                DeleteManifestRequest { repository, digest },
+            )
+            .await
         }
         Command::ListDeleted { repository, limit } => {
             list_deleted(endpoints, format, repository.unwrap_or_default(), limit).await
@@ -107,6 +102,34 @@ pub(crate) async fn run(
             Ok(())
         }
     }
+}
+
+async fn delete(
+    endpoints: &Endpoints,
+    format: Format,
+    wanted: DeleteManifestRequest,
+) -> Result<(), CommandError> {
+    let image = format!("{}@{}", wanted.repository, wanted.digest);
+    let done = client::content(endpoints)
+        .await?
+        .delete_manifest(client::request(wanted))
+        .await?
+        .into_inner();
+    if format == Format::Json {
+        println!(
+            "{:#}",
+            json!({ "tags": done.tags, "platforms": done.platforms })
+        );
+        return Ok(());
+    }
+    println!("deleted {image}; `manifest restore` undoes it");
+    if !done.tags.is_empty() {
+        println!("deleted tags: {}", done.tags.join(", "));
+    }
+    if done.platforms > 0 {
+        println!("deleted platforms: {}", done.platforms);
+    }
+    Ok(())
 }
 
 async fn list(

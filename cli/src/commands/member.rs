@@ -360,7 +360,7 @@ impl NewNode {
                     0 => String::new(),
                     bytes => format!("has received {} of the snapshot, ", output::size(bytes)),
                 };
-                let applied = reply.applied_index;
+                let (applied, wanted) = (reply.applied_index, wanted.max(reply.applied_index));
                 format!("{role}, {came}has applied {applied} of {wanted} log entries, {ready}")
             }
         }

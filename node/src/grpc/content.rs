@@ -60,11 +60,11 @@ impl Content for ContentService {
         request: Request<wire::DeleteManifestRequest>,
     ) -> Reply<wire::DeleteManifestReply> {
         let wanted = request.get_ref();
-        let deleted = self
-            .0
-            .delete_image(OPERATOR, &wanted.repository, &wanted.digest)
-            .await;
-        reply(deleted.map(|()| wire::DeleteManifestReply {}))
+        reply(
+            self.0
+                .delete_with_platforms(OPERATOR, &wanted.repository, &wanted.digest)
+                .await,
+        )
     }
 
     async fn set_description(

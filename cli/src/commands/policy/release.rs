@@ -136,14 +136,22 @@ async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome 
             }
         );
     } else {
-        print_moves(&done.tags, false);
+        if !done.tags.is_empty() {
+            print_moves(&done.tags, false);
+        }
+        for image in &done.restored {
+            println!(
+                "{} {image}",
+                if dry_run { "would restore" } else { "restored" }
+            );
+        }
         let verb = if dry_run { "would rewind" } else { "rewound" };
         println!(
             "{verb} {} to {time} UTC; tags: {}, restored manifests: {}",
             rewind.repositories, rewind.moved_tags, rewind.restored_manifests
         );
-        if !dry_run {
-            println!("`release rollback {}` undoes it", done.name);
+        if !dry_run && rewind.moved_tags > 0 {
+            println!("`release rollback {}` moves the tags back", done.name);
         }
     }
     for warning in &done.warnings {

@@ -3,15 +3,16 @@
 use access::Role;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{
-    Command, DeleteManifest, DeleteTag, Precondition, RestoreManifest, RestoreTag,
+    Command, DeleteManifest, DeleteTag, Precondition, Publish, RestoreManifest, RestoreTag,
 };
+use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
-use proto::admin::{DeletedManifest, RestoreTagReply};
+use proto::admin::{DeleteManifestReply, DeletedManifest, RestoreTagReply};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -21,6 +22,7 @@ use crate::gc::replies;
 use crate::{AdminError, Principal, Result, deadline};
 
 const DELETED_PAGE: usize = 100;
+const TAGS_NAMED: usize = 100;
 const DELETE_BATCH: usize = 1000;
 
 /// A page of the deleted manifests that can be restored.
@@ -78,6 +80,78 @@ impl Catalog {
         let (repository, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
         self.may_delete(principal, &repository)?;
         self.delete_manifest(principal, &repository, digest).await
+    }
+
+    /// Unlike [`Catalog::delete_image`], this leaves neither a hole in an index nor the platforms of one behind.
+    pub async fn delete_with_platforms(
+        &self,
+        principal: &Principal,
+        name: &str,
+        digest: &str,
+    ) -> Result<DeleteManifestReply> {
+        let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
+        self.may_delete(principal, &name)?;
+        let tags = self.admin.read_unchecked(|view| {
+            if query::manifest(view, &name, &digest)?.is_some()
+                && let Some(index) = query::referencing(view, &name, &digest, 1)?.pop()
+            {
+                return Err(AdminError::Precondition(format!(
+                    "the index {name}@{index} lists it; delete that instead"
+                )));
+            }
+            Ok(browse::tags_of(view, &name, &digest, TAGS_NAMED)?)
+        });
+        let tags = tags.await?.iter().map(Tag::to_string).collect();
+        let (catalog, principal) = (self.clone(), principal.clone());
+        self.admin
+            .tracked(async move {
+                catalog.delete_manifest(&principal, &name, digest).await?;
+                let platforms = catalog.delete_platforms(&principal, &name, digest).await?;
+                Ok(DeleteManifestReply { tags, platforms })
+            })
+            .await
+    }
+
+    /// Apply refuses those that a tag or another index needs.
+    async fn delete_platforms(
+        &self,
+        principal: &Principal,
+        name: &RepositoryName,
+        root: Digest,
+    ) -> Result<u64> {
+        let (planned_at, is_supported) = self.admin.look(|view| {
+            Ok((
+                view.applied(),
+                feature_level::is_active(view, GUARDS_LEVEL)?,
+            ))
+        })?;
+        let (mut indexes, mut deleted) = (Vec::from_iter(is_supported.then_some(root)), 0);
+        while let Some(index) = indexes.pop() {
+            let listed = self
+                .admin
+                .look(|view| Ok(query::references(view, name, &index)?))?;
+            for digest in listed.unwrap_or_default().manifests {
+                let removed = vec![DeleteManifest {
+                    repository: name.clone(),
+                    digest,
+                }];
+                let command = Command::Publish(Publish {
+                    removed,
+                    planned_at,
+                    ..Publish::default()
+                });
+                let outcome = self
+                    .admin
+                    .log
+                    .propose(command, principal.name(), deadline())
+                    .await?;
+                if !matches!(outcome.response, Response::Rejected(_)) {
+                    deleted += 1;
+                    indexes.push(digest);
+                }
+            }
+        }
+        Ok(deleted)
     }
 
     /// Deletes every manifest, one entry each, and counts them. Garbage collection removes the blobs and the name.

@@ -194,6 +194,13 @@ impl Governance {
                 moved_tags: past.tags.len() as u64,
                 restored_manifests: past.publish.restored.len() as u64,
             };
+            let restored = past
+                .publish
+                .restored
+                .iter()
+                .take(LISTED_MAX)
+                .map(|one| format!("{}@{}", one.repository, one.digest))
+                .collect();
             let mut name = String::new();
             if rewind.moved_tags + rewind.restored_manifests > 0 {
                 let release = Release {
@@ -233,6 +240,7 @@ impl Governance {
                 skipped: past.skipped,
                 skipped_count,
                 warnings,
+                restored,
             });
         }
         Err(AdminError::Conflict)
