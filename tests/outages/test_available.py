@@ -104,7 +104,7 @@ def test_the_documented_edge_needs_no_link():
         before = samples(edge)
         whole(edge.registry(), REPO, image, "v1")
         changed = {series for series, value in samples(edge).items() if "_reads" in series and value != before[series]}
-        assert changed == {'argosy_registry_reads{level="local"}'}
+        assert changed == {'argosy_registry_reads{level="tags"}'}
         network.cut(edge)
         edge.restart()
         wait_for(lambda: readyz(edge, "?for=pull") == 200, "the edge serves pulls", 20)
