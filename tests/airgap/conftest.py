@@ -15,13 +15,13 @@ def key(tmp_path_factory):
     return path
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def source():
     with site(1, **STABLE_LEADER, ARGOSY__NODE__REGION="eu") as source:
         yield source
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def far(key):
     with site(1, **STABLE_LEADER) as far:
         far.admin("snapshot", "trust", "add", "hq", f"{key}.pub")

@@ -6,7 +6,7 @@ from harness import repeatable
 from harness.cluster import Cluster
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def cluster():
     """Three nodes that tests share; each keeps its rules to its own `name`."""
     with pytest.MonkeyPatch.context() as patch:

@@ -41,7 +41,7 @@ def page(browser):
     assert not problems
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def secured(tmp_path_factory):
     """Three nodes with logins: `root` administers, `dev` pushes to team/*, `guest` pulls from it."""
     with pytest.MonkeyPatch.context() as patch:
