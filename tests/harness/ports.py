@@ -4,8 +4,8 @@ import random
 import socket
 
 # Below the ports that the kernel gives to outgoing connections: none of those can take the port of a node that is stopped
-# for a moment. Above those of well-known servers.
-RANGE = range(10_000, 30_000)
+# for a moment. Above those of well-known servers, and below those of tests/faults.
+RANGE = range(10_000, 26_000)
 
 _claims = []
 

@@ -48,7 +48,7 @@ def ollama(namespace, home):
 def test_a_model_from_a_local_file_is_pushed_and_pulled(tmp_path):
     (tmp_path / "model.gguf").write_bytes(gguf())
     (tmp_path / "Modelfile").write_text("FROM ./model.gguf\n")
-    with Machines("203.0.113", (1,)) as machines, Apart(machines) as cluster:
+    with Machines("198.19.34", (1,)) as machines, Apart(machines) as cluster:
         machines.plug_this_process(254)
         (node,) = cluster.nodes
         node.environment = {"ARGOSY__HTTP__ABSOLUTE_URLS": "true"}
