@@ -7,6 +7,7 @@ use metadata::command::{
 };
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
+use metadata::log::LogError;
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::response::{Rejection, Response};
@@ -92,13 +93,7 @@ impl Catalog {
         let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
         self.may_delete(principal, &name)?;
         let tags = self.admin.read_unchecked(|view| {
-            if query::manifest(view, &name, &digest)?.is_some()
-                && let Some(index) = query::referencing(view, &name, &digest, 1)?.pop()
-            {
-                return Err(AdminError::Precondition(format!(
-                    "the index {name}@{index} lists it; delete that instead"
-                )));
-            }
+            check_whole_delete(view, &name, &digest)?;
             Ok(browse::tags_of(view, &name, &digest, TAGS_NAMED)?)
         });
         let tags = tags.await?.iter().map(Tag::to_string).collect();
@@ -119,13 +114,8 @@ impl Catalog {
         name: &RepositoryName,
         root: Digest,
     ) -> Result<u64> {
-        let (planned_at, is_supported) = self.admin.look(|view| {
-            Ok((
-                view.applied(),
-                feature_level::is_active(view, GUARDS_LEVEL)?,
-            ))
-        })?;
-        let (mut indexes, mut deleted) = (Vec::from_iter(is_supported.then_some(root)), 0);
+        let planned_at = self.admin.look(|view| Ok(view.applied()))?;
+        let (mut indexes, mut deleted) = (vec![root], 0);
         while let Some(index) = indexes.pop() {
             let listed = self
                 .admin
@@ -140,12 +130,8 @@ impl Catalog {
                     planned_at,
                     ..Publish::default()
                 });
-                let outcome = self
-                    .admin
-                    .log
-                    .propose(command, principal.name(), deadline())
-                    .await?;
-                if !matches!(outcome.response, Response::Rejected(_)) {
+                let response = self.propose(principal, name, command).await?;
+                if !matches!(response, Response::Rejected(_)) {
                     deleted += 1;
                     indexes.push(digest);
                 }
@@ -376,19 +362,74 @@ impl Catalog {
         command: Command,
         subject: String,
     ) -> Result<Response> {
-        let (log, who) = (self.admin.log.clone(), principal.name().to_owned());
-        let outcome = self
-            .admin
-            .tracked(async move { Ok(log.propose(command, &who, deadline()).await?) })
-            .await?;
-        self.usages.remove(name);
-        match outcome.response {
+        match self.propose(principal, name, command).await? {
             Response::Rejected(Rejection::RepositoryUnknown) => Err(unknown(name)),
             Response::Rejected(Rejection::TagUnknown | Rejection::ManifestUnknown) => {
                 Err(AdminError::NotFound(subject))
             }
             Response::Rejected(rejection) => Err(rejection.into()),
             response => Ok(response),
+        }
+    }
+
+    async fn propose(
+        &self,
+        principal: &Principal,
+        name: &RepositoryName,
+        command: Command,
+    ) -> Result<Response> {
+        let (log, who) = (self.admin.log.clone(), principal.name().to_owned());
+        let outcome = self
+            .admin
+            .tracked(async move { Ok(log.propose(command, &who, deadline()).await?) })
+            .await?;
+        self.usages.remove(name);
+        Ok(outcome.response)
+    }
+}
+
+/// Refuses a delete that would leave a hole in an index, or platforms that this feature level cannot delete safely.
+fn check_whole_delete(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<()> {
+    if query::manifest(view, name, digest)?.is_none() {
+        return Ok(());
+    }
+    if let Some(index) = query::referencing(view, name, digest, 1)?.pop() {
+        return Err(AdminError::Precondition(format!(
+            "the index {name}@{index} lists it; delete that instead"
+        )));
+    }
+    let listed = query::references(view, name, digest)?.unwrap_or_default();
+    if !listed.manifests.is_empty() && !feature_level::is_active(view, GUARDS_LEVEL)? {
+        return Err(LogError::NotInForce {
+            needed: GUARDS_LEVEL,
+        }
+        .into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::testing::images::Images;
+
+    use super::*;
+
+    #[test]
+    fn an_index_is_not_deleted_until_its_platforms_can_be() {
+        for level in [GUARDS_LEVEL - 1, GUARDS_LEVEL] {
+            let state = Images::at_level("app", level);
+            state.push(state.image("alone", &[], &[]));
+            state.push(state.image("platform", &[], &[]));
+            state.push(state.index("index", &["platform"], &[]));
+            let allowed = ["alone", "platform", "index"].map(|body| {
+                check_whole_delete(&state.log.snapshot(), &state.name, &Images::digest(body))
+                    .is_ok()
+            });
+            assert_eq!(allowed, [true, false, level == GUARDS_LEVEL]);
         }
     }
 }
