@@ -109,22 +109,23 @@ pub(super) fn find(
         .ok_or_else(|| principal.not_found(format!("the release {name}")))
 }
 
+/// Keys, each with its team.
 fn newest_first(
     view: &dyn MetadataView,
     is_wanted: impl Fn(&Release) -> bool,
-) -> Result<impl Iterator<Item = String>> {
+) -> Result<impl Iterator<Item = (String, String)>> {
     let mut keys = resource::select::<Releases, _>(view, None, usize::MAX, |one| {
-        is_wanted(&one.body).then_some((Reverse(one.created), one.name))
+        is_wanted(&one.body).then_some((Reverse(one.created), one.name, one.body.team))
     })?;
     keys.sort();
-    Ok(keys.into_iter().map(|(_, key)| key))
+    Ok(keys.into_iter().map(|(_, key, team)| (key, team)))
 }
 
 pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec<NamedRelease>> {
     let keys = newest_first(view, |release| {
         targets(release).iter().all(|target| authority.owns(target))
     })?;
-    let load = |key: String| {
+    let load = |(key, _): (String, String)| {
         Ok(NamedRelease {
             name: patterns(&key).0.to_owned(),
             release: resource::get::<Releases>(view, &key)?.map(|stored| stored.body),
@@ -135,20 +136,22 @@ pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec
 
 /// The keys of a team's releases beyond the limit.
 pub(super) fn surplus(view: &dyn MetadataView, team: &str) -> Result<Vec<String>> {
-    let mut keys =
-        BTreeSet::from_iter(newest_first(view, |release| release.team == team)?.skip(RELEASES_MAX));
+    let releases = Vec::from_iter(newest_first(view, |_| true)?);
+    let mut surplus = BTreeSet::from_iter(
+        releases
+            .iter()
+            .filter(|(_, its)| its == team)
+            .skip(RELEASES_MAX),
+    );
     let granted = teams::granted_teams(view)?;
     if let Some(outer) = teams::narrowest(&granted, &[team]).filter(|outer| outer.as_str() != team)
     {
-        keys.extend(
-            newest_first(view, |release| {
-                outer.contains(&release.team)
-                    && teams::narrowest(&granted, &[&release.team]) == Some(outer)
-            })?
-            .skip(NESTED_RELEASES_MAX),
-        );
+        let nested = releases.iter().filter(|(_, its)| {
+            outer.contains(its) && teams::narrowest(&granted, &[its]) == Some(outer)
+        });
+        surplus.extend(nested.skip(NESTED_RELEASES_MAX));
     }
-    Ok(keys.into_iter().collect())
+    Ok(surplus.into_iter().map(|(key, _)| key.clone()).collect())
 }
 
 #[cfg(test)]

@@ -57,19 +57,14 @@ impl Principal {
         let Err(refusal) = self.authorize() else {
             return Ok(Authority::Admin);
         };
-        let mut patterns = self
+        let patterns = self
             .session()
             .map(access::Session::owned)
             .unwrap_or_default();
-        patterns.sort_by(|a, b| a.as_str().cmp(b.as_str()));
-        patterns.dedup();
         if patterns.is_empty() {
             return Err(refusal);
         }
-        Ok(Authority::Owner {
-            name: self.name().to_owned(),
-            patterns,
-        })
+        Ok(Authority::owner(self.name(), patterns))
     }
 
     /// The patterns of an owner; empty for everybody else.
@@ -88,6 +83,15 @@ impl Principal {
 }
 
 impl Authority {
+    fn owner(name: &str, mut patterns: Vec<RepositoryPattern>) -> Authority {
+        patterns.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        patterns.dedup();
+        Authority::Owner {
+            name: name.to_owned(),
+            patterns,
+        }
+    }
+
     pub(crate) fn is_admin(&self) -> bool {
         matches!(self, Authority::Admin)
     }
@@ -213,17 +217,12 @@ impl Authority {
             return Ok(());
         }
         let granted = granted_teams(view)?;
-        let mut patterns = Vec::from_iter(self.patterns().iter().map(|owned| {
+        let patterns = Vec::from_iter(self.patterns().iter().map(|owned| {
             narrowest(&granted, &[owned.as_str()])
                 .unwrap_or(owned)
                 .clone()
         }));
-        patterns.sort_by(|a, b| a.as_str().cmp(b.as_str()));
-        patterns.dedup();
-        let teams = Authority::Owner {
-            name: String::new(),
-            patterns,
-        };
+        let teams = Authority::owner("", patterns);
         let most = K::OWNER_MAX * teams.outermost().count();
         let held = resource::select::<K, _>(view, None, most, |stored| {
             teams.manages::<K>(&stored).then_some(())
@@ -293,31 +292,31 @@ pub fn name_prefix(team: &str) -> String {
 
 /// Every grant of the role owner.
 pub(crate) fn owners(view: &dyn MetadataView) -> Result<Vec<Rule>> {
-    Ok(resource::select::<Grants, _>(
-        view,
-        None,
-        usize::MAX,
-        |grant| {
-            Rule::of(&grant.body)
-                .ok()
-                .filter(|rule| rule.role == Role::Owner)
-        },
-    )?)
+    Ok(Vec::from_iter(
+        owner_grants(view)?.into_iter().map(|(_, rule)| rule),
+    ))
+}
+
+/// Each is marked if an owner made it.
+fn owner_grants(view: &dyn MetadataView) -> std::result::Result<Vec<(bool, Rule)>, ViewError> {
+    resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
+        let rule = Rule::of(&grant.body).ok()?;
+        (rule.role == Role::Owner).then_some((grant.body.by_owner, rule))
+    })
 }
 
 /// The teams that administrators have made, and the widest of those that owners have left outside them after a handover.
 pub(crate) fn granted_teams(
     view: &dyn MetadataView,
 ) -> std::result::Result<Vec<RepositoryPattern>, ViewError> {
-    let mut grants = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
-        let rule = Rule::of(&grant.body).ok()?;
-        (rule.role == Role::Owner).then_some((grant.body.by_owner, rule.repositories))
-    })?;
-    grants.sort_by_cached_key(|(by_owner, team)| (*by_owner, team.as_str().replace('*', "").len()));
+    let mut grants = owner_grants(view)?;
+    grants.sort_by_cached_key(|(by_owner, rule)| {
+        (*by_owner, rule.repositories.as_str().replace('*', "").len())
+    });
     let mut teams = Vec::new();
-    for (by_owner, team) in grants {
-        if !by_owner || narrowest(&teams, &[team.as_str()]).is_none() {
-            teams.push(team);
+    for (by_owner, rule) in grants {
+        if !by_owner || narrowest(&teams, &[rule.repositories.as_str()]).is_none() {
+            teams.push(rule.repositories);
         }
     }
     Ok(teams)
