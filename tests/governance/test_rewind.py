@@ -112,6 +112,20 @@ def test_an_index_is_deleted_with_the_platforms_that_nothing_else_needs(cluster,
     assert len(admin(node, "manifest", "list", name)) == 3
 
 
+def test_an_index_is_not_deleted_until_its_platforms_can_be():
+    with Cluster(1, start=False) as cluster:
+        (node,) = cluster.nodes
+        node.environment = {"FAILPOINTS_FEATURE_LEVEL": "3"}
+        cluster.start()
+        index = artifacts.index(node.registry(), "app", "v1")["digest"]
+        admin(node, "manifest", "rm", "app", node.registry().image("app", "alone").digest)
+        assert "level 4" in refused(node, "manifest", "rm", "app", index)
+        node.environment = {}
+        node.restart()
+        wait_for(lambda: admin(node, "status")["feature_level"] > 3, "the new level", 20)
+        assert admin(node, "manifest", "rm", "app", index) == {"tags": ["v1"], "platforms": 2}
+
+
 def test_the_audit_log_names_the_operator(cluster, name):
     node = next(node for node in cluster.nodes if node is not leader_of(cluster.nodes))
     assert "letters" in refused(node, "certs", "operator", "--out", "bad.pem", "--name", "a b")

@@ -5,9 +5,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{
     Command, DeleteManifest, DeleteTag, Precondition, Publish, RestoreManifest, RestoreTag,
 };
-use metadata::feature_level::{self, GUARDS_LEVEL};
+use metadata::feature_level::GUARDS_LEVEL;
 use metadata::ids::LogIndex;
-use metadata::log::LogError;
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::response::{Rejection, Response};
@@ -92,11 +91,18 @@ impl Catalog {
     ) -> Result<DeleteManifestReply> {
         let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
         self.may_delete(principal, &name)?;
-        let tags = self.admin.read_unchecked(|view| {
-            check_whole_delete(view, &name, &digest)?;
-            Ok(browse::tags_of(view, &name, &digest, TAGS_NAMED)?)
+        let found = self.admin.read_unchecked(|view| {
+            let platforms = deletable_platforms(view, &name, &digest)?;
+            let tags = browse::tags_of(view, &name, &digest, TAGS_NAMED)?;
+            Ok((platforms, tags))
         });
-        let tags = tags.await?.iter().map(Tag::to_string).collect();
+        let (platforms, tags) = found.await?;
+        if platforms > 0 {
+            // Below this level the index would go and its platforms stay.
+            let log = &self.admin.log;
+            log.require_level(GUARDS_LEVEL, deadline()).await?;
+        }
+        let tags = tags.iter().map(Tag::to_string).collect();
         let (catalog, principal) = (self.clone(), principal.clone());
         self.admin
             .tracked(async move {
@@ -388,14 +394,14 @@ impl Catalog {
     }
 }
 
-/// Refuses a delete that would leave a hole in an index, or platforms that this feature level cannot delete safely.
-fn check_whole_delete(
+/// Counts the platforms of a manifest. Refuses one whose delete would leave a hole in an index.
+fn deletable_platforms(
     view: &dyn MetadataView,
     name: &RepositoryName,
     digest: &Digest,
-) -> Result<()> {
+) -> Result<usize> {
     if query::manifest(view, name, digest)?.is_none() {
-        return Ok(());
+        return Ok(0);
     }
     if let Some(index) = query::referencing(view, name, digest, 1)?.pop() {
         return Err(AdminError::Precondition(format!(
@@ -403,33 +409,5 @@ fn check_whole_delete(
         )));
     }
     let listed = query::references(view, name, digest)?.unwrap_or_default();
-    if !listed.manifests.is_empty() && !feature_level::is_active(view, GUARDS_LEVEL)? {
-        return Err(LogError::NotInForce {
-            needed: GUARDS_LEVEL,
-        }
-        .into());
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use metadata::testing::images::Images;
-
-    use super::*;
-
-    #[test]
-    fn an_index_is_not_deleted_until_its_platforms_can_be() {
-        for level in [GUARDS_LEVEL - 1, GUARDS_LEVEL] {
-            let state = Images::at_level("app", level);
-            state.push(state.image("alone", &[], &[]));
-            state.push(state.image("platform", &[], &[]));
-            state.push(state.index("index", &["platform"], &[]));
-            let allowed = ["alone", "platform", "index"].map(|body| {
-                check_whole_delete(&state.log.snapshot(), &state.name, &Images::digest(body))
-                    .is_ok()
-            });
-            assert_eq!(allowed, [true, false, level == GUARDS_LEVEL]);
-        }
-    }
+    Ok(listed.manifests.len())
 }

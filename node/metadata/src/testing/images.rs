@@ -20,18 +20,15 @@ pub struct Images {
 impl Images {
     /// Without any image yet.
     pub fn new(name: &str) -> Images {
-        Images::at_level(name, FEATURE_LEVEL)
-    }
-
-    /// [`Images::new`] during an upgrade from the feature level `level`.
-    pub fn at_level(name: &str, level: u32) -> Images {
         let images = Images {
             log: MemoryLog::new(NodeId(1)),
             name: repository(name),
         };
         images.apply(super::initialize(1, 1));
         images.apply(upgraded(1, FEATURE_LEVEL));
-        images.apply(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
+        images.apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: FEATURE_LEVEL,
+        }));
         images
     }
 
