@@ -22,8 +22,9 @@ enum State {
     Tar,
 }
 
-pub(crate) struct Inflater<R> {
-    input: R,
+pub(crate) struct Inflater<'a> {
+    /// Not generic: the hot loops would be compiled in the caller, which is optimised for size.
+    input: Box<dyn Read + 'a>,
     buffer: Vec<u8>,
     /// In bits.
     at: usize,
@@ -36,10 +37,10 @@ pub(crate) struct Inflater<R> {
     framing_bits: usize,
 }
 
-impl<R: Read> Inflater<R> {
-    pub(crate) fn new(input: R) -> Result<Inflater<R>> {
+impl<'a> Inflater<'a> {
+    pub(crate) fn new(input: impl Read + 'a) -> Result<Inflater<'a>> {
         let mut inflater = Inflater {
-            input,
+            input: Box::new(input),
             buffer: Vec::new(),
             at: 0,
             is_drained: false,
