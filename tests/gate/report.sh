@@ -55,6 +55,32 @@ long_test() {
     echo "$((SECONDS - started)) $1" >>"$logs/durations"
 }
 
+# in_parallel FUNCTION...: each function runs sections. Prints their output one function after the other.
+in_parallel() {
+    local lane p f
+    local -A pids
+    for lane; do
+        run_lane "$lane" >"$logs/$lane.output" 2>&1 &
+        pids[$lane]=$!
+    done
+    for lane; do
+        if ! { wait "${pids[$lane]}" && read -r p f <"$logs/$lane.total"; }; then
+            p=0 f=1
+            printf '\n--- %s ended early\n' "$lane" >>"$logs/failures"
+        fi
+        cat "$logs/$lane.output"
+        passed=$((passed + p)) failed=$((failed + f))
+    done
+}
+
+run_lane() {
+    # Background jobs ignore Ctrl-C otherwise.
+    trap - INT
+    passed=0 failed=0
+    "$1"
+    echo "$passed $failed" >"$logs/$1.total"
+}
+
 # within MINUTES COMMAND...
 within() {
     timeout --foreground --verbose --kill-after 60 "$1m" "${@:2}"

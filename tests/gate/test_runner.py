@@ -30,6 +30,23 @@ def test_total_and_exit_code(tmp_path, output, code, total):
     assert (done.returncode == 0) == total.endswith(" 0 failed")
 
 
+@pytest.mark.parametrize(
+    ("lane", "total"),
+    [
+        ("section c true", "3 passed, 0 failed"),
+        ("section c false; section d true", "3 passed, 1 failed"),
+        ("false; section c true", "2 passed, 1 failed"),
+        ("exit 0", "2 passed, 1 failed"),
+    ],
+)
+def test_parallel_sections_count(tmp_path, lane, total):
+    script = f"""set -euo pipefail; source report.sh; one() {{ {lane}; }}; two() {{ section b true; }}
+        section a true; in_parallel one two; summary"""
+    done = run("bash", "-c", script, cwd=HERE, check=False, logs=str(tmp_path))
+    assert done.stdout.splitlines()[-1] == total
+    assert (done.returncode == 0) == total.endswith(" 0 failed")
+
+
 def test_a_hung_scenario_fails_and_cleans_up(tmp_path):
     def hang():
         try:
