@@ -172,9 +172,12 @@ impl Registry {
         if body.len() as u64 > limit_bytes {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }
+        let queued_at = Instant::now();
         let memory = self.memory.processing(body.len(), caller.deadline).await?;
         let tags = all_tags(reference, tags);
-        let (registry, caller, repository) = (self.clone(), caller.clone(), repository.clone());
+        let (registry, mut caller, repository) = (self.clone(), caller.clone(), repository.clone());
+        // In a long queue, each push would otherwise get its turn just in time to end with an unknown outcome.
+        caller.deadline += queued_at.elapsed();
         let (reference, content_type) = (reference.clone(), content_type.cloned());
         let task = async move {
             let _memory = memory;
