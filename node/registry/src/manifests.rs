@@ -222,10 +222,8 @@ impl Registry {
             let claims = &registry.gc.claims;
             claims.settle(&command.repository, blobs, seen.revision);
             hit("manifest_before_reply")?;
-            Ok(Seen {
-                revision: seen.revision,
-                value: put,
-            })
+            let (revision, value) = (seen.revision, put);
+            Ok(Seen { revision, value })
         };
         self.run("put a manifest", task).await
     }
