@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition, PutManifest};
+use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
@@ -206,26 +207,38 @@ impl Registry {
                 host,
                 source_time,
             };
-            hit("manifest_before_propose")?;
-            let propose = || {
-                let command = Command::PutManifest(command.clone());
-                registry.submit(command, &caller, About::Manifest(&reference))
-            };
-            let mut outcome = propose().await;
-            if let Err(RegistryError::TooFewCopies { .. }) = outcome
-                && registry.copies_come(&caller, &command).await
-            {
-                outcome = propose().await;
-            }
-            let seen = outcome?;
-            let blobs = command.facts.blobs.iter().map(|blob| blob.digest);
-            let claims = &registry.gc.claims;
-            claims.settle(&command.repository, blobs, seen.revision);
-            hit("manifest_before_reply")?;
-            let (revision, value) = (seen.revision, put);
-            Ok(Seen { revision, value })
+            let revision = registry.commit_put(&caller, &reference, command).await?;
+            Ok(Seen {
+                revision,
+                value: put,
+            })
         };
         self.run("put a manifest", task).await
+    }
+
+    /// Proposes the manifest, and once more if its blobs lacked copies that then arrive.
+    async fn commit_put(
+        &self,
+        caller: &Caller,
+        reference: &Reference,
+        command: PutManifest,
+    ) -> Result<LogIndex> {
+        hit("manifest_before_propose")?;
+        let propose = || {
+            let command = Command::PutManifest(command.clone());
+            self.submit(command, caller, About::Manifest(reference))
+        };
+        let mut outcome = propose().await;
+        if let Err(RegistryError::TooFewCopies { .. }) = outcome
+            && self.copies_come(caller, &command).await
+        {
+            outcome = propose().await;
+        }
+        let revision = outcome?.revision;
+        let blobs = command.facts.blobs.iter().map(|blob| blob.digest);
+        self.gc.claims.settle(&command.repository, blobs, revision);
+        hit("manifest_before_reply")?;
+        Ok(revision)
     }
 
     /// Waits for the copies that the blobs of a manifest lack, because a node went down since they were pushed, or the
