@@ -92,12 +92,17 @@ impl Catalog {
         let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
         self.may_delete(principal, &name)?;
         let found = self.admin.read_unchecked(|view| {
-            let platforms = deletable_platforms(view, &name, &digest)?;
+            if query::manifest(view, &name, &digest)?.is_none() {
+                return Ok((false, Vec::new()));
+            }
+            require_unlisted(view, &name, &digest)?;
+            let listed = query::references(view, &name, &digest)?;
+            let has_platforms = listed.is_some_and(|listed| !listed.manifests.is_empty());
             let tags = browse::tags_of(view, &name, &digest, TAGS_NAMED)?;
-            Ok((platforms, tags))
+            Ok((has_platforms, tags))
         });
-        let (platforms, tags) = found.await?;
-        if platforms > 0 {
+        let (has_platforms, tags) = found.await?;
+        if has_platforms {
             // Below this level the index would go and its platforms stay.
             let log = &self.admin.log;
             log.require_level(GUARDS_LEVEL, deadline()).await?;
@@ -394,20 +399,12 @@ impl Catalog {
     }
 }
 
-/// Counts the platforms of a manifest. Refuses one whose delete would leave a hole in an index.
-fn deletable_platforms(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-) -> Result<usize> {
-    if query::manifest(view, name, digest)?.is_none() {
-        return Ok(0);
-    }
+/// Refuses a manifest whose delete would leave a hole in an index.
+fn require_unlisted(view: &dyn MetadataView, name: &RepositoryName, digest: &Digest) -> Result<()> {
     if let Some(index) = query::referencing(view, name, digest, 1)?.pop() {
         return Err(AdminError::Precondition(format!(
             "the index {name}@{index} lists it; delete that instead"
         )));
     }
-    let listed = query::references(view, name, digest)?.unwrap_or_default();
-    Ok(listed.manifests.len())
+    Ok(())
 }
