@@ -28,3 +28,9 @@ def pytest_runtest_makereport():
     if report.skipped:
         report.outcome, report.longrepr = "failed", f"a test that cannot run fails: {report.longrepr}"
     return report
+
+
+def pytest_runtest_logreport(report):
+    # pytest explains failures only at its end, which a run that is stopped never reaches.
+    if report.failed:
+        print(f"\nFAILED {report.nodeid}", *report.longreprtext.splitlines()[-20:], sep="\n", flush=True)
