@@ -1,4 +1,4 @@
-# Sourced by tests/chaos, tests/soak and tests/failpoints: packages, and the programs to run. Builds nothing that ARGOSY_BIN_DIR has.
+# Sourced by tests/chaos, tests/soak and tests/failpoints: packages, and the programs to run. Builds nothing if ARGOSY_BIN_DIR has them.
 
 unset SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE
 "$root/deploy/build/packages" e2fsprogs xfsprogs libfaketime util-linux
@@ -12,10 +12,8 @@ faults() {
         printf '%s\n' "$ARGOSY_BIN_DIR/faults"
         return
     fi
-    (cd "$root" && cargo build --quiet --package tests --bin faults --config profile.dev.opt-level=1 >&2)
-    if [ -z "${ARGOSY_BIN_DIR:-}" ]; then
-        (cd "$root" && cargo build --quiet --package node --package cli --bins --features node/failpoints \
-            --config profile.dev.opt-level=1 >&2)
-    fi
+    # The optimised build of tests/run --full: any other selection compiles everything again.
+    (cd "$root" && cargo build --quiet --workspace --features node/failpoints --bins --examples \
+        --config profile.dev.opt-level=1 --config profile.dev.debug=false >&2) || return
     printf '%s\n' "$CARGO_TARGET_DIR/debug/faults"
 }
