@@ -4,6 +4,7 @@ import pytest
 
 from harness import repeatable
 from harness.cluster import Cluster
+from harness.probes import wait_for_audit_log
 
 
 @pytest.fixture(scope="module")
@@ -14,6 +15,7 @@ def cluster():
             patch.setenv(key, value)
         with Cluster(settings="[retention]\npull_interval_ms = 100\n") as cluster:
             patch.undo()
+            wait_for_audit_log(cluster.nodes[0])
             yield cluster
 
 

@@ -1,6 +1,5 @@
 """Rewinds, untagged images and named operators, by clusterctl."""
 
-import datetime
 import json
 import re
 from pathlib import Path
@@ -9,15 +8,11 @@ import pytest
 
 from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
-from harness.governance import digest_of, docker_pull, docker_push, refused
-from harness.probes import admin, attempt, leader_of
+from harness.governance import digest_of, docker_pull, docker_push, now, refused
+from harness.probes import admin, attempt, leader_of, wait_for_audit_log
 from harness.registry import encode
 from harness.shell import run
 from harness.signatures import cosign
-
-
-def now():
-    return datetime.datetime.now(datetime.UTC).isoformat()
 
 
 def test_a_rewind_undoes_a_bad_rule_and_can_be_rolled_back(cluster, name):
@@ -141,6 +136,7 @@ def test_the_audit_log_names_the_operator(cluster, name):
 def test_the_audit_log_names_who_removed_a_node():
     with Cluster(4) as cluster:
         node, leaving, _ = (node for node in cluster.nodes if node is not leader_of(cluster.nodes))
+        wait_for_audit_log(node)
         assert attempt(node, "certs", "operator", "--out", "bob.pem", "--name", "bob").returncode == 0
         for verb in ("drain", "remove"):
             admin(node, "--identity", "bob.pem", "member", verb, str(cluster.nodes.index(leaving) + 1))

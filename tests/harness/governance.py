@@ -1,6 +1,8 @@
 """Shorthands for the tests of policies."""
 
+import datetime
 import tempfile
+import time
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +11,13 @@ from .images import root_file_system
 from .probes import attempt
 from .registry import Registry, expect, sha256
 from .shell import run
+
+
+def now() -> str:
+    """A time between the last change and the next. Changes are dated in milliseconds, so this one must pass."""
+    moment = datetime.datetime.now(datetime.UTC)
+    time.sleep(0.001)
+    return moment.isoformat()
 
 
 def denied(response: Any) -> str:

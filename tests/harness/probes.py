@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from .cluster import Node, binary
+from .cluster import Node, binary, wait_for
 from .registry import expect
 from .shell import run
 
@@ -13,6 +13,11 @@ from .shell import run
 def admin(node: Node, *arguments: object) -> Any:
     """The JSON of a clusterctl command that has to succeed."""
     return json.loads(run(binary("clusterctl"), "--endpoints", node.grpc, "--output", "json", *arguments))
+
+
+def wait_for_audit_log(node: Node) -> None:
+    """A new cluster is ready before its feature level rises, and records no events until then."""
+    wait_for(lambda: admin(node, "status")["feature_level"] >= 3, "the feature level of the audit log", 30)
 
 
 def leader_of(nodes: list[Node]) -> Node:

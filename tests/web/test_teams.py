@@ -1,6 +1,5 @@
 """Owners, in Chromium and by REST."""
 
-import datetime
 import json
 import re
 import secrets
@@ -11,7 +10,7 @@ from playwright.sync_api import expect
 from harness import artifacts, pki
 from harness.browser import confirm, log_in, submit
 from harness.cluster import Cluster, wait_for
-from harness.governance import digest_of, refused
+from harness.governance import digest_of, now, refused
 from harness.logins import add_user, basic, bearer, caller, ping
 from harness.probes import admin
 from harness.receiver import receiver
@@ -45,10 +44,6 @@ def node(secured):
 @pytest.fixture
 def shop(node):
     return Team(node)
-
-
-def now():
-    return datetime.datetime.now(datetime.UTC).isoformat()
 
 
 def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
