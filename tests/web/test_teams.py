@@ -173,9 +173,7 @@ def test_a_webhook_of_a_team_gets_its_events_at_an_allowed_host(node, shop):
         admin(node, "webhook", "disallow", host)
         artifacts.image(shop.registry, shop.app, "v3")
         wait_for(lambda: "no longer allowed" in shop.api.get("webhooks")["webhooks"][0]["last_error"], "a stop", 30)
-        # Replacing a webhook restarts its delivery, which may repeat an event under the same ID.
-        distinct = {(post.headers["webhook-id"], post.body) for post in endpoint.posts}
-        assert [json.loads(body)["events"][0]["target"]["tag"] for _, body in distinct] == ["v2"]
+        assert [json.loads(post.body)["events"][0]["target"]["tag"] for post in endpoint.posts] == ["v2"]
         shop.api.call("DELETE", f"webhooks/{wanted['name']}")
 
 

@@ -107,7 +107,6 @@ impl Worker {
     async fn step(&mut self) -> Result<(), StepError> {
         let log = self.dispatcher.log.clone();
         let format = Format::parse(&self.webhook.body.format)?;
-        // Without progress the webhook is being removed.
         let Some(Batch {
             stored,
             mut progress,
@@ -140,7 +139,12 @@ impl Worker {
         Ok(outcome?)
     }
 
+    /// `None` once the webhook is replaced or removed: its worker is stopped only a moment later.
     fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
+        let current = resource::get::<Webhooks>(view, &self.webhook.name)?;
+        if current.is_none_or(|current| current.revision != self.webhook.revision) {
+            return Ok(None);
+        }
         let Some(stored) = resource::get::<Progress>(view, &self.webhook.name)? else {
             return Ok(None);
         };
@@ -214,5 +218,46 @@ impl Worker {
                 )?))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::testing::images::Images;
+
+    use super::*;
+
+    #[test]
+    fn the_worker_of_a_replaced_webhook_takes_no_more_events() {
+        let images = Images::new("app");
+        let log: Arc<dyn MetadataLog> = Arc::new(images.log.clone());
+        images.apply(resource::put::<Progress>("cd", WebhookProgress::default(), None).unwrap());
+        let define = |url: &str| {
+            let webhook = Webhook {
+                url: url.to_owned(),
+                ..Webhook::default()
+            };
+            images.apply(resource::put::<Webhooks>("cd", webhook, None).unwrap());
+            let stored = resource::get::<Webhooks>(&images.log.snapshot(), "cd");
+            Worker {
+                dispatcher: Dispatcher {
+                    log: log.clone(),
+                    vault: Vault::new(log.clone(), Arc::new(|| None)),
+                    origin: String::new(),
+                },
+                webhook: stored.unwrap().unwrap(),
+                endpoint: None,
+            }
+        };
+        let takes_events = |worker: &Worker| {
+            let batch = worker.batch(&images.log.snapshot(), Format::Docker);
+            batch.unwrap().is_some()
+        };
+
+        let old = define("http://127.0.0.1:1");
+        assert!(takes_events(&old));
+        let new = define("http://127.0.0.1:2");
+        assert!(!takes_events(&old));
+        assert!(takes_events(&new));
     }
 }
