@@ -12,8 +12,7 @@ faults() {
         printf '%s\n' "$ARGOSY_BIN_DIR/faults"
         return
     fi
-    # The optimised build of tests/run --full: any other selection compiles everything again.
-    (cd "$root" && cargo build --quiet --workspace --features node/failpoints --bins --examples \
-        --config profile.dev.opt-level=1 --config profile.dev.debug=false >&2) || return
+    source "$root/tests/gate/builds.sh"
+    (cd "$root" && cargo build --quiet "${workspace[@]}" --bins "${optimised[@]}" >&2) || return
     printf '%s\n' "$CARGO_TARGET_DIR/debug/faults"
 }

@@ -1,0 +1,8 @@
+# shellcheck shell=bash disable=SC2034 # The scripts that source this use the arrays.
+# Cargo's arguments for test builds.
+
+# Every call selects the same packages and features: any other selection compiles dependencies again.
+workspace=(--workspace --features node/failpoints)
+
+# Unoptimised nodes carry too little load to meet races. --examples gives dependencies the same features as --tests.
+optimised=(--examples --config profile.dev.opt-level=1 --config profile.dev.debug=false)
