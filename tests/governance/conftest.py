@@ -4,7 +4,7 @@ import pytest
 
 from harness import repeatable
 from harness.cluster import Cluster
-from harness.probes import wait_for_audit_log
+from harness.probes import wait_for_level
 
 
 @pytest.fixture(scope="module")
@@ -15,7 +15,7 @@ def cluster():
             patch.setenv(key, value)
         with Cluster(settings="[retention]\npull_interval_ms = 100\n") as cluster:
             patch.undo()
-            wait_for_audit_log(cluster.nodes[0])
+            wait_for_level(cluster.nodes[0], 3)
             yield cluster
 
 

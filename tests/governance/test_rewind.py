@@ -9,7 +9,7 @@ import pytest
 from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, docker_pull, docker_push, now, refused
-from harness.probes import admin, attempt, leader_of, wait_for_audit_log
+from harness.probes import admin, attempt, leader_of, wait_for_level
 from harness.registry import encode
 from harness.shell import run
 from harness.signatures import cosign
@@ -117,7 +117,7 @@ def test_an_index_is_not_deleted_until_its_platforms_can_be():
         assert "level 4" in refused(node, "manifest", "rm", "app", index)
         node.environment = {}
         node.restart()
-        wait_for(lambda: admin(node, "status")["feature_level"] > 3, "the new level", 20)
+        wait_for_level(node, 4)
         assert admin(node, "manifest", "rm", "app", index) == {"tags": ["v1"], "platforms": 2}
 
 
@@ -136,7 +136,7 @@ def test_the_audit_log_names_the_operator(cluster, name):
 def test_the_audit_log_names_who_removed_a_node():
     with Cluster(4) as cluster:
         node, leaving, _ = (node for node in cluster.nodes if node is not leader_of(cluster.nodes))
-        wait_for_audit_log(node)
+        wait_for_level(node, 3)
         assert attempt(node, "certs", "operator", "--out", "bob.pem", "--name", "bob").returncode == 0
         for verb in ("drain", "remove"):
             admin(node, "--identity", "bob.pem", "member", verb, str(cluster.nodes.index(leaving) + 1))

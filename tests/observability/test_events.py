@@ -11,7 +11,7 @@ from standardwebhooks import Webhook
 from harness import pki
 from harness.cluster import Cluster, binary, wait_for
 from harness.logins import add_user
-from harness.probes import admin, attempt, leader_of, samples, wait_for_audit_log
+from harness.probes import admin, attempt, leader_of, samples, wait_for_level
 from harness.receiver import receiver
 from harness.rest import Api
 
@@ -19,7 +19,7 @@ from harness.rest import Api
 @pytest.fixture
 def node():
     with Cluster(1) as cluster:
-        wait_for_audit_log(cluster.nodes[0])
+        wait_for_level(cluster.nodes[0], 3)
         yield cluster.nodes[0]
 
 

@@ -7,11 +7,12 @@ from urllib.parse import urlencode
 
 import pytest
 
-from harness.cluster import Cluster, wait_for
+from harness.cluster import Cluster
+from harness.probes import wait_for_level
 from harness.registry import OCI_EMPTY, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.repeatable import STABLE_LEADER
 from harness.shell import run
-from operating import clusterctl, status
+from operating import clusterctl
 
 BUNDLE = "application/vnd.dev.sigstore.bundle+json; version=0.2"
 
@@ -100,7 +101,7 @@ def test_irregular_manifests_wait_for_the_last_upgrade():
         assert listed_types(registry, "a/b", subject) == [BUNDLE.split(";")[0]]
         node.environment = {}
         node.restart()
-        wait_for(lambda: status(node)["feature_level"] > 2, "the new level", 20)
+        wait_for_level(node, 3)
         registry.push_manifest("a/b", "bundle", bundle)
 
 
