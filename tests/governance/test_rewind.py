@@ -117,7 +117,7 @@ def test_an_index_is_not_deleted_until_its_platforms_can_be():
         assert "level 4" in refused(node, "manifest", "rm", "app", index)
         node.environment = {}
         node.restart()
-        wait_for_level(node, 4)
+        wait_for_level(node, 4, seconds=20)
         assert admin(node, "manifest", "rm", "app", index) == {"tags": ["v1"], "platforms": 2}
 
 

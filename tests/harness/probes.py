@@ -15,9 +15,9 @@ def admin(node: Node, *arguments: object) -> Any:
     return json.loads(run(binary("clusterctl"), "--endpoints", node.grpc, "--output", "json", *arguments))
 
 
-def wait_for_level(node: Node, level: int) -> None:
+def wait_for_level(node: Node, level: int, seconds: float = 30) -> None:
     """A new or upgraded cluster is ready before its feature level rises. Events are recorded from level 3."""
-    wait_for(lambda: admin(node, "status")["feature_level"] >= level, f"feature level {level}", 30)
+    wait_for(lambda: admin(node, "status")["feature_level"] >= level, f"feature level {level}", seconds)
 
 
 def leader_of(nodes: list[Node]) -> Node:

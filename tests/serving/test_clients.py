@@ -101,7 +101,7 @@ def test_irregular_manifests_wait_for_the_last_upgrade():
         assert listed_types(registry, "a/b", subject) == [BUNDLE.split(";")[0]]
         node.environment = {}
         node.restart()
-        wait_for_level(node, 3)
+        wait_for_level(node, 3, seconds=20)
         registry.push_manifest("a/b", "bundle", bundle)
 
 
