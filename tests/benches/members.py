@@ -19,10 +19,19 @@ IMAGES_PER_SECOND, IMAGE_BYTES, SECONDS = 20, 16 * 1024, 20
 BEFORE_IMAGES = 2000
 
 
-def failover(bench, settings="", network=None):
+def failover(bench):
+    """With `--previous`, also as ratios to the last release."""
+    now = kill_leaders(bench)
+    if bench.options.previous:
+        before = kill_leaders(bench, program=bench.options.previous)
+        say("against the last release", f"outage {now[0] / before[0]:.2f}x, idle memory {now[1] - before[1]:+.0f} MiB")
+
+
+def kill_leaders(bench, settings="", network=None, program=None):
     """Kills the leader again and again, and takes the time until the others have acknowledged a new write."""
     outages = []
-    with argosy(bench, 3, settings, network) as server:
+    with argosy(bench, 3, settings, network, program) as server:
+        idle_mib = server.memory_mib("VmRSS")
         for _ in range(KILLS):
             leader = ask(bench, server, "status")["leader"] - 1
             time.sleep(1)
@@ -32,12 +41,13 @@ def failover(bench, settings="", network=None):
             until(lambda: all(node.get("ready") for node in ask(bench, server, "status")["nodes"]), "three nodes ready", 60)
     say(f"writes after the leader is killed, {KILLS} times",
         f"go on after {statistics.median(outages):.2f} s (median), {max(outages):.2f} s (max), {min(outages):.2f} s (min)")
+    return statistics.median(outages), idle_mib
 
 
 def failover_wide(bench):
     """The same with a round-trip time of 150 ms and the manual's timeouts for that."""
     with contextlib.closing(Network(0.075)) as network:
-        failover(bench, "[raft]\nheartbeat_ms = 300\nelection_min_ms = 2000\nelection_max_ms = 4000\n", network)
+        kill_leaders(bench, "[raft]\nheartbeat_ms = 300\nelection_min_ms = 2000\nelection_max_ms = 4000\n", network)
 
 
 def write_outage(server, dead):

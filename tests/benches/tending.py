@@ -42,9 +42,10 @@ int fdatasync(int file) { return slowly("fdatasync", file); }
 
 
 @contextlib.contextmanager
-def argosy(bench, nodes, settings="", network=None):
+def argosy(bench, nodes, settings="", network=None, program=None):
     home = tempfile.mkdtemp(prefix="argosy-bench-", dir=bench.options.dir)
-    server = start_argosy(os.path.join(home, "nodes"), os.path.join(bench.options.binaries, "argosy"), nodes, settings, network)
+    program = program or os.path.join(bench.options.binaries, "argosy")
+    server = start_argosy(os.path.join(home, "nodes"), program, nodes, settings, network)
     try:
         time.sleep(2)
         yield server

@@ -9,7 +9,6 @@ use metadata::command::{Command, InitializeCluster, RegisterNode, Tick};
 use metadata::log::{LogError, MetadataLog};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::view::ViewError;
-use openraft::async_runtime::watch::WatchReceiver;
 use runtime::Backoff;
 
 use crate::error::{MembershipError, log_hit};
@@ -45,12 +44,6 @@ impl RaftNode {
             "raft settling",
             async move { node.settle_until_closed().await },
         );
-        let node = self.clone();
-        self.tasks.spawn("raft heartbeats", async move {
-            let (raft, interval) = (&node.cluster.raft, node.options.heartbeat);
-            let heartbeats = node.quorum.send_heartbeats(raft, interval);
-            node.tasks.token().run_until_cancelled(heartbeats).await;
-        });
         let node = self.clone();
         self.tasks.spawn("raft addresses", async move {
             node.follow_members_until_closed().await
@@ -100,10 +93,9 @@ impl RaftNode {
     /// Looks again whenever who leads or who belongs changes, and after a failure with growing pauses.
     async fn settle_until_closed(&self) {
         let closed = self.tasks.token();
-        let mut metrics = self.cluster.raft.server_metrics();
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
         loop {
-            metrics.borrow_and_update();
+            let changed = self.cluster.roles_changed();
             let pause = match self.settle().await {
                 Ok(true) => {
                     backoff.reset();
@@ -117,7 +109,7 @@ impl RaftNode {
             };
             tokio::select! {
                 () = closed.cancelled() => return,
-                changed = metrics.changed() => if changed.is_err() { return },
+                is_running = changed => if !is_running { return },
                 () = tokio::time::sleep(pause) => {}
             }
         }

@@ -11,6 +11,7 @@ use metadata::log::LogError;
 use metadata::response::Outcome;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use proto::raft as wire;
 use tonic::Status;
 
@@ -18,7 +19,7 @@ use crate::error::{Obstacle, log_error};
 use crate::network::peers::{Lane, Peers, was_not_sent};
 use crate::options::Member;
 use crate::standing::is_majority;
-use crate::types::{EntryBytes, Raft, StoredMembership};
+use crate::types::{EntryBytes, Raft, StoredMembership, TypeConfig};
 
 /// How one attempt to propose ended.
 pub(crate) enum Attempt {
@@ -99,10 +100,43 @@ impl Cluster {
     /// Waits until something changed in who leads, at most `longest`. A new leader also refuses writes until
     /// its first quorum has answered, which is not seen here: hence callers keep `longest` short.
     pub(crate) async fn leader_may_have_changed(&self, longest: Duration) {
+        // If Raft has stopped, the next attempt finds that out.
+        let _ = tokio::time::timeout(longest, self.roles_changed()).await;
+    }
+
+    /// Completes when the vote, the leader or the membership differs from that at this call; with false if Raft has stopped.
+    /// The metrics themselves change with every heartbeat.
+    pub(crate) fn roles_changed(&self) -> impl Future<Output = bool> + use<> {
+        let roles = |now: &RaftServerMetrics<TypeConfig>| {
+            let memberships = [&now.membership_config, &now.committed_membership_config];
+            let memberships = memberships.map(|stored| *stored.log_id());
+            (now.vote, now.state, now.current_leader, memberships)
+        };
         let mut metrics = self.raft.server_metrics();
-        // The current value counts as seen; an error means that Raft stopped, which the next attempt finds.
-        metrics.borrow_and_update();
-        let _ = tokio::time::timeout(longest, metrics.changed()).await;
+        let before = roles(&metrics.borrow_and_update());
+        async move {
+            while metrics.changed().await.is_ok() {
+                if roles(&metrics.borrow_and_update()) != before {
+                    return true;
+                }
+            }
+            false
+        }
+    }
+
+    /// Completes when Raft has stopped by itself.
+    pub(crate) async fn failed(&self) -> LogError {
+        loop {
+            let changed = self.roles_changed();
+            match self.raft_stopped() {
+                Some(LogError::ShuttingDown) => std::future::pending::<()>().await,
+                Some(error) => return error,
+                None => {}
+            }
+            if !changed.await && self.raft_stopped().is_none() {
+                return LogError::Fatal("raft stopped".into());
+            }
+        }
     }
 
     /// Completes when this node knows another leader than `node`.

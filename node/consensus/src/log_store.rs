@@ -12,7 +12,7 @@ use futures::stream::{self, Stream};
 use metadata::ids::LogIndex;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use storage::error::StorageError;
 use storage::failpoints::hit;
 use storage::log::{LogEnds, LogStore};
@@ -23,9 +23,10 @@ use crate::log_size::LogSize;
 use crate::network::convert;
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
-/// Bytes of entries read at once: a message stays below 8 MiB unless a single entry is larger, and
-/// replaying a long log never holds more than this and one entry.
+/// Bytes of entries read at once: a message stays below 8 MiB unless a single entry is larger.
 const READ_BYTES: usize = 4 << 20;
+/// openraft queues 1,024 entries for `apply`, whatever their size. Larger commands than this wait in the log instead.
+const QUEUED_COMMAND_BYTES: usize = 16 << 10;
 
 /// Appends below this many bytes go to the log on the caller's thread: handing them over would cost more
 /// than the copy into the memtable and the page cache.
@@ -185,6 +186,26 @@ impl LogAdapter {
             .map(|(_, bytes)| convert::decode_entry(bytes))
             .collect()
     }
+
+    /// The entry with its command, if [`deferred`] has left that in the log.
+    pub(crate) fn complete(&self, entry: LogEntry) -> io::Result<LogEntry> {
+        if !matches!(&entry.payload, EntryPayload::Normal(command) if command.0.is_empty()) {
+            return Ok(entry);
+        }
+        let stored = self.read_chunk(entry.index()..entry.index() + 1)?.pop();
+        let stored = stored.filter(|stored| stored.log_id == entry.log_id);
+        stored.ok_or_else(|| io::Error::other(format!("log entry {} is missing", entry.log_id)))
+    }
+}
+
+/// Empties a large command. No real one is empty.
+fn deferred(mut entry: LogEntry) -> LogEntry {
+    if let EntryPayload::Normal(command) = &mut entry.payload
+        && command.0.len() > QUEUED_COMMAND_BYTES
+    {
+        command.0 = Bytes::new();
+    }
+    entry
 }
 
 /// Runs what waits for a disk away from the async threads.
@@ -245,7 +266,10 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
                 match log.read_chunk(range.clone()) {
                     Ok(chunk) => {
                         let rest = chunk.last().map(|last| last.index() + 1..range.end);
-                        Some((chunk.into_iter().map(Ok).collect::<Vec<_>>(), rest))
+                        Some((
+                            Vec::from_iter(chunk.into_iter().map(deferred).map(Ok)),
+                            rest,
+                        ))
                     }
                     Err(error) => Some((vec![Err(error)], None)),
                 }

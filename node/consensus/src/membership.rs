@@ -81,9 +81,9 @@ impl RaftNode {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 Err(MembershipError::AlreadyInitialized)
             }
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Invalid(error.to_string()))
-            }
+            Err(RaftError::APIError(
+                error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
+            )) => Err(MembershipError::Invalid(error.to_string())),
             Err(RaftError::Fatal(fatal)) => {
                 Err(MembershipError::Fatal(log_error(fatal).to_string()))
             }
@@ -473,7 +473,7 @@ fn membership_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) 
             MembershipError::OutcomeUnknown
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
-            ChangeMembershipError::InProgress(_),
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         )) => MembershipError::Busy,
         RaftError::APIError(
             error @ (ClientWriteError::ChangeMembershipError(_)

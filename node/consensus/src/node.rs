@@ -15,7 +15,6 @@ use metadata::log::{Archive, LogError, MetadataLog, QuorumLoss};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::set_tags::SetTag;
 use metadata::view::{MetadataView, ViewError};
-use openraft::async_runtime::watch::WatchReceiver;
 use runtime::Shutdown;
 use storage::log::LogStore;
 use storage::state::StateStore;
@@ -107,21 +106,18 @@ impl RaftNode {
         let log = LogAdapter::new(log, state.clone(), options.log_max_bytes);
         log.check_covered_by_state()?;
         log.count_entries()?;
-        let known_level = options.profile.feature_level;
         if let Some(cluster) = facts::cluster(&*state)? {
-            check_known(known_level, cluster.feature_level)?;
+            check_known(options.profile.feature_level, cluster.feature_level)?;
         }
-        let outgoing = Arc::new(Outgoing::new(
-            state.clone(),
-            options.snapshot_resume,
-            options.snapshot_after_entries * LONG_LOG,
-        ));
-        let received = options.snapshot_directory.clone();
-        let machine = StateMachine::new(state.clone(), received, outgoing.clone(), known_level)
+        let long_log = options.snapshot_after_entries * LONG_LOG;
+        let outgoing = Outgoing::new(state.clone(), options.snapshot_resume, long_log);
+        let outgoing = Arc::new(outgoing);
+        let machine = StateMachine::new(state.clone(), log.clone(), outgoing.clone(), &options)
             .map_err(|error| StartError::Raft(error.to_string()))?;
         let (applied, recent_tags) = (machine.watch_applied(), machine.recent_tags());
         let quorum = Arc::new(QuorumContact::new(options.election_timeout_max));
         let network = Network {
+            control_timeout: options.election_timeout_min,
             quorum: quorum.clone(),
             peers: peers.clone(),
             outgoing: outgoing.clone(),
@@ -189,23 +185,8 @@ impl RaftNode {
     /// [`RaftNode::shutdown`].
     pub async fn failed(&self) -> LogError {
         tokio::select! {
-            error = self.raft_failed() => error,
+            error = self.cluster.failed() => error,
             () = self.disk_was_refused() => LogError::Fatal(self.disk_replaced().to_string()),
-        }
-    }
-
-    async fn raft_failed(&self) -> LogError {
-        // The full metrics change with every entry and every read. These close when Raft stops.
-        let mut metrics = self.cluster.raft.server_metrics();
-        loop {
-            match self.cluster.raft_stopped() {
-                Some(LogError::ShuttingDown) => std::future::pending::<()>().await,
-                Some(error) => return error,
-                None => {}
-            }
-            if metrics.changed().await.is_err() && self.cluster.raft_stopped().is_none() {
-                return LogError::Fatal("raft stopped".into());
-            }
         }
     }
 
@@ -477,6 +458,7 @@ impl MetadataLog for RaftNode {
 impl RaftNode {
     /// Last purged log index.
     pub(crate) fn purged(&self) -> u64 {
+        use openraft::async_runtime::watch::WatchReceiver as _;
         let metrics = self.cluster.raft.metrics();
         metrics
             .borrow_watched()

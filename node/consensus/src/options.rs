@@ -132,16 +132,14 @@ impl RaftOptions {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: "argosy".into(),
-            // Only the timeout of a heartbeat: `QuorumContact::send_heartbeats` sets the pace.
-            heartbeat_interval: millis(self.election_timeout_min).saturating_sub(1),
+            heartbeat_interval: millis(self.heartbeat),
             // A leader without a quorum falls silent for this long, so that the followers it still reaches can elect another.
             quorum_loss_probe_interval: Some(millis(self.election_timeout_max).saturating_mul(3)),
             election_timeout_min: millis(self.election_timeout_min),
             election_timeout_max: millis(self.election_timeout_max),
             // A node that was cut off must not depose a healthy leader when it returns.
             enable_pre_vote: Some(true),
-            // A leader that restarts does not know up to where its log was committed. Going on without an election, it
-            // would answer barriers with what it has applied, which may be less than it acknowledged.
+            // A leader that restarts would campaign at once, without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             // By bytes, not by count: see `LogAdapter::limited_get_log_entries`.
             max_payload_entries: 4096,

@@ -1,4 +1,4 @@
-//! Whether this node is in contact with a quorum, and the heartbeats that keep it so.
+//! Whether this node is in contact with a quorum.
 //!
 //! Hearing the leader is not enough, since the leader may have lost its quorum. So every append tells how long ago a
 //! quorum acknowledged its sender.
@@ -144,19 +144,6 @@ impl QuorumContact {
                 return;
             }
             tokio::time::sleep_until(due.into()).await;
-        }
-    }
-
-    /// Sends the leader's heartbeats. openraft's own interval is also its timeout for one, so it is set far longer than
-    /// `interval` to let slow links through.
-    pub(crate) async fn send_heartbeats(&self, raft: &Raft, interval: Duration) {
-        loop {
-            tokio::time::sleep(interval).await;
-            // Remembered now: the metrics forget it when this node is deposed.
-            self.last();
-            if raft.is_leader() && raft.trigger().heartbeat().await.is_err() {
-                return;
-            }
         }
     }
 }

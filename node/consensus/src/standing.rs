@@ -21,8 +21,7 @@
 //! **What it needs:**
 //!
 //! - L answers from Raft's own loop. Metrics follow later than acknowledgements, and than the vote that deposes L.
-//! - L has led without a restart since it was elected. A leader that comes up again knows its vote, and not how far it had
-//!   committed (`enable_leader_restore` is off).
+//! - L has led without a restart since it was elected. openraft starts a former leader as a follower.
 //! - Votes are read from the log store, where they are before a candidate hears of them. One that is just being saved may
 //!   show: that costs a round trip, no more. Pre-votes promise nothing and are not saved.
 //! - The asking node's own vote is read after T, too, and counts only if L names it a voter. With three voters that makes

@@ -20,8 +20,9 @@ use tokio::sync::watch;
 
 use crate::facts;
 use crate::feature_level::check_known;
-use crate::log_store::blocking;
+use crate::log_store::{LogAdapter, blocking};
 use crate::network::convert;
+use crate::options::RaftOptions;
 use crate::recent_tags::RecentTags;
 use crate::snapshot::outgoing::Outgoing;
 use crate::snapshot::{self, Snapshot, SnapshotBuilder, SnapshotData};
@@ -37,6 +38,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The replicated state of this node, as openraft wants it.
 pub(crate) struct StateMachine {
     state: Arc<dyn StateStore>,
+    log: LogAdapter,
     /// Where received snapshots wait until they are installed.
     snapshot_directory: PathBuf,
     outgoing: Arc<Outgoing>,
@@ -54,18 +56,19 @@ type Batch = Vec<(LogEntry, Option<ApplyResponder<TypeConfig>>)>;
 impl StateMachine {
     pub(crate) fn new(
         state: Arc<dyn StateStore>,
-        snapshot_directory: PathBuf,
+        log: LogAdapter,
         outgoing: Arc<Outgoing>,
-        known_level: u32,
+        options: &RaftOptions,
     ) -> io::Result<StateMachine> {
         let applied = state.applied().map_err(io::Error::other)?;
         let membership = convert::decode_membership(applied.membership)?;
         let (sender, _) = watch::channel(applied.index);
         Ok(StateMachine {
             state,
-            snapshot_directory,
+            log,
+            snapshot_directory: options.snapshot_directory.clone(),
             outgoing,
-            known_level,
+            known_level: options.profile.feature_level,
             membership,
             applied: sender,
             recent_tags: RecentTags::behind(applied.index),
@@ -227,6 +230,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut batch = Batch::new();
         let mut batch_bytes = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = self.log.complete(entry)?;
             if let EntryPayload::Normal(command) = &entry.payload {
                 batch_bytes += command.0.len();
             }

@@ -10,8 +10,8 @@ use metadata::ids::NodeId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use proto::raft as wire;
@@ -40,6 +40,8 @@ pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) outgoing: Arc<Outgoing>,
     pub(crate) quorum: Arc<QuorumContact>,
+    /// For heartbeats, votes and transfers. openraft itself waits for a response without limit.
+    pub(crate) control_timeout: Duration,
 }
 
 /// One lane to one node. A leader keeps it while it leads, and the node may move meanwhile.
@@ -48,6 +50,7 @@ pub(crate) struct Connection {
     pub(super) outgoing: Arc<Outgoing>,
     pub(super) target: NodeId,
     quorum: Arc<QuorumContact>,
+    control_timeout: Duration,
     in_membership: String,
     pub(super) lane: Lane,
     /// The peer was older than `AppendStream`, until a call failed.
@@ -60,6 +63,7 @@ impl Network {
             peers: self.peers.clone(),
             outgoing: self.outgoing.clone(),
             quorum: self.quorum.clone(),
+            control_timeout: self.control_timeout,
             target: NodeId(target),
             in_membership: node.grpc_address.clone(),
             lane,
@@ -96,6 +100,8 @@ impl Connection {
         let acknowledged = self.peers.acknowledged(self.target, sent.term);
         let mut message = convert::append_to_wire(request, acknowledged);
         if let Some(age) = self.quorum.acknowledged() {
+            // The metrics forget it when this node is deposed.
+            self.quorum.note(Some(age));
             message.quorum_age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         }
         (message, sent)
@@ -105,26 +111,22 @@ impl Connection {
         &self,
         sent: &Sent,
         response: wire::AppendResponse,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let response = convert::append_response_from_wire(response).map_err(malformed)?;
-        if let (AppendEntriesResponse::Success, Some(matched)) = (&response, sent.matched) {
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        let response = convert::append_response_from_wire(response, sent.previous, sent.matched);
+        let response = response.map_err(malformed)?;
+        if let Ok(Some(matched)) = response {
             self.peers
                 .note_acknowledged(self.target, sent.term, matched.index);
         }
-        Ok(match response {
-            AppendEntriesResponse::Success if sent.is_shortened => {
-                AppendEntriesResponse::PartialSuccess(sent.matched)
-            }
-            response => response,
-        })
+        Ok(response)
     }
 }
 
 /// An append, as far as its response needs it.
 pub(super) struct Sent {
-    pub(super) previous: Option<LogId>,
+    previous: Option<LogId>,
     /// Where the follower's log matches if it succeeds.
-    pub(super) matched: Option<LogId>,
+    matched: Option<LogId>,
     term: u64,
     pub(super) is_shortened: bool,
 }
@@ -159,11 +161,6 @@ macro_rules! call {
         reachability.note($connection.target, answer.as_ref().err());
         answer
     }};
-}
-
-/// Just before openraft drops the call, so that the failure is seen here.
-fn control_timeout(option: &RPCOption) -> Duration {
-    option.hard_ttl().mul_f64(0.95)
 }
 
 fn answered<T>(answer: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>) -> Rpc<T> {
@@ -214,10 +211,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        _option: RPCOption,
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let timeout = if self.lane == Lane::Control {
-            control_timeout(&option)
+            self.control_timeout
         } else {
             APPEND_TIMEOUT
         };
@@ -230,7 +227,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -244,33 +241,27 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let message = convert::vote_request_to_wire(&request);
-        let response = call!(self, Lane::Control, vote, message, control_timeout(&option))?;
+        let response = call!(self, Lane::Control, vote, message, self.control_timeout)?;
         convert::vote_response_from_wire(response).map_err(malformed)
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let message = convert::vote_request_to_wire(&request);
-        let response = call!(
-            self,
-            Lane::Control,
-            pre_vote,
-            message,
-            control_timeout(&option)
-        )?;
+        let response = call!(self, Lane::Control, pre_vote, message, self.control_timeout)?;
         convert::vote_response_from_wire(response).map_err(malformed)
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let message = convert::transfer_to_wire(&request);
         let response = call!(
@@ -278,7 +269,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             Lane::Control,
             transfer_leader,
             message,
-            control_timeout(&option)
+            self.control_timeout
         )?;
         convert::transfer_response_from_wire(response).map_err(malformed)
     }

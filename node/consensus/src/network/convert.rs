@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
@@ -172,34 +172,34 @@ pub(crate) fn append_from_wire(
     })
 }
 
-pub(crate) fn append_response_to_wire(
-    response: AppendEntriesResponse<TypeConfig>,
-) -> wire::AppendResponse {
+pub(crate) fn append_response_to_wire(response: AppendResult<TypeConfig>) -> wire::AppendResponse {
     use wire::append_response::Result as Wire;
     let result = match response {
-        AppendEntriesResponse::Success => Wire::Success(wire::Empty {}),
-        AppendEntriesResponse::PartialSuccess(matched) => Wire::Partial(wire::PartialSuccess {
-            matched: optional_log_id(&matched),
-        }),
-        AppendEntriesResponse::Conflict => Wire::Conflict(wire::Empty {}),
-        AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote_to_wire(&vote)),
+        // openraft accepts an append whole or not at all.
+        Ok(_) => Wire::Success(wire::Empty {}),
+        Err(AppendError::Conflict { .. }) => Wire::Conflict(wire::Empty {}),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(&vote)),
     };
     wire::AppendResponse {
         result: Some(result),
     }
 }
 
+/// The response to an append of the entries after `previous` up to `last`. The message repeats neither.
 pub(crate) fn append_response_from_wire(
     response: wire::AppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use wire::append_response::Result as Wire;
     Ok(match response.result.ok_or(Malformed("append response"))? {
-        Wire::Success(_) => AppendEntriesResponse::Success,
-        Wire::Partial(partial) => {
-            AppendEntriesResponse::PartialSuccess(partial.matched.map(log_id_from_wire))
-        }
-        Wire::Conflict(_) => AppendEntriesResponse::Conflict,
-        Wire::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?),
+        Wire::Success(_) => Ok(last),
+        Wire::Partial(partial) => Ok(partial.matched.map(log_id_from_wire)),
+        Wire::Conflict(_) => Err(AppendError::Conflict {
+            log_id: previous.ok_or(Malformed("conflict at the start of the log"))?,
+            hint: None,
+        }),
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 
@@ -207,17 +207,20 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>) -> wire::V
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last: optional_log_id(&request.last_log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 pub(crate) fn vote_request_from_wire(
     request: wire::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, Malformed> {
+    // The message does not name the leader that hands over. But its successor campaigns only once it has that leader's last
+    // entry, and a leader's last entry is its own.
+    let handed_over = request.last.filter(|_| request.leadership_transfer);
     Ok(VoteRequest {
         vote: vote_from_wire(request.vote)?,
         last_log_id: request.last.map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: handed_over.map(|last| Vote::new_committed(last.term, last.node)),
     })
 }
 
@@ -413,9 +416,40 @@ mod tests {
     }
 
     #[test]
+    fn a_vote_request_says_which_leader_hands_over() {
+        let last = LogId::new(LeaderId::new(4, 1).to_committed(), 9);
+        for from in [None, Some(Vote::new_committed(4, 1))] {
+            let request = VoteRequest {
+                vote: Vote::new(5, 2),
+                last_log_id: Some(last),
+                leadership_transfer_from: from,
+            };
+            let message = vote_request_to_wire(&request);
+            assert_eq!(message.leadership_transfer, from.is_some());
+            assert_eq!(vote_request_from_wire(message), Ok(request));
+        }
+    }
+
+    #[test]
+    fn an_append_response_gets_its_log_ids_from_the_request() {
+        let [previous, last] =
+            [3, 9].map(|index| LogId::new(LeaderId::new(4, 1).to_committed(), index));
+        let conflict = AppendError::Conflict {
+            log_id: previous,
+            hint: None,
+        };
+        let higher = AppendError::HigherVote(Vote::new(5, 2));
+        for response in [Ok(Some(last)), Err(conflict), Err(higher)] {
+            let message = append_response_to_wire(response.clone());
+            let read = append_response_from_wire(message, Some(previous), Some(last));
+            assert_eq!(read, Ok(response));
+        }
+    }
+
+    #[test]
     fn a_message_without_its_parts_is_refused() {
         assert!(append_from_wire(wire::AppendRequest::default()).is_err());
-        assert!(append_response_from_wire(wire::AppendResponse::default()).is_err());
+        assert!(append_response_from_wire(wire::AppendResponse::default(), None, None).is_err());
         assert!(vote_request_from_wire(wire::VoteRequest::default()).is_err());
         assert!(transfer_response_from_wire(wire::TransferLeaderResponse::default()).is_err());
         assert!(entry_from_wire(wire::LogEntry::default()).is_err());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt as _};
 use openraft::RaftNetworkV2 as _;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use prost::Message as _;
 use proto::raft as wire;
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ const IN_FLIGHT_MAX: usize = 32;
 const IN_FLIGHT_BYTES: usize = 1 << 20;
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Outcome = Rpc<StreamAppendResult<TypeConfig>>;
+type Outcome = Rpc<AppendResult<TypeConfig>>;
 
 struct Call {
     requests: mpsc::Sender<wire::AppendRequest>,
@@ -81,13 +81,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
                     let response = tokio::time::timeout_at(deadline, call.responses.message());
                     tokio::select! {
                         biased;
-                        response = response => {
-                            let outcome = self.receive(response.unwrap_or_else(|_| Err(timed_out())))?;
-                            if is_repeated(&outcome, self.in_flight.front().map(|next| &next.sent)) {
-                                continue;
-                            }
-                            return Some(outcome);
-                        }
+                        response = response => return self.receive(response.unwrap_or_else(|_| Err(timed_out()))),
                         request = async { input.as_mut()?.next().await }, if has_room && input.is_some() => request,
                     }
                 }
@@ -140,15 +134,16 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
     }
 
     async fn send_unary(&mut self, request: Append) -> Outcome {
-        let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id);
         let response = self.connection.append_entries(request, self.option.clone());
         let response = response.await;
         self.connection.is_unary = response.is_ok();
-        if matches!(response, Ok(AppendEntriesResponse::PartialSuccess(_))) {
+        // The next request would leave a gap after a shortened one.
+        if matches!(response, Ok(Ok(matched)) if matched != last) {
             self.input = None;
         }
-        response.map(|response| response.into_stream_result(previous, last.or(previous)))
+        response
     }
 
     async fn put(&mut self, message: wire::AppendRequest, route: Route) -> Result<(), Status> {
@@ -184,15 +179,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
         // The floor notices a link that has become long.
         self.shortest_round_trip = Some(shortest.min(at.elapsed()).max(at.elapsed() / 32));
-        let response = self.connection.conclude(&sent, response);
-        Some(response.map(|response| response.into_stream_result(sent.previous, sent.matched)))
+        Some(self.connection.conclude(&sent, response))
     }
-}
-
-/// Whether the next append in flight will acknowledge the same entry. Only its response may then be passed on: openraft
-/// matches by log ID, would credit the later send time to this response, and confirms reads by that time.
-fn is_repeated(outcome: &Outcome, next: Option<&Sent>) -> bool {
-    matches!((outcome, next), (Ok(Ok(matched)), Some(next)) if next.matched == *matched)
 }
 
 fn timed_out() -> Status {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metadata::codec;
 use metadata::command::Command;
 use metadata::ids::NodeId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use proto::raft as wire;
 use proto::raft::raft_server::{Raft, RaftServer};
 use storage::failpoints::hit;
@@ -122,10 +122,10 @@ impl Service {
 
     pub(super) fn conclude_append(
         &self,
-        response: AppendEntriesResponse<TypeConfig>,
+        response: AppendResult<TypeConfig>,
         quorum_age: Duration,
     ) -> wire::AppendResponse {
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.node.quorum.note(Some(quorum_age));
         }
         convert::append_response_to_wire(response)

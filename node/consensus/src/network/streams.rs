@@ -42,7 +42,7 @@ impl Service {
                 (Some(Ok(quorum_age)), Some(result)) => Some(
                     result
                         .map_err(stopped)
-                        .map(|result| service.conclude_append(result.into(), quorum_age)),
+                        .map(|result| service.conclude_append(result, quorum_age)),
                 ),
                 _ => None,
             })

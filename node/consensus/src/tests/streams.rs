@@ -1,6 +1,7 @@
 //! The calls that carry many requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -43,24 +44,24 @@ async fn front(
     address
 }
 
-/// openraft would take the first of their responses as proof of leadership at the time the last was sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_in_flight_that_end_at_one_entry_are_acknowledged_once() {
+async fn a_long_link_has_several_appends_in_flight() {
     let cluster = TestCluster::formed(1).await;
     let node = cluster.node(1);
-    // A sole voter that the heartbeats depose would elect itself again at its next tick.
+    // A sole voter that the heartbeats depose would elect itself again.
     node.cluster.raft.runtime_config().elect(false);
     // The first response makes the link a long one; the others wait until all are sent.
     let (all_sent, waiting) = std::sync::mpsc::channel::<()>();
     let (is_first, waiting) = (AtomicBool::new(true), Mutex::new(waiting));
+    let has_timed_out = Arc::new(AtomicBool::new(false));
+    let timed_out = has_timed_out.clone();
     let grpc_address = front(node, move || {
-        let seconds = if is_first.swap(false, Ordering::SeqCst) {
-            0.01
-        } else {
-            60.0
-        };
-        let timeout = Duration::from_secs_f64(seconds);
-        let _ = block_in_place(|| waiting.lock().unwrap().recv_timeout(timeout));
+        let wait = |timeout| block_in_place(|| waiting.lock().unwrap().recv_timeout(timeout));
+        if is_first.swap(false, Ordering::SeqCst) {
+            let _ = wait(Duration::from_millis(10));
+        } else if wait(Duration::from_secs(60)) == Err(RecvTimeoutError::Timeout) {
+            timed_out.store(true, Ordering::SeqCst);
+        }
         Ok(())
     });
     let grpc_address = grpc_address.await;
@@ -68,6 +69,7 @@ async fn appends_in_flight_that_end_at_one_entry_are_acknowledged_once() {
         peers: Arc::new(Peers::new(Dialer::plain(), &[])),
         outgoing: node.outgoing.clone(),
         quorum: node.quorum.clone(),
+        control_timeout: super::PATIENCE,
     };
     let mut connection = network.new_client(1, &NodeAddress { grpc_address }).await;
     let heartbeat = AppendEntriesRequest {
@@ -82,10 +84,8 @@ async fn appends_in_flight_that_end_at_one_entry_are_acknowledged_once() {
     });
     let outcomes = connection.stream_append(appends, RPCOption::new(Duration::from_secs(60)));
     let outcomes: Vec<_> = outcomes.await.unwrap().collect().await;
-    assert!(
-        matches!(outcomes[..], [Ok(Ok(None)), Ok(Ok(None))]),
-        "{outcomes:?}"
-    );
+    assert_eq!(outcomes, vec![Ok(Ok(None)); 5]);
+    assert!(!has_timed_out.load(Ordering::SeqCst));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
