@@ -27,6 +27,7 @@ mod voters;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -40,11 +41,18 @@ use commands::{
 };
 use output::Format;
 
+const COMMIT: &str = git_version::git_version!(
+    args = ["--always", "--dirty", "--exclude=*"],
+    fallback = "unknown"
+);
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} ({COMMIT})", env!("CARGO_PKG_VERSION")));
+
 /// Administer an Argosy cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "clusterctl",
-    version,
+    version = VERSION.as_str(),
     about,
     after_help = "`ls` stands for `list`, and `rm` for `remove`, `delete` or `revoke`."
 )]

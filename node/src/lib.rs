@@ -10,6 +10,7 @@ mod backups;
 mod carried;
 mod certificates;
 mod checks;
+pub mod commit;
 pub mod config;
 pub mod credentials;
 mod descriptors;

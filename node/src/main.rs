@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -23,9 +24,16 @@ use node::preflight;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const COMMIT: &str = git_version::git_version!(
+    args = ["--always", "--dirty", "--exclude=*"],
+    fallback = "unknown"
+);
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} ({COMMIT})", env!("CARGO_PKG_VERSION")));
+
 /// A replicated registry for container images and every other OCI artifact.
 #[derive(Debug, Parser)]
-#[command(name = "argosy", version, about)]
+#[command(name = "argosy", version = VERSION.as_str(), about)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -210,7 +218,18 @@ impl Settings {
     }
 }
 
+/// As a release build does. Unoptimised builds unwind, because they share their dependencies with the tests.
+fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        std::process::abort();
+    }));
+}
+
 fn main() -> ExitCode {
+    abort_on_panic();
+    node::commit::set(COMMIT);
     let _armed = storage::failpoints::arm();
     let arguments = match Arguments::try_parse_from(distribution_commands::arguments()) {
         Ok(arguments) => arguments,

@@ -1,5 +1,6 @@
 //! `clusterctl status`.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -223,7 +224,7 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
     if let Some(reply) = &row.reply {
         let disk = reply.disk.unwrap_or_default();
         let said = json!({
-            "http_address": reply.http_address, "version": reply.version, "role": reply.role,
+            "http_address": reply.http_address, "version": reply.version, "commit": reply.commit, "role": reply.role,
             "ready": reply.ready, "reason": reply.reason, "term": reply.term,
             "last_log_index": reply.last_log_index, "committed_index": reply.committed_index,
             "applied_index": reply.applied_index, "lag_entries": lag(reply, rows),
@@ -260,6 +261,7 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
         repairs_running(rows),
     );
     println!("{}", table(rows));
+    versions(rows).for_each(|line| println!("{line}"));
     print_reasons(rows);
     for member in rows.iter().map(|row| &row.member) {
         if member.state == "draining" {
@@ -281,6 +283,23 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
     if let Some(advice) = voters::advice(endpoints, &voter_ids(rows)) {
         println!("{advice}");
     }
+}
+
+/// A line for each binary that nodes run.
+fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
+    let mut nodes = BTreeMap::<_, Vec<String>>::new();
+    for reply in rows.iter().filter_map(|row| row.reply.as_ref()) {
+        let version = match reply.commit.as_str() {
+            "" => reply.version.clone(),
+            commit => format!("{} ({commit})", reply.version),
+        };
+        let id = reply.node_id.to_string();
+        nodes.entry(version).or_default().push(id);
+    }
+    nodes.into_iter().map(|(version, ids)| {
+        let noun = if ids.len() == 1 { "node" } else { "nodes" };
+        format!("version {version} on {noun} {}", ids.join(", "))
+    })
 }
 
 fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
@@ -396,6 +415,31 @@ mod tests {
         assert!(
             table.lines().all(|line| line.chars().count() <= 100),
             "{table}"
+        );
+    }
+
+    #[test]
+    fn each_binary_is_named_with_its_nodes() {
+        let row = |node_id, version: &str, commit: &str| Row {
+            member: Member::default(),
+            reply: Some(StatusReply {
+                node_id,
+                version: version.to_owned(),
+                commit: commit.to_owned(),
+                ..StatusReply::default()
+            }),
+        };
+        let rows = [
+            row(1, "0.4.0", "abc1234"),
+            row(2, "0.3.0", ""),
+            row(3, "0.4.0", "abc1234"),
+        ];
+        assert_eq!(
+            Vec::from_iter(versions(&rows)),
+            [
+                "version 0.3.0 on node 2",
+                "version 0.4.0 (abc1234) on nodes 1, 3"
+            ]
         );
     }
 

@@ -115,6 +115,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
             .map(|cluster| cluster.cluster_id.clone())
             .unwrap_or_default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: crate::commit::get().to_owned(),
         role: role_name(raft.role).to_owned(),
         leader_id: raft.leader.map(|leader| leader.0),
         term: raft.term,

@@ -34,12 +34,6 @@ pub(super) fn perform(name: &str, action: Option<&str>) -> io::Result<()> {
 /// Sets what `FAILPOINTS` says, and from now on what the file `FAILPOINTS_FILE` says, as often as it changes.
 pub(super) fn start() -> fail::FailScenario<'static> {
     let scenario = fail::FailScenario::setup();
-    // A panic ends a release at once (`panic = "abort"`): a test must not see anything milder.
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
-        std::process::abort();
-    }));
     if let Some(path) = std::env::var_os("FAILPOINTS_FILE").map(PathBuf::from) {
         let mut seen = String::new();
         let mut set = BTreeSet::new();
