@@ -1,0 +1,12 @@
+# shellcheck shell=bash
+# The build cache and the tools of the tests. Source it from the repository's root.
+
+# Test builds link the RocksDB that deploy/local/up has built.
+ARGOSY_QUICK_BUILD=1 source deploy/build/prepare
+source tests/gate/install.sh
+source tests/gate/builds.sh
+
+# The machine's certificates are for other servers than those under test.
+forget_certificates() {
+    unset SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE
+}
