@@ -137,7 +137,7 @@ def test_authentication_waits_for_the_last_old_node(tmp_path):
     with Cluster(start=False) as cluster:
         new, configured, old = cluster.nodes
         # The only release without logins.
-        old.program = run(__file__.rsplit("/", 2)[0] + "/previous", "8d152b1")
+        old.program = run(__file__.rsplit("/", 3)[0] + "/previous", "8d152b1")
         cluster.start()
         refused = attempt(new, "auth", "enable")
         assert refused.returncode == 1

@@ -8,7 +8,7 @@ from typing import Any
 from harness.cluster import wait_for
 from harness.kubernetes import Kubernetes
 
-CHART = Path(__file__).resolve().parents[2] / "deploy/helm/argosy"
+CHART = Path(__file__).resolve().parents[3] / "deploy/helm/argosy"
 IMAGE = "--set=image.repository=registry.example.com/argosy"
 
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 from harness.interface import help_pages
 
-PAGE = Path(__file__).resolve().parents[2] / "deploy/docs/cli.md"
-MARK = "<!-- Generated from --help by tests/docs/cli_reference.py; edit only above this line. -->\n"
+PAGE = Path(__file__).resolve().parents[3] / "deploy/docs/cli.md"
+MARK = "<!-- Generated from --help by tests/e2e/docs/cli_reference.py; edit only above this line. -->\n"
 
 
 def render() -> str:

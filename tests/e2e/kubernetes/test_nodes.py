@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from e2e.kubernetes.kubelet import ROOT, machine
+from e2e.kubernetes.release import CHART, IMAGE, Release
 from harness import pki, secret
 from harness.cluster import FORBIDDEN, binary, wait_for
 from harness.logins import AuthorizedClient, basic
 from harness.registry import Registry, Unexpected, expect, sha256
 from harness.shell import run
-from kubernetes.kubelet import ROOT, machine
-from kubernetes.release import CHART, IMAGE, Release
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
 

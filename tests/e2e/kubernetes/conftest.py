@@ -2,8 +2,8 @@ import itertools
 
 import pytest
 
+from e2e.kubernetes.release import Release
 from harness.kubernetes import api_server, controller_manager
-from kubernetes.release import Release
 
 NUMBERS = itertools.count()
 

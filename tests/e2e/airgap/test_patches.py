@@ -192,7 +192,7 @@ def test_a_signed_rebuild_crosses_as_a_patch_and_docker_runs_it(key, name):
 
 @pytest.mark.full
 def test_the_last_release_imports_what_is_made_for_it(source, key, export, name, monkeypatch):
-    previous = Path(run(Path(__file__).parents[1] / "previous", seconds=1500)).parent
+    previous = Path(run(Path(__file__).parents[2] / "previous", seconds=1500)).parent
     (old, new), app = releases(), f"{name}/app"
     gone = source.registry.image(app, "v1", [old])
     export("1.tar")

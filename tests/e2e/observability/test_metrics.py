@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 import pytest
 from cryptography import x509
 
-from docs.test_links import anchors
+from e2e.docs.test_links import anchors
 from harness import pki, repeatable, secret
 from harness.cluster import Cluster, wait_for
 from harness.daemons import daemon
@@ -22,7 +22,7 @@ from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.shell import run
 from trusting import Authority, identity, own_certificates
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "deploy/monitoring"
 RULES, RULE_TESTS = MONITORING / "alerts.yml", MONITORING / "alerts_test.yml"
 SELECTOR = re.compile(r"\b(?:argosy|process)_\w+(?:\{[^}]*\})?")

@@ -1,7 +1,7 @@
 import pytest
 
+from e2e.membership.fleet import Fleet
 from harness import secret
-from membership.fleet import Fleet
 
 
 @pytest.fixture

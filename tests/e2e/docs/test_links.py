@@ -11,7 +11,7 @@ from markdown_it import MarkdownIt
 
 from harness.shell import run
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def files(*patterns):

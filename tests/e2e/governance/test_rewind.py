@@ -147,7 +147,7 @@ def test_the_audit_log_names_who_removed_a_node():
 @pytest.mark.full
 @pytest.mark.timeout(1800)
 def test_the_last_release_gets_no_robot_of_a_team(monkeypatch):
-    previous = Path(run(Path(__file__).parents[1] / "previous", seconds=1500)).parent
+    previous = Path(run(Path(__file__).parents[2] / "previous", seconds=1500)).parent
     with monkeypatch.context() as patch:
         patch.setenv("ARGOSY_BIN_DIR", str(previous))
         with Cluster(1) as old:

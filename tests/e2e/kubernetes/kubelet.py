@@ -14,7 +14,7 @@ from harness.cluster import wait_for
 from harness.kubernetes import Kubernetes, credentials
 from harness.shell import environment, run
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 VOLUMES = 30
 
 

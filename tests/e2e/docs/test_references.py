@@ -4,10 +4,10 @@ import re
 from pathlib import Path
 
 from compat import surface
-from docs import cli_reference
+from e2e.docs import cli_reference
 from harness import interface
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def page(name):

@@ -14,7 +14,7 @@ from harness.shell import run
 
 pytestmark = pytest.mark.full
 
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 NETWORK = "198.19.33"
 
 
@@ -40,7 +40,7 @@ def test_nine_commands_then_a_wiped_disk_and_two_dead_voters(tmp_path):
     with InstalledMachines(NETWORK, (1, 2, 3, 4)) as machines, isolated_machine() as client:
         machines.plug_this_process(100)
         for number in machines.names:
-            # The machines share /usr, so tests/packages installs the .deb.
+            # The machines share /usr, so tests/e2e/packages installs the .deb.
             machines.type(number, f"tar -xf {tmp_path}/*.tar.gz -C /usr/local --strip-components 1; useradd -r argosy")
         report = machines.type(1, f"argosy init --host {NAME}")
         join, ca, password = re.search(r"(argosy join \S+).* 644 (\S+).*Password: (\S+)", report, re.S).groups()

@@ -11,7 +11,7 @@ from harness.images import layout_digest, tar_of, write_layout
 from harness.shell import run
 from service import Booted
 
-BUILD = Path(__file__).resolve().parents[2] / "deploy/build"
+BUILD = Path(__file__).resolve().parents[3] / "deploy/build"
 pytestmark = pytest.mark.full
 
 # The machine borrows this one's /usr read-only; the overlay takes what is installed.
