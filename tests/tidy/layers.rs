@@ -169,6 +169,25 @@ pub(crate) const ROOMS: &[Room] = &[
             "access", "airgap", "webhook", "mirror", "policy",
         ],
     ),
+    room(
+        "responses",
+        &[
+            "oci", "metadata", "runtime", "registry", "access", "mirror", "admin",
+        ],
+    ),
+    room(
+        "web",
+        &[
+            "input",
+            "oci",
+            "metadata",
+            "proto",
+            "access",
+            "policy",
+            "admin",
+            "responses",
+        ],
+    ),
     room("delta", &[]),
     room("archive", &["oci", "trust", "airgap"]),
     Room {
@@ -197,7 +216,9 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 20] = [
+const ALL_OF_THE_NODE: [&str; 22] = [
+    "responses",
+    "web",
     "striping",
     "autopilot",
     "input",
@@ -267,7 +288,7 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ("rustls-webpki", &["trust"]),
     ("tokio-rustls", &["trust", "tls"]),
     ("tonic-prost", &["proto"]),
-    ("axum", &["node"]),
+    ("axum", &["node", "responses", "web"]),
     (
         "hyper",
         &["node", "consensus", "replication", "mirror", "cli"],
@@ -276,6 +297,8 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
         "http",
         &[
             "node",
+            "responses",
+            "web",
             "striping",
             "consensus",
             "replication",

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use access::{Access, AccessError, Credentials, Mode, Role, Scope, Session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use ipnet::IpNet;
-use oci::{ErrorCode, RepositoryName, Route};
+use oci::{RepositoryName, Route};
 use registry::{Freshness, Permit, RegistryError};
+use responses::HttpError;
 use runtime::Clock;
 
-use super::error::HttpError;
 use super::location::Locations;
 use super::peer::Peer;
 use super::request::{Head, has_role};
@@ -401,39 +401,6 @@ pub(super) fn credentials(parts: &Parts) -> Result<Credentials, AccessError> {
             user: user.to_owned(),
             password: password.to_owned(),
         }),
-    }
-}
-
-impl From<AccessError> for HttpError {
-    fn from(error: AccessError) -> HttpError {
-        let reason = error.to_string();
-        let unauthorized = |message: &str| {
-            HttpError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
-        };
-        match error {
-            AccessError::LoginRequired | AccessError::InsufficientScope => unauthorized(&reason),
-            AccessError::BadCredentials(_) => {
-                unauthorized("invalid or expired credentials").with_refusal(reason)
-            }
-            AccessError::Denied { .. } => {
-                HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, &reason)
-                    .with_refusal(reason)
-            }
-            AccessError::Throttled { retry_after, .. } => HttpError::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                ErrorCode::TooManyRequests,
-                &reason,
-            )
-            .header(RETRY_AFTER, &(retry_after.as_secs() + 1).to_string())
-            .with_refusal(reason),
-            AccessError::Unavailable(_) => HttpError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                ErrorCode::Unavailable,
-                "logins cannot be checked now, try again",
-            )
-            .retry_later()
-            .with_internal(reason),
-        }
     }
 }
 

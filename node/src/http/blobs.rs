@@ -11,8 +11,8 @@ use http::{HeaderValue, StatusCode, response};
 use metadata::ids::LogIndex;
 use oci::{Digest, ErrorCode, RangeSet, RepositoryName};
 use registry::{Piece, Segment};
+use responses::HttpError;
 
-use super::error::HttpError;
 use super::headers::{self, EntityTags, value, with_digest, with_revision};
 use super::request::Head;
 use super::{Front, Locations, ranges};

@@ -4,10 +4,8 @@ use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, response};
 use metadata::ids::LogIndex;
 use oci::{Digest, RepositoryName};
+pub(super) use responses::headers::{DOCKER_CONTENT_DIGEST, text, upload_range, value};
 
-/// Digest of the content a request named or made.
-pub(super) const DOCKER_CONTENT_DIGEST: HeaderName =
-    HeaderName::from_static("docker-content-digest");
 /// Tells Docker that this is a registry.
 pub(super) const DOCKER_API_VERSION: HeaderName =
     HeaderName::from_static("docker-distribution-api-version");
@@ -31,16 +29,6 @@ pub(super) const ARGOSY_READ: HeaderName = HeaderName::from_static("argosy-read"
 pub(super) const ARGOSY_LAG: HeaderName = HeaderName::from_static("argosy-lag");
 /// Names a request in the log of the node.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(runtime::REQUEST_ID_HEADER);
-
-/// A header value from text that cannot hold anything but visible ASCII by construction (digests, names, numbers).
-pub(super) fn value(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static("invalid"))
-}
-
-/// The one value of a header; `None` when absent or not text.
-pub(super) fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
-}
 
 /// Adds `Docker-Content-Digest` and the matching `ETag`.
 pub(super) fn with_digest(builder: response::Builder, digest: &Digest) -> response::Builder {
@@ -77,12 +65,6 @@ pub(super) fn manifest_path(repository: &RepositoryName, digest: &Digest) -> Str
 /// Path of an upload session.
 pub(super) fn upload_path(repository: &RepositoryName, id: &str) -> String {
     format!("/v2/{repository}/blobs/uploads/{id}")
-}
-
-/// `Range` of an upload session that has `offset_bytes` bytes. An empty one is written `0-0`, as Docker's
-/// registry does; clients know it.
-pub(super) fn upload_range(offset_bytes: u64) -> String {
-    format!("0-{}", offset_bytes.saturating_sub(1))
 }
 
 /// The entity tags of an `If-Match` or `If-None-Match` header.

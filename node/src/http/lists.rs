@@ -6,10 +6,10 @@ use http::header::{CONTENT_TYPE, LINK};
 use http::{HeaderValue, StatusCode, response};
 use oci::{Digest, ErrorCode, MediaType, Page, RepositoryName, link_next, media_type};
 use registry::{ListPage, Listed, Referrer, Seen};
+use responses::HttpError;
 use serde_json::{Value, json};
 
 use super::Front;
-use super::error::HttpError;
 use super::headers::{OCI_FILTERS_APPLIED, value, with_revision};
 use super::request::Head;
 

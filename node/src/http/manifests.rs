@@ -14,10 +14,10 @@ use metadata::command::Precondition;
 use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use registry::error::RegistryError;
 use registry::{ManifestInfo, Reservation, SMALL_BODY_BYTES, Seen};
+use responses::HttpError;
 
 use super::Front;
 use super::blobs::{NOSNIFF, accepted, finish, not_modified};
-use super::error::HttpError;
 use super::headers::{
     DOCKER_CONTENT_DIGEST, EntityTags, OCI_SUBJECT, OCI_TAG, manifest_path, value, with_digest,
     with_revision,

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{Method, Request, StatusCode};
 use prometheus::IntGauge;
+use responses::Failure;
 use runtime::metrics::{self, Counter, Latency};
 use runtime::trace::{Span, SpanKind, TraceContext};
 
@@ -57,10 +58,6 @@ static METRICS: LazyLock<HttpMetrics> = LazyLock::new(|| HttpMetrics {
         "HTTP requests under way.",
     )),
 });
-
-/// The extension of an error response that names its code.
-#[derive(Clone, Copy)]
-pub(super) struct Failure(pub(super) &'static str);
 
 /// Records its request when it is dropped: after the last byte, or when the client leaves.
 pub(super) struct Measurement {

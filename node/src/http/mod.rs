@@ -6,8 +6,8 @@
 mod access;
 mod access_log;
 mod blobs;
+mod browser;
 mod cors;
-mod error;
 mod headers;
 mod lists;
 mod location;
@@ -44,20 +44,20 @@ use http::header::LOCATION;
 use http::{HeaderValue, Method, Request, StatusCode};
 use oci::{ErrorCode, Route, RouteError};
 use registry::Registry;
+use responses::HttpError;
 use runtime::Clients;
 use tokio::sync::Semaphore;
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
+pub use ::web::WebServices;
 pub use location::Locations;
 pub(crate) use routes::Routes;
 pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};
-pub use web::WebServices;
 
 use self::access::Need;
 use crate::carried::carry;
 use crate::takeover::Pending;
-use error::HttpError;
 use request::Head;
 
 /// What the front needs to know of the node's configuration.
@@ -228,7 +228,7 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     }
     let mut response = outcome.unwrap_or_else(|error| {
         trace::log_error(&error);
-        error.into_response(&trace::request_id())
+        error.into_response(&responses::request_id())
     });
     if let Some(gate) = &front.gate {
         gate.log(&head, &response, refusal.as_deref());

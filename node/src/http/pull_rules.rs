@@ -8,10 +8,10 @@ use mirror::cache::Target;
 use oci::{Digest, ErrorCode, Reference, RepositoryName};
 use policy::{Pull, Requester};
 use registry::Freshness;
+use responses::HttpError;
 
-use super::error::HttpError;
 use super::request::Head;
-use super::{Front, headers, upstream};
+use super::{Front, headers};
 
 const SIGNERS: [&str; 2] = ["cosign", "notation"];
 /// It needs only a HEAD of the image that it attaches to.
@@ -59,7 +59,7 @@ impl Front {
             Err(MirrorError::Denied(reason)) => reason,
             outcome => {
                 return outcome
-                    .map_err(|error| upstream::refusal(error, ErrorCode::ManifestUnknown));
+                    .map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestUnknown));
             }
         };
         let scoped_for = |role| session.filter(|session| session.is_scoped_for(repository, role));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use oci::ErrorCode;
 use registry::{Lag, ReadLevel, ReadWish};
+use responses::HttpError;
 
-use super::error::HttpError;
 use super::headers::{ARGOSY_READ, value};
 
 /// The level that a request wishes; `None` when it leaves that to the operator.

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use http::StatusCode;
 use oci::ErrorCode;
+use responses::HttpError;
 use runtime::RequestScope;
 use tls::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-
-use super::error::HttpError;
-use super::trace;
 
 /// Refusals at the same time. Whoever comes beyond them waits to be accepted.
 const AT_ONCE: usize = 32;
@@ -105,7 +103,7 @@ async fn answer_on(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::
     let response = match (words.next(), words.next()) {
         (Some(b"GET"), Some(b"/healthz")) => format!("{ALIVE}ok\n"),
         (Some(b"HEAD"), Some(b"/healthz")) => ALIVE.to_owned(),
-        _ => refusal(&trace::request_id()),
+        _ => refusal(&responses::request_id()),
     };
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;

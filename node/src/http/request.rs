@@ -16,8 +16,8 @@ use http_body_util::BodyExt;
 use metadata::ids::LogIndex;
 use oci::{ContentRange, ErrorCode, RepositoryName};
 use registry::{BodyError, BodyStream, Caller, Chunk};
+use responses::HttpError;
 
-use super::error::HttpError;
 use super::headers::{self, ARGOSY_MIN_REVISION};
 use super::read_level;
 use super::send_file::FileQueue;

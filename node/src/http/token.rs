@@ -10,11 +10,11 @@ use http::header::CACHE_CONTROL;
 use http::{Method, StatusCode};
 use oci::{ErrorCode, MAX_URI_BYTES, RouteError};
 use registry::{Freshness, RegistryError};
+use responses::HttpError;
 use serde_json::json;
 use tokio::sync::SemaphorePermit;
 
 use super::access::{self as gate, Need};
-use super::error::HttpError;
 use super::request::Head;
 use super::{Front, lists};
 

@@ -7,9 +7,9 @@ use axum::body::Body;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::Request;
+use responses::HttpError;
 use runtime::RequestScope;
 
-use super::error::HttpError;
 use super::headers::{self, REQUEST_ID, value};
 use super::measure::Measurement;
 use crate::scoped;
@@ -67,11 +67,6 @@ pub(super) fn loggable(path: &str) -> String {
         Some((end, _)) => format!("{before}{UPLOADS}{}…{}", &id[..end], &rest[id.len()..]),
         None => path.to_owned(),
     }
-}
-
-/// The id that [`trace`] gave.
-pub(super) fn request_id() -> String {
-    RequestScope::current().map_or_else(String::new, |scope| scope.id().to_owned())
 }
 
 /// Logs what the client may not see. Where an error is answered is where it is handled.

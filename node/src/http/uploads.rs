@@ -8,10 +8,10 @@ use http::{HeaderValue, StatusCode, response};
 use metadata::ids::LogIndex;
 use oci::{Digest, Mount, RepositoryName};
 use registry::{BlobInfo, Seen, UploadState};
+use responses::HttpError;
 
 use super::Front;
 use super::blobs::finish;
-use super::error::HttpError;
 use super::headers::{
     DOCKER_CONTENT_DIGEST, DOCKER_UPLOAD_UUID, OCI_CHUNK_MIN_LENGTH, blob_path, upload_path,
     upload_range, value, with_revision,

@@ -4,54 +4,21 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE, RETRY_AFTER};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use http::{Method, StatusCode};
 use mirror::MirrorError;
 use mirror::cache::{Blob, Cache, Target};
 use oci::{Digest, ErrorCode, Page, RangeSet, RepositoryName, Route, Tag, media_type};
 use registry::Seen;
+use responses::HttpError;
 use serde_json::json;
 
 use super::access::Need;
 use super::blobs::{blob_headers, finish, wanted};
-use super::error::HttpError;
 use super::headers::OCI_FILTERS_APPLIED;
 use super::lists::{json_response, with_link};
 use super::request::Head;
 use super::{Front, manifests, ranges};
-
-/// `missing` is the code for content that the upstream does not have.
-pub(super) fn refusal(error: MirrorError, missing: ErrorCode) -> HttpError {
-    let message = error.to_string();
-    match error {
-        MirrorError::NotFound(_) => HttpError::new(StatusCode::NOT_FOUND, missing, message),
-        MirrorError::Denied(_) => HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message),
-        MirrorError::RateLimited(wait) => HttpError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            ErrorCode::TooManyRequests,
-            message,
-        )
-        .header(
-            RETRY_AFTER,
-            &wait.map_or(60, |wait| wait.as_secs()).to_string(),
-        ),
-        MirrorError::Invalid(_) => {
-            HttpError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, message)
-        }
-        MirrorError::Unavailable(_) => HttpError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            ErrorCode::Unavailable,
-            message,
-        )
-        .retry_later(),
-    }
-}
-
-impl From<MirrorError> for HttpError {
-    fn from(error: MirrorError) -> HttpError {
-        refusal(error, ErrorCode::NameUnknown)
-    }
-}
 
 impl Front {
     /// The upstream of a pull, if it has one, and what the pull then requires.
@@ -117,10 +84,9 @@ impl Front {
             Route::HeadBlob { digest, .. } => {
                 match self.head_blob(head, &target.local, &digest).await {
                     Err(error) if error.status() == StatusCode::NOT_FOUND => {
-                        let size = cache
-                            .blob_size(target, &digest)
-                            .await
-                            .map_err(|error| refusal(error, ErrorCode::BlobUnknown))?;
+                        let size = cache.blob_size(target, &digest).await.map_err(|error| {
+                            HttpError::of_upstream(error, ErrorCode::BlobUnknown)
+                        })?;
                         arriving(head, &digest, size, Body::empty())
                     }
                     outcome => outcome,
@@ -171,7 +137,7 @@ impl Front {
                 outcome => return outcome,
             }
         }
-        let refused = |error| refusal(error, ErrorCode::BlobUnknown);
+        let refused = |error| HttpError::of_upstream(error, ErrorCode::BlobUnknown);
         let mut waits = false;
         let revision = loop {
             let (size_bytes, bytes) =
@@ -287,7 +253,7 @@ async fn manifest_through(
     let Seen {
         revision,
         value: (info, body),
-    } = found.map_err(|error| refusal(error, ErrorCode::ManifestUnknown))?;
+    } = found.map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestUnknown))?;
     front
         .admit_pull(head, &target.local, (reference, info.digest), Some(target))
         .await?;

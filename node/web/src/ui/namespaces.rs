@@ -15,9 +15,9 @@ use super::accounts::show_token;
 use super::page::{described, page, redirect};
 use super::policies::{Tab, draft_of};
 use super::show::ShowNumber as _;
-use crate::http::web::call::Call;
-use crate::http::web::draft::Draft;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::draft::Draft;
+use crate::error::Result;
 
 const SECTION: &str = "namespaces";
 const REPOSITORIES_SHOWN: usize = 15;

@@ -17,9 +17,9 @@ use serde::Deserialize;
 use super::accounts::SecretPage;
 use super::page::{described, example_pattern, items, page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
-use crate::http::web::call::Call;
-use crate::http::web::draft::Draft;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::draft::Draft;
+use crate::error::Result;
 
 const AUDIT_PAGE: usize = 50;
 const SNAPSHOTS_SHOWN: usize = 50;

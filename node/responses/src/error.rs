@@ -7,17 +7,26 @@ use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use metadata::log::LogError;
 use oci::{Digest, ErrorCode, ParseError, RouteError};
 use registry::error::RegistryError;
+use runtime::RequestScope;
 use serde_json::{Value, json};
 
-use super::headers::{DOCKER_CONTENT_DIGEST, value};
-use super::measure::Failure;
+use crate::headers::{DOCKER_CONTENT_DIGEST, value};
 
 /// Seconds a client should wait before it tries again.
 const RETRY_AFTER_SECONDS: u64 = 1;
 
+/// The extension of an error response that names its code.
+#[derive(Clone, Copy)]
+pub struct Failure(pub &'static str);
+
+/// The ID of the request that is being served.
+pub fn request_id() -> String {
+    RequestScope::current().map_or_else(String::new, |scope| scope.id().to_owned())
+}
+
 /// An answer that is an error.
 #[derive(Clone, Debug)]
-pub(super) struct HttpError {
+pub struct HttpError {
     status: StatusCode,
     errors: Vec<(&'static str, String, Value)>,
     headers: Vec<(http::HeaderName, http::HeaderValue)>,
@@ -29,20 +38,12 @@ pub(super) struct HttpError {
 
 impl HttpError {
     /// One error without detail.
-    pub(super) fn new(
-        status: StatusCode,
-        code: ErrorCode,
-        message: impl Into<String>,
-    ) -> HttpError {
+    pub fn new(status: StatusCode, code: ErrorCode, message: impl Into<String>) -> HttpError {
         HttpError::named(status, code.as_str(), message)
     }
 
     /// With a code that the distribution specification does not have.
-    pub(super) fn named(
-        status: StatusCode,
-        code: &'static str,
-        message: impl Into<String>,
-    ) -> HttpError {
+    pub fn named(status: StatusCode, code: &'static str, message: impl Into<String>) -> HttpError {
         HttpError {
             status,
             errors: vec![(code, message.into(), Value::Null)],
@@ -59,7 +60,8 @@ impl HttpError {
         self
     }
 
-    pub(super) fn because(mut self, reason: &str) -> HttpError {
+    /// Appends a reason to the message.
+    pub fn because(mut self, reason: &str) -> HttpError {
         if let Some((_, message, _)) = self.errors.first_mut() {
             *message = format!("{message}: {reason}");
         }
@@ -67,50 +69,55 @@ impl HttpError {
     }
 
     /// Adds a header to the answer.
-    pub(super) fn header(mut self, name: http::HeaderName, text: &str) -> HttpError {
+    pub fn header(mut self, name: http::HeaderName, text: &str) -> HttpError {
         self.headers.push((name, value(text)));
         self
     }
 
-    pub(super) fn with_internal(mut self, reason: String) -> HttpError {
+    /// Adds text for the log alone.
+    pub fn with_internal(mut self, reason: String) -> HttpError {
         self.internal = Some(reason);
         self
     }
 
-    pub(super) fn with_refusal(mut self, reason: String) -> HttpError {
+    /// Adds the reason for the access log.
+    pub fn with_refusal(mut self, reason: String) -> HttpError {
         self.refusal = Some(reason);
         self
     }
 
-    pub(super) fn code(&self) -> &'static str {
+    /// The code of its first error.
+    pub fn code(&self) -> &'static str {
         self.errors.first().map_or("", |(code, ..)| code)
     }
 
     /// What the client may read.
-    pub(super) fn message(&self) -> &str {
+    pub fn message(&self) -> &str {
         self.errors.first().map_or("", |(_, message, _)| message)
     }
 
-    pub(super) fn refusal(&self) -> Option<&str> {
+    /// Why access was refused, for the access log.
+    pub fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
     }
 
-    pub(super) fn retry_later(self) -> HttpError {
+    /// Adds `Retry-After`.
+    pub fn retry_later(self) -> HttpError {
         self.header(RETRY_AFTER, &RETRY_AFTER_SECONDS.to_string())
     }
 
-    /// Where the upload stands, when this error tells that it goes on from there.
-    pub(super) fn status(&self) -> StatusCode {
+    /// The HTTP status.
+    pub fn status(&self) -> StatusCode {
         self.status
     }
 
     /// The text for the log, when there is more than the client may see.
-    pub(super) fn internal(&self) -> Option<&str> {
+    pub fn internal(&self) -> Option<&str> {
         self.internal.as_deref()
     }
 
     /// The errors as the specification writes them. 5xx carry the request id and no other detail.
-    pub(super) fn body(&self, request_id: &str) -> String {
+    pub fn body(&self, request_id: &str) -> String {
         let errors: Vec<Value> = self
             .errors
             .iter()
@@ -128,7 +135,7 @@ impl HttpError {
     }
 
     /// The answer.
-    pub(super) fn into_response(self, request_id: &str) -> Response {
+    pub fn into_response(self, request_id: &str) -> Response {
         let mut response = Response::new(Body::from(self.body(request_id)));
         *response.status_mut() = self.status;
         response.extensions_mut().insert(Failure(self.code()));
@@ -298,7 +305,7 @@ impl From<RegistryError> for HttpError {
             }
             RegistryError::RangeInvalid { offset_bytes } => answer.header(
                 http::header::RANGE,
-                &super::headers::upload_range(offset_bytes),
+                &crate::headers::upload_range(offset_bytes),
             ),
             RegistryError::ReferencesUnknown(digests) => references_unknown(&digests),
             RegistryError::BlobReferenced { manifest } => answer

@@ -13,9 +13,9 @@ use serde::Deserialize;
 
 use super::page::{described, page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
-use crate::http::web::call::Call;
-use crate::http::web::draft::Draft;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::draft::Draft;
+use crate::error::Result;
 
 const PAGE: usize = 50;
 const SECTION: &str = "repositories";

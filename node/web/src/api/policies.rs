@@ -13,8 +13,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::accounts::changed;
-use crate::http::web::call::Call;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::error::Result;
 
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()

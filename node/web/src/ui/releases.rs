@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 use super::page::{example_pattern, page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
-use crate::http::web::call::Call;
-use crate::http::web::draft::Draft;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::draft::Draft;
+use crate::error::Result;
 
 const SECTION: &str = "releases";
 const HISTORY: &str = "/ui/releases";

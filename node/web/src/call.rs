@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use access::{Access, AccessError, Credentials, Session};
 use admin::catalog::Catalog;
@@ -10,21 +9,27 @@ use admin::cluster::Cluster;
 use admin::gc::GarbageCollection;
 use admin::snapshot::Snapshots;
 use admin::{Admin, Principal};
+use async_trait::async_trait;
 use cookie::Cookie;
 use http::header::{COOKIE, ORIGIN};
 use http::request::Parts;
-use registry::{Caller, Freshness};
+use responses::{HttpError, headers};
 use tokio_util::sync::CancellationToken;
 
 use super::draft::Draft;
-use crate::http::error::HttpError;
-use crate::http::location::Locations;
-use crate::http::peer::Peer;
-use crate::http::{Front, access as gate, headers};
 
 pub(super) const SESSION_COOKIE: &str = "argosy_session";
-/// How long a page that needs no quorum waits for one.
-const QUORUM_WAIT: Duration = Duration::from_secs(1);
+
+/// What identifying a caller needs of the HTTP server, which does the same for `/v2/`.
+#[async_trait]
+pub trait Server: Send + Sync {
+    /// Waits until this node's state is fresh enough for the request; only briefly without `needs_quorum`.
+    async fn refresh(&self, parts: &Parts, needs_quorum: bool) -> Result<(), HttpError>;
+    /// Whether the cluster has no logins.
+    fn is_open(&self) -> Result<bool, HttpError>;
+    /// From the `Authorization` header or the client certificate.
+    fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError>;
+}
 
 /// The services behind the REST API and the web UI.
 pub struct WebServices {
@@ -50,12 +55,13 @@ pub struct WebServices {
     pub remotes: admin::Remotes,
 }
 
+/// One request's services and caller.
 #[derive(Clone)]
-pub(super) struct Call {
-    front: Arc<Front>,
+pub struct Call {
+    server: Arc<dyn Server>,
     pub(super) services: Arc<WebServices>,
     pub(super) who: Principal,
-    /// False until [`Call::identify`] has succeeded; `who` means nothing then.
+    /// False until the caller is identified; `who` means nothing then.
     pub(super) is_identified: bool,
     /// Scheme and host as the client knows them.
     pub(super) origin: String,
@@ -81,22 +87,16 @@ pub(super) fn cookie(parts: &Parts, name: &str) -> Option<String> {
 }
 
 impl Call {
-    pub(super) fn anonymous(
-        front: &Arc<Front>,
+    /// Nobody is identified yet. `origin` is the scheme and host that the client used, if known.
+    pub fn anonymous(
+        server: Arc<dyn Server>,
         services: &Arc<WebServices>,
         parts: &Parts,
+        origin: Option<String>,
+        client: IpAddr,
     ) -> Call {
-        let origin = front
-            .options
-            .locations
-            .origin(parts)
-            .or_else(|| Locations::OfRequest.origin(parts));
-        let proxies = front
-            .gate
-            .as_ref()
-            .map_or(&[][..], |gate| &gate.trusted_proxies);
         Call {
-            front: front.clone(),
+            server,
             services: services.clone(),
             who: Principal::Anybody,
             is_identified: false,
@@ -106,42 +106,34 @@ impl Call {
                 .or(origin.as_deref())
                 .is_some_and(|origin| origin.starts_with("https:")),
             origin: origin.unwrap_or_default(),
-            client: Peer::client(parts, proxies),
+            client,
         }
     }
 
     /// Only the UI takes cookies. Without `needs_quorum`, the login is checked against whatever state this node has.
-    pub(super) async fn identify(
+    pub async fn identify(
         &mut self,
         parts: &Parts,
         takes_cookie: bool,
         needs_quorum: bool,
     ) -> Result<(), HttpError> {
-        let (wait, freshness) = match (needs_quorum, parts.method.is_safe()) {
-            (true, true) => (self.front.options.request_deadline, Freshness::Configured),
-            (true, false) => (self.front.options.request_deadline, Freshness::Current),
-            (false, true) => (QUORUM_WAIT, Freshness::SinceStart),
-            (false, false) => (QUORUM_WAIT, Freshness::Current),
-        };
-        let refreshed = self
-            .front
-            .registry
-            .refresh(&Caller::until(Instant::now() + wait), freshness)
-            .await;
-        if !self
-            .front
-            .gate
-            .as_ref()
-            .map_or(Ok(true), |gate| gate.is_open())?
-        {
+        let refreshed = self.server.refresh(parts, needs_quorum).await;
+        if !self.server.is_open()? {
             self.who = Principal::Client(self.session(parts, takes_cookie).await?);
         }
         // Also without a quorum, so that the error page shows the visitor's menu.
         self.is_identified = true;
-        match refreshed {
-            Err(error) if needs_quorum => Err(error.into()),
-            _ => Ok(()),
-        }
+        if needs_quorum { refreshed } else { Ok(()) }
+    }
+
+    /// The caller, once identified.
+    pub fn who(&self) -> &Principal {
+        &self.who
+    }
+
+    /// Scheme and host as the client knows them.
+    pub fn origin(&self) -> &str {
+        &self.origin
     }
 
     async fn session(&self, parts: &Parts, takes_cookie: bool) -> Result<Session, AccessError> {
@@ -152,7 +144,7 @@ impl Call {
                 outcome => return outcome,
             }
         }
-        let credentials = match gate::credentials(parts)? {
+        let credentials = match self.server.credentials(parts)? {
             Credentials::Bearer(password) if access::personal::id_of(&password).is_some() => {
                 Credentials::Basic {
                     user: String::new(),

@@ -15,7 +15,7 @@ mod show;
 
 use axum::Router;
 
-pub(super) use self::assets::static_file;
+pub use self::assets::static_file;
 pub(super) use self::page::frame;
 
 pub(super) fn router() -> Router {

@@ -1,16 +1,16 @@
-//! What protects browsers, and the one rewrite that lets a router match names with slashes.
+//! What protects browsers: security headers and the origin check.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, COOKIE, ORIGIN, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use responses::HttpError;
 
-use crate::http::cors::Cors;
-use crate::http::error::HttpError;
-use crate::http::headers;
-use crate::http::location::Locations;
+use super::cors::Cors;
+use super::headers;
+use super::location::Locations;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
@@ -66,39 +66,4 @@ pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Resu
     }
     let message = "the request came from another site; behind a proxy, pass the Host header on or set http.external_url";
     Err(HttpError::named(StatusCode::FORBIDDEN, "DENIED", message))
-}
-
-/// Makes the name in `…/repositories/team/app/-/tags` one segment. `-` is no valid component, so it ends the name.
-pub(super) fn encode_repository(uri: &mut Uri) {
-    let mut prefixes = ["/api/v1/repositories/", "/ui/repositories/"].into_iter();
-    let Some((prefix, rest)) =
-        prefixes.find_map(|prefix| Some((prefix, uri.path().strip_prefix(prefix)?)))
-    else {
-        return;
-    };
-    let rest = rest.trim_end_matches('/');
-    let (name, tail) = rest.split_at(rest.find("/-/").unwrap_or(rest.len()));
-    let query = uri
-        .query()
-        .map(|query| format!("?{query}"))
-        .unwrap_or_default();
-    if let Ok(encoded) = format!("{prefix}{}{tail}{query}", name.replace('/', "%2F")).parse() {
-        *uri = encoded;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn any_name_becomes_one_segment(name in "(tags|images|a-b|repositories)(/(tags|images|x)){0,3}", tail in "(/-/tags(/v1)?)?") {
-            let mut uri: Uri = format!("/api/v1/repositories/{name}{tail}?q=a/b").parse().unwrap();
-            encode_repository(&mut uri);
-            prop_assert_eq!(uri.to_string(), format!("/api/v1/repositories/{}{tail}?q=a/b", name.replace('/', "%2F")));
-        }
-    }
 }

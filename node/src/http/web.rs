@@ -1,29 +1,26 @@
-//! The REST API and the web UI. Both translate to the same services of `admin`.
-
-mod api;
-mod call;
-mod draft;
-mod error;
-mod guard;
-mod ui;
+//! Admits the requests of the REST API and the web UI: origin, login, body and concurrency limits.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use axum::Router;
+use access::{AccessError, Credentials};
 use axum::body::Body;
 use axum::response::Response;
 use http::Request;
+use http::request::Parts;
+use registry::{Caller, Freshness};
+use responses::HttpError;
 use tokio::sync::Semaphore;
-use tower::ServiceExt as _;
+use web::{Call, Routes, Server, WebServices};
 
-use self::call::Call;
-pub use self::call::WebServices;
-use self::draft::{Draft, Refused};
-use super::Front;
 use super::cors::Cors;
-use super::error::HttpError;
+use super::location::Locations;
+use super::peer::Peer;
 use super::request::{self, Head};
+use super::{Front, access as gate, browser};
 
+/// How long a page that needs no quorum waits for one.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// Requests that build a response at once.
 const TURNS: usize = 16;
 /// Of each kind that mostly waits: long polls, and what needs no quorum.
@@ -34,7 +31,7 @@ pub(super) struct Web {
     front: Arc<Front>,
     services: Arc<WebServices>,
     cors: Cors,
-    routes: Router,
+    routes: Routes,
     turns: Semaphore,
     waiters: Semaphore,
     polls: Semaphore,
@@ -46,7 +43,7 @@ impl Web {
             front,
             services: Arc::new(services),
             cors,
-            routes: api::router().merge(ui::router()),
+            routes: Routes::default(),
             turns: Semaphore::new(TURNS),
             waiters: Semaphore::new(WAITERS),
             polls: Semaphore::new(WAITERS),
@@ -62,15 +59,15 @@ impl Web {
     pub(super) async fn serve(self: Arc<Web>, request: Request<Body>) -> Response {
         let (parts, body) = request.into_parts();
         let mut head = Head::new(parts, self.front.options.request_deadline);
-        let mut call = Call::anonymous(&self.front, &self.services, &head.parts);
-        let mut response = match ui::static_file(&head.parts, self.services.has_ui) {
+        let mut call = self.anonymous(&head.parts);
+        let mut response = match web::static_file(&head.parts, self.services.has_ui) {
             Some(file) => file,
             None => {
                 let outcome = self.handle(&mut head, &mut call, body).await;
                 self.respond(&head, &call, outcome).await
             }
         };
-        guard::add_security_headers(response.headers_mut());
+        browser::add_security_headers(response.headers_mut());
         response
     }
 
@@ -81,7 +78,7 @@ impl Web {
         body: Body,
     ) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.front.options.header_max_bytes)?;
-        guard::check_origin(&head.parts, &call.origin, &self.cors)?;
+        browser::check_origin(&head.parts, call.origin(), &self.cors)?;
         // Before the login is checked: a slow body must not outlast a revocation.
         let (body, _room) = if head.parts.method.is_safe() {
             (None, None)
@@ -102,35 +99,30 @@ impl Web {
             _ => &self.waiters,
         };
         call.identify(&head.parts, is_ui, needs_quorum).await?;
-        head.session = call.who.session().cloned();
+        head.session = call.who().session().cloned();
         // Without a login, only the login form and those who may push reach a parser.
-        if needs_quorum && body.is_some() && !call.who.is_known() {
-            call.who.require_somewhere(access::Role::Push)?;
+        if needs_quorum && body.is_some() && !call.who().is_known() {
+            call.who().require_somewhere(access::Role::Push)?;
         }
         let turn = tokio::time::timeout_at(head.caller.deadline.into(), pool.acquire()).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
-        let body = body.unwrap_or_default();
-        let mut response = self
-            .route(
-                Request::from_parts(head.parts.clone(), Body::from(body.clone())),
-                call,
-            )
-            .await?;
-        if let Some(refused) = response.extensions_mut().remove::<Refused>() {
-            let mut again = Request::from_parts(head.parts.clone(), Body::empty());
-            (*again.method_mut(), call.draft) = (http::Method::GET, Draft::of_body(&body));
-            response = self.route(again, call).await?;
-            *response.status_mut() = refused.status;
-            response.extensions_mut().insert(refused);
-        }
-        Ok(response)
+        self.routes
+            .handle(&head.parts, body.unwrap_or_default(), call)
+            .await
     }
 
-    async fn route(&self, mut request: Request<Body>, call: &Call) -> Result<Response, HttpError> {
-        guard::encode_repository(request.uri_mut());
-        request.extensions_mut().insert(call.clone());
-        let Ok(response) = self.routes.clone().oneshot(request).await;
-        error::of_response(response).await
+    fn anonymous(&self, parts: &Parts) -> Call {
+        let origin = self.front.options.locations.origin(parts);
+        let origin = origin.or_else(|| Locations::OfRequest.origin(parts));
+        let gate = self.front.gate.as_ref();
+        let proxies = gate.map_or(&[][..], |gate| &gate.trusted_proxies);
+        Call::anonymous(
+            self.front.clone(),
+            &self.services,
+            parts,
+            origin,
+            Peer::client(parts, proxies),
+        )
     }
 
     async fn respond(
@@ -147,11 +139,7 @@ impl Web {
         if let Err(error) = &outcome {
             super::trace::log_error(error);
         }
-        let response = if head.parts.uri.path().starts_with("/ui") {
-            ui::frame(call, &head.parts, outcome).await
-        } else {
-            outcome.unwrap_or_else(error::for_api)
-        };
+        let response = web::render(call, &head.parts, outcome).await;
         if let Some(gate) = &self.front.gate {
             gate.log(head, &response, refusal.as_deref());
         }
@@ -169,7 +157,29 @@ impl Web {
             .unwrap_or_default();
         match self.front.registry.memory().hold(body) {
             Ok(body) => Response::from_parts(parts, body.into()),
-            Err(error) => error::for_api(error.into()),
+            Err(error) => web::for_api(error.into()),
         }
+    }
+}
+
+#[async_trait::async_trait]
+impl Server for Front {
+    async fn refresh(&self, parts: &Parts, needs_quorum: bool) -> Result<(), HttpError> {
+        let (wait, freshness) = match (needs_quorum, parts.method.is_safe()) {
+            (true, true) => (self.options.request_deadline, Freshness::Configured),
+            (true, false) => (self.options.request_deadline, Freshness::Current),
+            (false, true) => (QUORUM_WAIT, Freshness::SinceStart),
+            (false, false) => (QUORUM_WAIT, Freshness::Current),
+        };
+        let caller = Caller::until(Instant::now() + wait);
+        Ok(self.registry.refresh(&caller, freshness).await?)
+    }
+
+    fn is_open(&self) -> Result<bool, HttpError> {
+        self.gate.as_ref().map_or(Ok(true), |gate| gate.is_open())
+    }
+
+    fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError> {
+        gate::credentials(parts)
     }
 }

@@ -10,12 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
 use http::request::Parts;
+use responses::HttpError;
 use serde::Deserialize;
 
 use super::page::{page, redirect, set_cookie};
-use crate::http::error::HttpError;
-use crate::http::web::call::{self, Call, SESSION_COOKIE};
-use crate::http::web::error::Result;
+use crate::call::{self, Call, SESSION_COOKIE};
+use crate::error::Result;
 
 const SSO_COOKIE: &str = "argosy_sso";
 const SSO_SECONDS: u64 = 600;

@@ -10,14 +10,14 @@ use cookie::{Cookie, SameSite};
 use http::StatusCode;
 use http::header::{CONTENT_LENGTH, SET_COOKIE};
 use http::request::Parts;
+use responses::Failure;
+use responses::HttpError;
+use responses::{headers, request_id};
 
 use super::assets;
-use crate::http::error::HttpError;
-use crate::http::measure::Failure;
-use crate::http::web::call::{self, Call};
-use crate::http::web::draft::Refused;
-use crate::http::web::error::{self, Rendered, Result};
-use crate::http::{headers, trace};
+use crate::call::{self, Call};
+use crate::draft::Refused;
+use crate::error::{self, Rendered, Result};
 
 const NOTICE_COOKIE: &str = "argosy_notice";
 const NOTICE_MAX_CHARS: usize = 600;
@@ -83,7 +83,7 @@ pub(super) fn page(
     };
     Ok((
         Extension(rendered),
-        Html(content.render().map_err(error::internal)?),
+        Html(content.render().map_err(HttpError::unexpected)?),
     )
         .into_response())
 }
@@ -178,11 +178,7 @@ pub(super) fn example_pattern(call: &Call) -> String {
         .unwrap_or_else(|| "team/*".to_owned())
 }
 
-pub(in crate::http::web) async fn frame(
-    call: &Call,
-    request: &Parts,
-    outcome: Result<Response>,
-) -> Response {
+pub(crate) async fn frame(call: &Call, request: &Parts, outcome: Result<Response>) -> Response {
     let target = request
         .uri
         .path_and_query()
@@ -227,7 +223,7 @@ pub(in crate::http::web) async fn frame(
     parts.headers.remove(CONTENT_LENGTH);
     match layout.render() {
         Ok(html) => Response::from_parts(parts, html.into()),
-        Err(failure) => error::for_api(error::internal(failure)),
+        Err(failure) => error::for_api(HttpError::unexpected(failure)),
     }
 }
 
@@ -247,7 +243,7 @@ fn error_page(error: &HttpError) -> Result<Response> {
             title,
             status,
             message: error.message(),
-            request_id: trace::request_id(),
+            request_id: request_id(),
         },
     )?;
     *response.status_mut() = status;

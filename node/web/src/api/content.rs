@@ -13,8 +13,8 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::http::web::call::Call;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::error::Result;
 
 pub(super) const PAGE: usize = 100;
 

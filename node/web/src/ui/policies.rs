@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 
 use super::page::{described, example_pattern, noted, page, redirect};
 use super::show::ShowNumber as _;
-use crate::http::web::call::Call;
-use crate::http::web::draft::Draft;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::draft::Draft;
+use crate::error::Result;
 
 const SECTION: &str = "policies";
 

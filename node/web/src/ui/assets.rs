@@ -11,17 +11,17 @@ const FILES: [(&str, &str, &str); 3] = [
     (
         "/ui/assets/ui.css",
         "text/css; charset=utf-8",
-        include_str!("../../../../ui/assets/ui.css"),
+        include_str!("../../assets/ui.css"),
     ),
     (
         "/ui/assets/ui.js",
         "text/javascript; charset=utf-8",
-        include_str!("../../../../ui/assets/ui.js"),
+        include_str!("../../assets/ui.js"),
     ),
     (
         "/ui/assets/icon.svg",
         "image/svg+xml",
-        include_str!("../../../../ui/assets/icon.svg"),
+        include_str!("../../assets/icon.svg"),
     ),
 ];
 
@@ -39,7 +39,8 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
     digest.chars().rev().take(12).collect()
 });
 
-pub(in crate::http::web) fn static_file(parts: &Parts, has_ui: bool) -> Option<Response> {
+/// The response for `/` or an asset, if the request is for one.
+pub fn static_file(parts: &Parts, has_ui: bool) -> Option<Response> {
     let path = Some(parts.uri.path()).filter(|_| parts.method.is_safe())?;
     match path {
         "/" => return Some(Html(if has_ui { ROOT } else { "" }).into_response()),

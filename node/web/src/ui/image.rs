@@ -15,8 +15,8 @@ use serde::Deserialize;
 use super::content::{Scope, kind_of, pull_command};
 use super::page::{page, redirect};
 use super::show::{ShowNumber as _, ShowText as _};
-use crate::http::web::call::Call;
-use crate::http::web::error::Result;
+use crate::call::Call;
+use crate::error::Result;
 
 const FINDINGS_PAGE: usize = 20;
 

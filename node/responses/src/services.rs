@@ -1,0 +1,131 @@
+//! The errors of logins, administration and upstreams as HTTP.
+
+use access::AccessError;
+use admin::AdminError;
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::RETRY_AFTER;
+use mirror::MirrorError;
+use oci::ErrorCode;
+
+use crate::HttpError;
+
+impl From<AccessError> for HttpError {
+    fn from(error: AccessError) -> HttpError {
+        let reason = error.to_string();
+        let unauthorized = |message: &str| {
+            HttpError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
+        };
+        match error {
+            AccessError::LoginRequired | AccessError::InsufficientScope => unauthorized(&reason),
+            AccessError::BadCredentials(_) => {
+                unauthorized("invalid or expired credentials").with_refusal(reason)
+            }
+            AccessError::Denied { .. } => {
+                HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, &reason)
+                    .with_refusal(reason)
+            }
+            AccessError::Throttled { retry_after, .. } => HttpError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::TooManyRequests,
+                &reason,
+            )
+            .header(RETRY_AFTER, &(retry_after.as_secs() + 1).to_string())
+            .with_refusal(reason),
+            AccessError::Unavailable(_) => HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::Unavailable,
+                "logins cannot be checked now, try again",
+            )
+            .retry_later()
+            .with_internal(reason),
+        }
+    }
+}
+
+impl From<AdminError> for HttpError {
+    fn from(error: AdminError) -> HttpError {
+        let message = error.to_string();
+        let (status, code) = match error {
+            AdminError::LoginRequired => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
+            AdminError::Denied(_) | AdminError::Forbidden(_) | AdminError::AuthOff => {
+                (StatusCode::FORBIDDEN, "DENIED")
+            }
+            AdminError::Invalid(_) | AdminError::Corrupt(_) => (StatusCode::BAD_REQUEST, "INVALID"),
+            AdminError::NotFound(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),
+            AdminError::Exists(_) | AdminError::Conflict | AdminError::Precondition(_) => {
+                (StatusCode::CONFLICT, "CONFLICT")
+            }
+            AdminError::EventsGone { .. } => (StatusCode::GONE, "GONE"),
+            AdminError::NoSpace(_) => (StatusCode::INSUFFICIENT_STORAGE, "UNAVAILABLE"),
+            AdminError::Unavailable(_) => {
+                let error = HttpError::named(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "UNAVAILABLE",
+                    "the cluster is unavailable, try again",
+                );
+                return error.retry_later().with_internal(message);
+            }
+            AdminError::Throttled(error) => return error.into(),
+            AdminError::Internal(_) => return HttpError::unexpected(message),
+        };
+        HttpError::named(status, code, message)
+    }
+}
+
+impl HttpError {
+    /// `missing` is the code for content that the upstream does not have.
+    pub fn of_upstream(error: MirrorError, missing: ErrorCode) -> HttpError {
+        let message = error.to_string();
+        match error {
+            MirrorError::NotFound(_) => HttpError::new(StatusCode::NOT_FOUND, missing, message),
+            MirrorError::Denied(_) => {
+                HttpError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message)
+            }
+            MirrorError::RateLimited(wait) => HttpError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::TooManyRequests,
+                message,
+            )
+            .header(
+                RETRY_AFTER,
+                &wait.map_or(60, |wait| wait.as_secs()).to_string(),
+            ),
+            MirrorError::Invalid(_) => {
+                HttpError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, message)
+            }
+            MirrorError::Unavailable(_) => HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::Unavailable,
+                message,
+            )
+            .retry_later(),
+        }
+    }
+}
+
+impl From<MirrorError> for HttpError {
+    fn from(error: MirrorError) -> HttpError {
+        HttpError::of_upstream(error, ErrorCode::NameUnknown)
+    }
+}
+
+impl HttpError {
+    /// A 500 whose reason only the log shows.
+    pub fn unexpected(reason: impl ToString) -> HttpError {
+        let code = ErrorCode::Internal;
+        HttpError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            code,
+            "an internal error occurred",
+        )
+        .with_internal(reason.to_string())
+    }
+}
+
+/// Only carries the error out of the router: its caller takes it back from the extensions.
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        (self.status(), axum::Extension(self)).into_response()
+    }
+}
