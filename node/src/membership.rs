@@ -18,7 +18,7 @@ use trust::{Dialer, LiveCredentials};
 
 use crate::config::Config;
 use crate::kubernetes::StatefulSet;
-use crate::{grpc, seeds};
+use crate::seeds;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
@@ -216,7 +216,8 @@ impl Platform for Membership {
     async fn rebalance(&self, node: NodeId) -> autopilot::Result<()> {
         let failed =
             |status: tonic::Status| AutopilotError::Unavailable(status.message().to_owned());
-        let channel = grpc::member_channel(&self.raft, &Dialer::live(&self.credentials), node)
+        let channel = rpc::Members::new(self.raft.clone(), Dialer::live(&self.credentials))
+            .connect(node)
             .await
             .map_err(failed)?;
         let mut request = tonic::Request::new(RebalanceRequest {

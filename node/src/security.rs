@@ -17,7 +17,6 @@ use webhook::Dispatcher;
 
 use crate::assemble::StartupError;
 use crate::config::Config;
-use crate::grpc::GrpcPeers;
 use crate::http::{self, Gate};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,7 +65,7 @@ impl Security {
             files.on_change(work, move || reloaded.reload());
             Ok::<_, StartupError>(tls)
         });
-        let peers = Arc::new(GrpcPeers::new(raft.clone(), Dialer::live(credentials)));
+        let peers = Arc::new(rpc::Members::new(raft.clone(), Dialer::live(credentials)));
         // A node that is about to enroll cannot know yet.
         let is_enrolling = config.raw.cluster.enroll
             && config.raw.cluster.waits_to_be_added()

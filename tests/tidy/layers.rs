@@ -188,6 +188,28 @@ pub(crate) const ROOMS: &[Room] = &[
             "responses",
         ],
     ),
+    Room {
+        grpc: true,
+        ..room(
+            "rpc",
+            &[
+                "oci",
+                "metadata",
+                "runtime",
+                "trust",
+                "proto",
+                "storage",
+                "consensus",
+                "replication",
+                "registry",
+                "access",
+                "mirror",
+                "autopilot",
+                "airgap",
+                "admin",
+            ],
+        )
+    },
     room("delta", &[]),
     room("archive", &["oci", "trust", "airgap"]),
     Room {
@@ -216,7 +238,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 22] = [
+const ALL_OF_THE_NODE: [&str; 23] = [
+    "rpc",
     "responses",
     "web",
     "striping",
@@ -280,6 +303,7 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
             "trust",
             "consensus",
             "replication",
+            "rpc",
             "node",
             "cli",
         ],

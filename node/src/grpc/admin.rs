@@ -3,20 +3,18 @@
 
 use std::time::{Duration, Instant};
 
-use consensus::{GivenUp, Member, MembershipError, RaftNode, RemoveOptions};
+use consensus::{GivenUp, Member, MembershipError, RemoveOptions};
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::admin_server::{Admin, AdminServer};
-use tonic::metadata::MetadataValue;
+use rpc::{Auditor, state_name, status, was_forwarded};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use trust::{Bearer, ClusterSecret, Dialer};
+use trust::ClusterSecret;
 
-use super::audit::Auditor;
-use super::heal::state_name;
-use super::{AdminParts, check, overview, status};
+use super::{AdminParts, check, overview};
 
 /// How long one request may wait for a new member to copy the state. `clusterctl` asks again when that takes longer.
 const ADD_TIME: Duration = Duration::from_secs(600);
@@ -32,10 +30,6 @@ const DECISION_TIME: Duration = Duration::from_secs(10);
 const LISTED_MAX: usize = 20_000;
 /// What an answer of the leader takes besides.
 const PASSING_TIME: Duration = Duration::from_secs(2);
-/// How often a leader that owes an answer has to show that it is there.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Marks a request that another node passed on to the leader, so that it is not passed on again.
-pub(super) const PASSED_ON: &str = "argosy-passed-on";
 
 /// The admin service of this node.
 pub struct AdminFront {
@@ -91,7 +85,7 @@ impl Admin for AdminFront {
         request: Request<wire::AddMemberRequest>,
     ) -> Result<Response<wire::AddMemberReply>, Status> {
         let auditor = Auditor::of(&request);
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
         let new = Member {
             node: NodeId(wanted.id),
@@ -189,7 +183,7 @@ impl Admin for AdminFront {
         request: Request<wire::ChangeVoteRequest>,
     ) -> Result<Response<wire::ChangeVoteReply>, Status> {
         let auditor = Auditor::of(&request);
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
         let node = NodeId(wanted.node_id);
         let raft = &self.parts.raft;
@@ -222,7 +216,7 @@ impl Admin for AdminFront {
         &self,
         request: Request<wire::DrainRequest>,
     ) -> Result<Response<wire::DrainReply>, Status> {
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
         let node = NodeId(wanted.node_id);
         let drained = self
@@ -250,7 +244,7 @@ impl Admin for AdminFront {
         request: Request<wire::RemoveMemberRequest>,
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
         let auditor = Auditor::of(&request);
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
         match self.remove(&wanted).await {
             Ok(given_up) => {
@@ -273,7 +267,7 @@ impl Admin for AdminFront {
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let auditor = Auditor::of(&request);
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
         let time = Duration::from_millis(wanted.timeout_ms).min(LONGEST_TRANSFER);
         let raft = &self.parts.raft;
@@ -321,10 +315,12 @@ impl AdminFront {
                 .map_err(|error| status::of_membership(&error))?,
             error => return Err(status::of_membership(&error)),
         };
-        let client = AdminClient::new(member_channel(raft, &self.parts.dialer, leader).await?);
-        let mut request = Request::new(wanted);
         // The leader, who has as long, says what is missing.
-        mark_passed_on(&mut request, time + PASSING_TIME);
+        let members = self.parts.members();
+        let (channel, request) = members
+            .forward(Some(leader), wanted, time + PASSING_TIME)
+            .await?;
+        let client = AdminClient::new(channel);
         Ok((client, request))
     }
 
@@ -363,48 +359,6 @@ fn removed(given_up: &[GivenUp], voters: Vec<u64>) -> wire::RemoveMemberReply {
 }
 
 /// A connection to the node that leads, as far as this one knows.
-pub(super) async fn leader_channel(raft: &RaftNode, dialer: &Dialer) -> Result<Channel, Status> {
-    let leader = raft.status().leader;
-    let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
-    member_channel(raft, dialer, leader).await
-}
-
-pub(crate) async fn member_channel(
-    raft: &RaftNode,
-    dialer: &Dialer,
-    node: NodeId,
-) -> Result<Channel, Status> {
-    let members = raft.status().members;
-    let address = members.into_iter().find(|member| member.node == node);
-    let address = address
-        .ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
-    let unreachable = |error: tonic::transport::Error| {
-        let reason = trust::no_connection(&error);
-        Status::unavailable(format!("node {node} is unreachable: {reason}"))
-    };
-    dialer
-        .endpoint(&address.grpc_address, Bearer::Node(node.0).name())
-        .map_err(unreachable)?
-        .connect_timeout(PASSING_TIME)
-        .http2_keep_alive_interval(ALIVE_INTERVAL)
-        .connect()
-        .await
-        .map_err(unreachable)
-}
-
-/// The leader shall not pass it on again, and has this long.
-pub(super) fn mark_passed_on<T>(request: &mut Request<T>, time: Duration) {
-    let mark = MetadataValue::from_static("1");
-    request.metadata_mut().insert(PASSED_ON, mark);
-    if let Some(name) = runtime::RequestScope::current_operator().and_then(|name| name.parse().ok())
-    {
-        request
-            .metadata_mut()
-            .insert(super::guard::OperatorName::HEADER, name);
-    }
-    request.set_timeout(time);
-}
-
 fn member(wire: wire::InitMember) -> Member {
     Member {
         node: NodeId(wire.id),

@@ -4,12 +4,10 @@ use proto::admin::autopilot_client::AutopilotClient;
 use proto::admin::autopilot_server::{Autopilot, AutopilotServer};
 use proto::admin::{AutopilotStatus, AutopilotStatusRequest, ConfigureAutopilotRequest};
 use proto::resource::AutopilotSettings;
+use rpc::{Reply, status::of_autopilot};
 use tonic::{Request, Response};
 
 use super::AdminParts;
-use super::access::Reply;
-use super::forward::forward;
-use super::status::of_autopilot;
 
 pub(super) struct AutopilotService(AdminParts);
 
@@ -20,7 +18,7 @@ pub(super) fn service(parts: AdminParts) -> AutopilotServer<AutopilotService> {
 #[tonic::async_trait]
 impl Autopilot for AutopilotService {
     async fn status(&self, request: Request<AutopilotStatusRequest>) -> Reply<AutopilotStatus> {
-        if let Some((leader, request)) = forward(&self.0, &request).await? {
+        if let Some((leader, request)) = self.0.forward(&request).await? {
             return AutopilotClient::new(leader).status(request).await;
         }
         self.0

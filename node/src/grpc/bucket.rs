@@ -12,10 +12,9 @@ use proto::admin::{
     BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
     RestoreBucketReply, RestoreBucketRequest,
 };
+use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
 
-use super::access::{Reply, reply};
-use super::audit::Auditor;
 use crate::journal::restore::{LoadError, Restorer};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +39,7 @@ pub(super) fn service(
 
 fn failed(error: BucketError) -> Status {
     match &error {
-        BucketError::Log(cause) => super::status::of_log(cause, error.to_string()),
+        BucketError::Log(cause) => rpc::status::of_log(cause, error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
     }
 }
@@ -110,7 +109,7 @@ impl Bucket for BucketService {
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| match error {
                 LoadError::Bucket(error) => failed(error),
-                LoadError::Restore(error) => super::status::of_restore(&error),
+                LoadError::Restore(error) => rpc::status::of_restore(&error),
             })?;
         Auditor::of(&request).record("bucket.restore", "", "").await;
         reply(Ok(restored))

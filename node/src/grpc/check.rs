@@ -8,10 +8,9 @@ use metadata::invariants;
 use metadata::log::{self, MetadataLog as _};
 use metadata::view::{MetadataView as _, Stoppable};
 use proto::admin as wire;
+use rpc::status;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-
-use super::status;
 
 /// Checks until `stop`, or until this future is dropped because the client left: a read of a large state takes minutes
 /// and keeps an old version of it on the disk meanwhile.

@@ -10,13 +10,13 @@ use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
+use rpc::{
+    Auditor, Reply,
+    status::{of_autopilot, of_log},
+};
 use tonic::{Request, Response, Status};
 
 use super::AdminParts;
-use super::access::Reply;
-use super::audit::Auditor;
-use super::forward::forward;
-use super::status::{of_autopilot, of_log};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ impl Enrollment for EnrollmentService {
     }
 
     async fn admit(&self, request: Request<wire::AdmitRequest>) -> Reply<wire::AdmitReply> {
-        if let Some((leader, request)) = forward(&self.0, &request).await? {
+        if let Some((leader, request)) = self.0.forward(&request).await? {
             return EnrollmentClient::new(leader).admit(request).await;
         }
         let wire::AdmitRequest {

@@ -169,12 +169,14 @@ pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: N
 pub(super) struct OperatorName(pub(super) Arc<str>);
 
 impl OperatorName {
-    /// Set by a node that forwards the call, and believed only of nodes.
-    pub(super) const HEADER: &str = "argosy-operator";
-
     fn of(call: &Request, bearer: Bearer) -> Option<OperatorName> {
         Some(OperatorName(match bearer {
-            Bearer::Node(_) => call.headers().get(Self::HEADER)?.to_str().ok()?.into(),
+            Bearer::Node(_) => call
+                .headers()
+                .get(rpc::OPERATOR_HEADER)?
+                .to_str()
+                .ok()?
+                .into(),
             Bearer::Operator => Bearer::operator_of(
                 call.extensions()
                     .get()

@@ -13,10 +13,9 @@ use metadata::query;
 use metadata::response::{Rejection, Response as Answer};
 use proto::join as wire;
 use proto::join::join_server::{Join, JoinServer};
+use rpc::status;
 use tonic::{Request, Response, Status};
 use trust::{ClusterSecret, Credentials, JoinToken, LiveCredentials, TrustError};
-
-use super::status;
 
 /// How long the cluster may take to decide who gets the secret.
 const ANSWER_TIME: Duration = Duration::from_secs(5);

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use proto::admin as wire;
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
+use rpc::Reply;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -11,7 +12,6 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use trust::LiveCredentials;
 
-use super::access::Reply;
 use super::greeting::greeted;
 
 #[derive(Clone)]

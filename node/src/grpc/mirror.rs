@@ -14,11 +14,10 @@ use proto::mirror::mirror_server::{Mirror, MirrorServer};
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use replication::client::Directory;
 use replication::peers::{BlobPeers, Flow};
+use rpc::Reply;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use trust::Dialer;
-
-use super::access::Reply;
 
 pub(super) struct MirrorService(Arc<Cache>);
 

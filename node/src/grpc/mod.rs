@@ -1,36 +1,19 @@
 //! The gRPC front: what other nodes and `clusterctl` ask. Consensus, blobs and administration share one port; the
 //! clients keep a connection of their own for each.
 
-mod access;
 mod admin;
-mod audit;
 mod autopilot;
-mod backup;
 mod bucket;
 mod check;
-mod content;
-mod edge;
 mod enrollment;
-mod events;
-mod explain;
 mod follow;
-mod forward;
-mod gc;
 mod greeting;
 mod guard;
-pub(crate) mod heal;
-mod health;
 mod join;
 pub(crate) mod lobby;
 mod mirror;
 mod nodes;
 mod overview;
-mod peers;
-mod placement;
-mod policies;
-mod remotes;
-mod snapshot;
-mod status;
 mod stripes;
 
 use std::sync::Arc;
@@ -47,14 +30,9 @@ use tonic::transport::server::TcpIncoming;
 use trust::{Dialer, LiveCredentials};
 
 pub use self::admin::AdminFront;
-pub(crate) use self::admin::member_channel;
 pub(crate) use self::mirror::MirrorPeers;
-pub use backup::BackupFront;
-pub use gc::GcFront;
-pub use heal::HealFront;
 pub use join::Tokens;
-pub(crate) use peers::GrpcPeers;
-pub use placement::PlacementFront;
+pub use rpc::{BackupFront, GcFront, HealFront, PlacementFront};
 
 use crate::certificates::Keeper;
 
@@ -145,31 +123,33 @@ pub fn serve(
         services.bucket,
     );
     let stripes = striping::StripeServer::new(services.raft.stripe_budget());
-    let router = Routes::new(consensus::service(services.raft.clone()))
+    let parts = &services.admin.parts;
+    let adapters = rpc::Adapters {
+        raft: services.raft.clone(),
+        registry: parts.registry.clone(),
+        cache: services.cache.clone(),
+        admin: administration.clone(),
+        catalog: services.catalog,
+        cluster: services.cluster,
+        snapshots: services.snapshots,
+        remotes: services.remotes,
+        governance: services.governance,
+        gc: services.gc,
+        heal: services.heal,
+        placement: services.placement,
+        backup: services.backup,
+    };
+    let router = adapters
+        .into_routes()
+        .add_service(consensus::service(services.raft))
         .add_service(stripes.service())
-        .add_service(snapshot::service(services.snapshots, services.raft.clone()))
         .add_service(bucket)
-        .add_service(edge::service(
-            services.admin.parts.registry.clone(),
-            services.cache.clone(),
-        ))
-        .add_service(autopilot::service(services.admin.parts.clone()))
-        .add_service(enrollment::service(services.admin.parts.clone()))
-        .add_service(access::service(administration.clone(), services.raft))
-        .add_service(health::service(services.cluster))
-        .add_service(audit::service(administration.clone()))
-        .add_service(events::service(administration.clone()))
-        .add_service(policies::service(services.governance))
-        .add_service(remotes::service(services.remotes))
+        .add_service(autopilot::service(parts.clone()))
+        .add_service(enrollment::service(parts.clone()))
         .add_service(mirror::service(services.cache))
-        .add_service(content::service(services.catalog))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())
         .add_service(services.admin.into_service())
-        .add_service(services.gc.into_service())
-        .add_service(services.heal.into_service())
-        .add_service(services.placement.into_service())
-        .add_service(services.backup.into_service())
         .into_axum_router()
         .layer(axum::Extension(administration))
         .layer(axum::middleware::from_fn_with_state(

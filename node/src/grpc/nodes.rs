@@ -1,34 +1,43 @@
-//! Calls to the members on behalf of the web UI and the REST API.
+//! Calls to the members on behalf of `clusterctl`, the web UI and the REST API.
 
+use std::future::ready;
 use std::time::Duration;
 
 use admin::AdminError;
 use admin::cluster::Nodes;
 use async_trait::async_trait;
+use futures::StreamExt as _;
+use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
-use tonic::{Code, Status};
-use trust::Bearer;
+use rpc::{Members, was_forwarded};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
 
-use super::{AdminParts, gc, overview};
+use super::{AdminParts, overview};
 
 /// A member that takes longer is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AdminParts {
-    async fn status_of(&self, member: &wire::Member) -> Option<wire::StatusReply> {
-        let endpoint = self
-            .dialer
-            .endpoint(&member.grpc_address, Bearer::Node(member.id).name())
-            .ok()?;
-        let mut client = AdminClient::new(endpoint.connect().await.ok()?);
-        Some(
-            client
-                .status(wire::StatusRequest {})
-                .await
-                .ok()?
-                .into_inner(),
-        )
+    pub(super) fn members(&self) -> Members {
+        Members::new(self.raft.clone(), self.dialer.clone())
+    }
+
+    /// The call for the leader; `None` if this node has to respond itself.
+    pub(super) async fn forward<T: Clone>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Option<(Channel, Request<T>)>, Status> {
+        if self.raft.is_leader() || !self.raft.has_quorum() || was_forwarded(request) {
+            return Ok(None);
+        }
+        let message = request.get_ref().clone();
+        self.members()
+            .forward(None, message, FORWARD_TIMEOUT)
+            .await
+            .map(Some)
     }
 }
 
@@ -50,20 +59,22 @@ impl Nodes for AdminParts {
         timeout: Duration,
     ) -> admin::Result<(wire::StatusReply, Vec<wire::StatusReply>)> {
         let own = overview::of(self).await.map_err(failed)?;
-        let others = own.members.iter().filter(|member| member.id != own.node_id);
-        let asked =
-            others.map(|member| tokio::time::timeout(timeout, Box::pin(self.status_of(member))));
-        let others = futures::future::join_all(asked)
-            .await
-            .into_iter()
-            .flatten()
-            .flatten()
-            .collect();
+        let members = self.members();
+        let call = |channel| async {
+            AdminClient::new(channel)
+                .status(wire::StatusRequest {})
+                .await
+        };
+        let replies = members.fan_out(members.others(), timeout, call);
+        let others = replies
+            .filter_map(|(_, reply)| ready(reply.ok()))
+            .collect()
+            .await;
         Ok((own, others))
     }
 
     async fn collect_on_leader(&self) -> admin::Result<wire::GcRound> {
-        let reply = gc::run_on_leader(&self.raft, &self.dialer, true)
+        let reply = rpc::collect_on_leader(&self.members(), true)
             .await
             .map_err(failed)?;
         Ok(reply.into_inner().round.unwrap_or_default())

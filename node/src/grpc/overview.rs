@@ -10,11 +10,11 @@ use metadata::record::{BlobGroupRecord, ClusterRecord, NodeRecord};
 use metadata::view::{MetadataView, ViewError};
 use proto::admin as wire;
 use registry::heal::RepairStatus;
+use rpc::{milliseconds, state_name, status};
 use storage::blob::BlobStore;
 use tonic::Status;
 
-use super::heal::{milliseconds, state_name};
-use super::{AdminParts, status};
+use super::AdminParts;
 
 /// What the replicated state says.
 struct Facts {
@@ -146,7 +146,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
         findings: Some(findings),
-        cache: super::edge::cache(&parts.registry),
+        cache: rpc::edge_cache(&parts.registry),
         voter_sets: voter_sets.collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,

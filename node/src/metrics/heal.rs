@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use metadata::query;
 use registry::Registry;
 use registry::heal::RepairStatus;
+use rpc::{health_name, state_name};
 use storage::blob::BlobHealth;
 
 use super::page::Page;
-use crate::grpc::heal::{health_name, state_name};
 
 /// Series of `argosy_heal_broken_image`.
 const BROKEN_IMAGES_MAX: usize = 100;

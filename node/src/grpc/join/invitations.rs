@@ -7,11 +7,12 @@ use metadata::feature_level::GUARDS_LEVEL;
 use metadata::log::{self, LogError, MetadataLog as _};
 use metadata::query;
 use metadata::response::Rejection;
+use rpc::status;
 use runtime::Clock;
 use tonic::Status;
 use trust::{ClusterSecret, Invitation};
 
-use super::{ANSWER_TIME, Tokens, lifetime_ms, refused, secret_of, status};
+use super::{ANSWER_TIME, Tokens, lifetime_ms, refused, secret_of};
 
 /// Keeps the token short enough to paste.
 const ADDRESSES_MAX: usize = 3;

@@ -7,7 +7,7 @@ use proto::admin as wire;
 use proto::admin::events_server::{Events, EventsServer};
 use tonic::Request;
 
-use super::access::{OPERATOR, Reply, changed, reply};
+use super::reply::{OPERATOR, Reply, changed, reply};
 
 const PAGE: usize = 200;
 

@@ -12,8 +12,8 @@ use proto::admin::{EdgeCache, WarmImage, WarmReply};
 use registry::{Caller, Freshness, Registry, RegistryError, WarmState};
 use tonic::{Request, Response, Status};
 
-use super::access::Reply;
 use super::heal::milliseconds;
+use super::reply::Reply;
 use super::status::of_admin;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,8 @@ pub(super) fn service(registry: Arc<Registry>, upstreams: Arc<Cache>) -> EdgeSer
     })
 }
 
-pub(super) fn cache(registry: &Registry) -> Option<EdgeCache> {
+/// The state of this node's cache, if it has one.
+pub fn cache(registry: &Registry) -> Option<EdgeCache> {
     let (cache, fetched) = (registry.cache_status()?, registry.fetched_bytes());
     Some(EdgeCache {
         blobs: cache.blobs,

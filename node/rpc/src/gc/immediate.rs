@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use ::admin::gc::replies::round_reply;
-use futures::FutureExt as _;
-use futures::future::try_join_all;
-use metadata::ids::LogIndex;
+use admin::gc::replies::round_reply;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use metadata::ids::{LogIndex, NodeId};
 use metadata::{log, query};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
@@ -13,10 +12,9 @@ use proto::admin::gc_client::GcClient;
 use registry::gc::{BlobUse, GcError};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
-use trust::Bearer;
 
 use super::{GcFront, ROUND_TIME, digest, failed, repository};
-use crate::grpc::heal::milliseconds;
+use crate::heal::milliseconds;
 
 const USES_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -25,28 +23,26 @@ impl GcFront {
     async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         timeout: Duration,
-        call: impl Fn(GcClient<Channel>) -> F,
+        call: impl Fn(Channel) -> F + Copy,
     ) -> Result<Vec<T>, GcError> {
-        let (nodes, call) = (
-            log::read(&*self.raft, query::nodes).map_err(GcError::Unreadable)?,
-            &call,
-        );
-        let mut members = self.raft.status().members;
-        members.retain(|member| {
+        let raft = &self.members.raft;
+        let nodes = log::read(&**raft, query::nodes).map_err(GcError::Unreadable)?;
+        let is_up = |member: &NodeId| {
             nodes
                 .iter()
-                .any(|node| node.node == member.node && !node.state.is_down)
+                .any(|node| node.node == *member && !node.state.is_down)
+        };
+        let members = raft.status().members.into_iter().map(|member| member.node);
+        let replies = self
+            .members
+            .fan_out(members.filter(is_up).collect(), timeout, call);
+        let replies = replies.map(|(node, reply)| {
+            reply.map_err(|error| {
+                tracing::warn!(%node, %error, "failed to collect at once");
+                GcError::NodeUnreachable(node)
+            })
         });
-        let replies = members.into_iter().map(|member| async move {
-            let reply = async {
-                let endpoint = self.dialer.endpoint(&member.grpc_address, Bearer::Node(member.node.0).name());
-                let client = GcClient::new(endpoint.ok()?.connect().await.ok()?);
-                call(client).await.inspect_err(|error| tracing::warn!(node = %member.node, %error, "failed to collect at once")).ok()
-            };
-            let reply = tokio::time::timeout(timeout, Box::pin(reply)).await.ok().flatten();
-            reply.map(Response::into_inner).ok_or(GcError::NodeUnreachable(member.node))
-        });
-        try_join_all(replies).await
+        replies.try_collect().await
     }
 
     async fn uses_on_all(
@@ -60,8 +56,8 @@ impl GcFront {
                 .collect(),
         };
         let replies = self
-            .on_all(USES_TIMEOUT, |mut client| async move {
-                client.list_uses(request.clone()).await
+            .on_all(USES_TIMEOUT, |channel| async move {
+                GcClient::new(channel).list_uses(request.clone()).await
             })
             .await?;
         let read = |one: wire::BlobUse| BlobUse {
@@ -107,8 +103,10 @@ impl GcFront {
             .registry
             .gc_run_now(&|links| self.uses_on_all(links).boxed())
             .await?;
-        self.on_all(ROUND_TIME, |mut client| async move {
-            client.free_space(wire::FreeSpaceRequest {}).await
+        self.on_all(ROUND_TIME, |channel| async move {
+            GcClient::new(channel)
+                .free_space(wire::FreeSpaceRequest {})
+                .await
         })
         .await?;
         Ok(wire::GcRunNowReply {

@@ -5,7 +5,7 @@ use proto::admin as wire;
 use proto::admin::policies_server::{Policies, PoliciesServer};
 use tonic::Request;
 
-use super::access::{OPERATOR, Reply, changed, reply};
+use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct PoliciesService(Governance);
 

@@ -5,7 +5,7 @@ use proto::admin as wire;
 use proto::admin::content_server::{Content, ContentServer};
 use tonic::Request;
 
-use super::access::{OPERATOR, Reply, changed, reply};
+use super::reply::{OPERATOR, Reply, changed, reply};
 
 const PAGE: usize = 500;
 

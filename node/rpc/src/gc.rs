@@ -5,7 +5,7 @@ mod immediate;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::admin::gc::replies::{candidate, deleted_manifest, round_reply, status_reply};
+use admin::gc::replies::{candidate, deleted_manifest, round_reply, status_reply};
 use consensus::RaftNode;
 use metadata::entry::OPERATOR;
 use metadata::ids::LogIndex;
@@ -19,10 +19,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use trust::Dialer;
 
-use super::admin::{self, PASSED_ON};
 use super::audit::Auditor;
 use super::explain::explain_reply;
-use super::status;
+use super::{Members, status, was_forwarded};
 
 /// A round on the leader may scan every manifest.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
@@ -34,8 +33,7 @@ const PAGE: usize = 1_000;
 /// The service of this node.
 pub struct GcFront {
     registry: Arc<Registry>,
-    raft: Arc<RaftNode>,
-    dialer: Dialer,
+    members: Members,
 }
 
 impl GcFront {
@@ -43,8 +41,7 @@ impl GcFront {
     pub fn new(registry: Arc<Registry>, raft: Arc<RaftNode>, dialer: Dialer) -> GcFront {
         GcFront {
             registry,
-            raft,
-            dialer,
+            members: Members::new(raft, dialer),
         }
     }
 
@@ -55,19 +52,18 @@ impl GcFront {
 }
 
 /// Asks the leader for a round, so that an operator may ask any node.
-pub(super) async fn run_on_leader(
-    raft: &RaftNode,
-    dialer: &Dialer,
+pub async fn run_on_leader(
+    members: &Members,
     is_audited: bool,
 ) -> Result<Response<wire::GcRunReply>, Status> {
-    let channel = admin::leader_channel(raft, dialer).await?;
-    let mut request = Request::new(wire::GcRunRequest {});
+    let (channel, mut request) = members
+        .forward(None, wire::GcRunRequest {}, ROUND_TIME)
+        .await?;
     if is_audited {
         request
             .metadata_mut()
             .insert(AUDITED, MetadataValue::from_static("1"));
     }
-    admin::mark_passed_on(&mut request, ROUND_TIME);
     GcClient::new(channel).run(request).await
 }
 
@@ -116,7 +112,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::GcRunRequest>,
     ) -> Result<Response<wire::GcRunReply>, Status> {
-        let was_passed_on = request.metadata().contains_key(PASSED_ON);
+        let was_passed_on = was_forwarded(&request);
         match self.registry.gc_run().await {
             Ok(round) => {
                 if !request.metadata().contains_key(AUDITED) {
@@ -124,12 +120,10 @@ impl Gc for GcFront {
                 }
                 Ok(Response::new(wire::GcRunReply {
                     round: Some(round_reply(round)),
-                    node_id: self.raft.status().node.0,
+                    node_id: self.members.raft.status().node.0,
                 }))
             }
-            Err(GcError::NotLeader) if !was_passed_on => {
-                run_on_leader(&self.raft, &self.dialer, false).await
-            }
+            Err(GcError::NotLeader) if !was_passed_on => run_on_leader(&self.members, false).await,
             Err(error) => Err(failed(error)),
         }
     }

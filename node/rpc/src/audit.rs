@@ -8,21 +8,23 @@ use proto::admin as wire;
 use proto::admin::audit_server::{Audit, AuditServer};
 use tonic::{Request, Response};
 
-use super::access::{OPERATOR, Reply};
+use super::reply::{OPERATOR, Reply};
 use super::status::of_admin;
 
 /// How long a response waits for its event; without a quorum the attempt goes on behind it.
 const RECORD_WAIT: Duration = Duration::from_secs(2);
 
 /// Lets any admin handler record what it did outside the log.
-pub(super) struct Auditor(pub(super) Option<Admin>);
+pub struct Auditor(pub Option<Admin>);
 
 impl Auditor {
-    pub(super) fn of<T>(request: &Request<T>) -> Auditor {
+    /// From the `Admin` that the server adds to every request.
+    pub fn of<T>(request: &Request<T>) -> Auditor {
         Auditor(request.extensions().get().cloned())
     }
 
-    pub(super) async fn record(&self, action: &str, target: impl ToString, detail: &str) {
+    /// Writes an event in the operator's name.
+    pub async fn record(&self, action: &str, target: impl ToString, detail: &str) {
         if let Some(admin) = &self.0 {
             let _ =
                 tokio::time::timeout(RECORD_WAIT, admin.record(OPERATOR, action, target, detail))

@@ -34,7 +34,7 @@ impl HealFront {
 }
 
 /// As `clusterctl` and `/metrics` name it.
-pub(crate) fn state_name(state: NodeState) -> &'static str {
+pub fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState { is_down: true, .. } => "down",
         NodeState {
@@ -45,7 +45,7 @@ pub(crate) fn state_name(state: NodeState) -> &'static str {
 }
 
 /// As `clusterctl` and `/metrics` name it.
-pub(crate) fn health_name(health: BlobHealth) -> &'static str {
+pub fn health_name(health: BlobHealth) -> &'static str {
     match health {
         BlobHealth::Healthy => "healthy",
         BlobHealth::Full => "full",
@@ -68,7 +68,8 @@ fn counts(counts: HealCounts) -> wire::HealCounts {
     }
 }
 
-pub(super) fn milliseconds(time: Duration) -> u64 {
+/// Saturates.
+pub fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -13,7 +13,8 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use trust::TrustError;
 
-pub(super) fn of_admin(error: AdminError) -> Status {
+/// The status for an error of a service of `admin`.
+pub fn of_admin(error: AdminError) -> Status {
     let message = error.to_string();
     match error {
         AdminError::Denied(_) | AdminError::Forbidden(_) | AdminError::AuthOff => {
@@ -33,7 +34,8 @@ pub(super) fn of_admin(error: AdminError) -> Status {
     }
 }
 
-pub(super) fn of_autopilot(error: AutopilotError) -> Status {
+/// The status for an error of autopilot.
+pub fn of_autopilot(error: AutopilotError) -> Status {
     let message = error.to_string();
     match error {
         AutopilotError::Membership(error) => of_membership(&error),
@@ -46,7 +48,8 @@ pub(super) fn of_autopilot(error: AutopilotError) -> Status {
 }
 
 /// Says why a change of membership was refused.
-pub(super) fn of_membership(error: &MembershipError) -> Status {
+/// The status for an error of a change of members.
+pub fn of_membership(error: &MembershipError) -> Status {
     let message = error.to_string();
     match error {
         MembershipError::NotLeader { .. } => Status::unavailable(message),
@@ -86,7 +89,8 @@ fn node_removed(message: String) -> Status {
 }
 
 /// Says why a secret was not replaced, or is none.
-pub(super) fn of_trust(error: &TrustError) -> Status {
+/// The status for an error of a secret or certificate.
+pub fn of_trust(error: &TrustError) -> Status {
     let message = error.to_string();
     match error {
         TrustError::UnknownSecret(_) => Status::aborted(message),
@@ -102,7 +106,8 @@ pub(super) fn of_trust(error: &TrustError) -> Status {
 }
 
 /// The state could not be read, or not to its end.
-pub(super) fn of_view(error: &ViewError) -> Status {
+/// The status for an error of a read of the state.
+pub fn of_view(error: &ViewError) -> Status {
     let message = error.to_string();
     if error.0.is::<Stopped>() {
         return Status::unavailable(message);
@@ -142,7 +147,8 @@ pub(super) fn of_placement(error: &PlacementError) -> Status {
 }
 
 /// Says why a node was not restored.
-pub(super) fn of_restore(error: &RestoreError) -> Status {
+/// The status for an error of a restore.
+pub fn of_restore(error: &RestoreError) -> Status {
     let message = error.to_string();
     match error {
         RestoreError::NotEmpty { .. }
@@ -157,7 +163,8 @@ pub(super) fn of_restore(error: &RestoreError) -> Status {
     }
 }
 
-pub(super) fn of_log(error: &LogError, message: String) -> Status {
+/// The status for an error of the log.
+pub fn of_log(error: &LogError, message: String) -> Status {
     match error {
         LogError::NotArchived
         | LogError::NoLeader
@@ -170,7 +177,8 @@ pub(super) fn of_log(error: &LogError, message: String) -> Status {
     }
 }
 
-pub(super) fn of_rejection(rejection: &Rejection, message: String) -> Status {
+/// The status for an error of a command that was rejected.
+pub fn of_rejection(rejection: &Rejection, message: String) -> Status {
     match rejection {
         Rejection::RepositoryUnknown
         | Rejection::BlobUnknown

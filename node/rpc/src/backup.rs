@@ -22,8 +22,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::{Reply, reply};
 use super::audit::Auditor;
+use super::reply::{Reply, reply};
 use super::status;
 
 /// How long the cut may wait for a quorum.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use access::kinds::{Disabled, Grants, Memberships, Robots, TokenUses, Tokens, Users};
+use admin::Admin;
 use admin::snapshot::TrustedKeys;
-use admin::{Admin, Change, Principal};
 use consensus::RaftNode;
 use metadata::ids::LogIndex;
 use metadata::log::MetadataLog as _;
@@ -16,15 +16,11 @@ use proto::admin::access_server::{Access, AccessServer};
 use tonic::{Request, Response, Status};
 
 use super::peers::CONFIRM_TIMEOUT;
+use super::reply::{OPERATOR, Reply, changed, reply};
 use super::status::of_admin;
-
-/// The guard lets only operators and nodes reach the admin services.
-pub(super) const OPERATOR: &Principal = &Principal::Operator;
 
 /// A page ends after this many bytes, well within a gRPC message.
 const PAGE_BYTES: usize = 1 << 20;
-
-pub(super) type Reply<T> = Result<Response<T>, Status>;
 
 pub(super) struct AccessService {
     admin: Admin,
@@ -33,14 +29,6 @@ pub(super) struct AccessService {
 
 pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> AccessServer<AccessService> {
     AccessServer::new(AccessService { admin, raft })
-}
-
-pub(super) fn changed(outcome: admin::Result<Change>) -> Reply<wire::AccessChange> {
-    reply(outcome.map(Into::into))
-}
-
-pub(super) fn reply<T>(outcome: admin::Result<T>) -> Reply<T> {
-    outcome.map(Response::new).map_err(of_admin)
 }
 
 impl AccessService {

@@ -23,7 +23,7 @@ use registry::BodyError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::{OPERATOR, Reply, changed};
+use super::reply::{OPERATOR, Reply, changed};
 use super::status::of_admin;
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);

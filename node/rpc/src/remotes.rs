@@ -5,7 +5,7 @@ use proto::admin as wire;
 use proto::admin::remotes_server::{self, RemotesServer};
 use tonic::Request;
 
-use super::access::{OPERATOR, Reply, changed, reply};
+use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct RemotesService(Remotes);
 

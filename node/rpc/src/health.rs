@@ -6,7 +6,7 @@ use proto::admin::health_server::{Health, HealthServer};
 use proto::admin::{HealthRequest, HealthVerdict};
 use tonic::Request;
 
-use super::access::{Reply, reply};
+use super::reply::{Reply, reply};
 
 pub(super) struct HealthService(Cluster);
 

@@ -1,0 +1,107 @@
+//! Calls to other members: to one, forwarded to the leader, or to many at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::RaftNode;
+use futures::Stream;
+use futures::stream::FuturesOrdered;
+use metadata::ids::NodeId;
+use runtime::RequestScope;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+use trust::{Bearer, Dialer};
+
+/// Names the operator of a forwarded call. It is believed only of nodes.
+pub const OPERATOR_HEADER: &str = "argosy-operator";
+const FORWARDED_HEADER: &str = "argosy-passed-on";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A change of members may take minutes; this notices a dead leader meanwhile.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Whether another node forwarded the call. It must not be forwarded again.
+pub fn was_forwarded<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(FORWARDED_HEADER)
+}
+
+/// The members of the cluster, as this node reaches them.
+#[derive(Clone)]
+pub struct Members {
+    pub(crate) raft: Arc<RaftNode>,
+    dialer: Dialer,
+}
+
+impl Members {
+    /// Addresses come from `raft` at each call.
+    pub fn new(raft: Arc<RaftNode>, dialer: Dialer) -> Members {
+        Members { raft, dialer }
+    }
+
+    /// A new connection to a member.
+    pub async fn connect(&self, node: NodeId) -> Result<Channel, Status> {
+        self.connect_within(node, CONNECT_TIMEOUT).await
+    }
+
+    async fn connect_within(&self, node: NodeId, timeout: Duration) -> Result<Channel, Status> {
+        let mut members = self.raft.status().members.into_iter();
+        let member = members.find(|member| member.node == node);
+        let member = member
+            .ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
+        let unreachable = |error: tonic::transport::Error| {
+            let reason = trust::no_connection(&error);
+            Status::unavailable(format!("node {node} is unreachable: {reason}"))
+        };
+        self.dialer
+            .endpoint(&member.grpc_address, Bearer::Node(node.0).name())
+            .map_err(unreachable)?
+            .connect_timeout(timeout)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .connect()
+            .await
+            .map_err(unreachable)
+    }
+
+    /// The connection and the request that forward `message` in the operator's name: to `leader`, or else to the leader that
+    /// this node knows.
+    pub async fn forward<T>(
+        &self,
+        leader: Option<NodeId>,
+        message: T,
+        timeout: Duration,
+    ) -> Result<(Channel, Request<T>), Status> {
+        let leader = leader.or_else(|| self.raft.leader());
+        let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
+        let mut request = Request::new(message);
+        request.set_timeout(timeout);
+        let headers = request.metadata_mut();
+        headers.insert(FORWARDED_HEADER, MetadataValue::from_static("1"));
+        if let Some(name) = RequestScope::current_operator().and_then(|name| name.parse().ok()) {
+            headers.insert(OPERATOR_HEADER, name);
+        }
+        Ok((self.connect(leader).await?, request))
+    }
+
+    /// Every member but this node.
+    pub fn others(&self) -> Vec<NodeId> {
+        let status = self.raft.status();
+        let members = status.members.iter().map(|member| member.node);
+        members.filter(|node| *node != status.node).collect()
+    }
+
+    /// Calls all of `nodes` at once, and yields their outcomes in that order. `timeout` includes connecting.
+    pub fn fan_out<'a, T, F: Future<Output = Result<Response<T>, Status>> + 'a>(
+        &'a self,
+        nodes: Vec<NodeId>,
+        timeout: Duration,
+        call: impl Fn(Channel) -> F + Copy + 'a,
+    ) -> impl Stream<Item = (NodeId, Result<T, Status>)> + 'a {
+        let calls = nodes.into_iter().map(move |node| async move {
+            let reply = async { call(self.connect_within(node, timeout).await?).await };
+            let reply = tokio::time::timeout(timeout, Box::pin(reply)).await;
+            let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+            (node, reply.map(Response::into_inner))
+        });
+        FuturesOrdered::from_iter(calls)
+    }
+}

@@ -1,0 +1,38 @@
+//! What `admin` asks of the other members.
+
+use std::future::ready;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use metadata::ids::{LogIndex, NodeId};
+use proto::admin::access_client::AccessClient;
+use proto::admin::{AwaitRevisionRequest, GetAuthRequest};
+
+use crate::Members;
+
+/// How long a change waits for one node.
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[async_trait]
+impl admin::Peers for Members {
+    async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId> {
+        let request = AwaitRevisionRequest {
+            revision: revision.0,
+        };
+        let call =
+            |channel| async move { AccessClient::new(channel).await_revision(request).await };
+        let replies = self.fan_out(self.others(), CONFIRM_TIMEOUT, call);
+        let unconfirmed = replies.filter_map(|(node, reply)| ready(reply.is_err().then_some(node)));
+        unconfirmed.collect().await
+    }
+
+    async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)> {
+        let request = GetAuthRequest::default();
+        let call = |channel| async move { AccessClient::new(channel).get_auth(request).await };
+        self.fan_out(self.others(), CONFIRM_TIMEOUT, call)
+            .map(|(node, status)| (node, status.ok().map(|status| status.sources)))
+            .collect()
+            .await
+    }
+}
