@@ -4,6 +4,8 @@
 //! This crate must not know HTTP servers, gRPC, Raft or who is logged in.
 
 mod class;
+mod error;
+mod exceptions;
 mod gate;
 mod platforms;
 mod pulls;
@@ -21,6 +23,8 @@ use metadata::{log, resource};
 use mirror::{Local, Result};
 use runtime::{Job, Shutdown};
 
+pub use error::PolicyError;
+pub use exceptions::{Action, Login, ManifestRequest};
 pub use gate::{Pull, Requester, Rules};
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
