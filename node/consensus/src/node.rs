@@ -173,6 +173,7 @@ impl RaftNode {
         if let Err(error) = self.cluster.raft.shutdown().await {
             tracing::warn!(%error, "failed to shut down raft gracefully");
         }
+        self.cluster.peers.stopped.cancel();
         self.outgoing.leave();
         let state = self.state.clone();
         crate::log_store::blocking(move || state.flush())

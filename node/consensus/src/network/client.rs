@@ -234,7 +234,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         if self.lane != Lane::Entries {
             return stream_append_sequential(self, input, option);
         }
-        let outcomes = Pipeline::run(self, input, option).boxed();
+        let stopped = self.peers.stopped.clone().cancelled_owned();
+        let outcomes = Pipeline::run(self, input, option)
+            .take_until(stopped)
+            .boxed();
         Box::pin(std::future::ready(Ok(outcomes)))
     }
 

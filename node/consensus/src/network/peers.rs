@@ -10,6 +10,7 @@ use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
 use runtime::RequestScope;
 use striping::{Budget, Direction, Link, Striped};
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Status};
@@ -71,6 +72,8 @@ pub(crate) struct Peers {
     /// With the edition of the credentials that they connect with.
     channels: Mutex<HashMap<Way, (u64, Channel)>>,
     pub(super) reachability: Reachability,
+    /// Cancelled once Raft has shut down. openraft would keep the stores open until every append in flight has ended.
+    pub(crate) stopped: CancellationToken,
 }
 
 impl Peers {
@@ -96,6 +99,7 @@ impl Peers {
             acknowledged: Mutex::default(),
             channels: Mutex::default(),
             reachability: Reachability::default(),
+            stopped: CancellationToken::new(),
         }
     }
 

@@ -21,10 +21,10 @@ use tonic::{Code, Request, Status};
 use trust::Dialer;
 
 use super::{TestCluster, put};
-use crate::network::client::Network;
+use crate::network::client::{Connection, Network};
 use crate::network::peers::Peers;
 use crate::network::standing_call::StandingCall;
-use crate::types::{NodeAddress, Vote};
+use crate::types::{NodeAddress, TypeConfig, Vote};
 use crate::{Admission, RaftNode, service};
 
 /// Serves `node` at another address, with `check` before each message.
@@ -42,6 +42,40 @@ async fn front(
     let server = tonic::transport::Server::builder().add_service(front);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     address
+}
+
+async fn connect(node: &RaftNode, grpc_address: String, peers: Arc<Peers>) -> Connection {
+    let mut network = Network {
+        peers,
+        outgoing: node.outgoing.clone(),
+        quorum: node.quorum.clone(),
+        control_timeout: super::PATIENCE,
+    };
+    network.new_client(1, &NodeAddress { grpc_address }).await
+}
+
+fn heartbeat() -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1000, 2),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_shuts_down_does_not_wait_for_a_hung_peer() {
+    let cluster = TestCluster::formed(1).await;
+    let node = cluster.node(1);
+    let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = hung.local_addr().unwrap().to_string();
+    let mut connection = connect(node, address, node.cluster.peers.clone()).await;
+    let outcomes =
+        connection.stream_append(stream::iter([heartbeat()]), RPCOption::new(Duration::ZERO));
+    let mut outcomes = outcomes.await.unwrap();
+    assert!(outcomes.next().now_or_never().is_none());
+    node.shutdown(super::soon()).await.unwrap();
+    assert_eq!(outcomes.next().now_or_never(), Some(None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,20 +99,8 @@ async fn a_long_link_has_several_appends_in_flight() {
         Ok(())
     });
     let grpc_address = grpc_address.await;
-    let mut network = Network {
-        peers: Arc::new(Peers::new(Dialer::plain(), &[])),
-        outgoing: node.outgoing.clone(),
-        quorum: node.quorum.clone(),
-        control_timeout: super::PATIENCE,
-    };
-    let mut connection = network.new_client(1, &NodeAddress { grpc_address }).await;
-    let heartbeat = AppendEntriesRequest {
-        vote: Vote::new_committed(1000, 2),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let appends = stream::iter(vec![heartbeat; 5]).map(move |append| {
+    let mut connection = connect(node, grpc_address, Peers::new(Dialer::plain(), &[]).into()).await;
+    let appends = stream::iter(vec![heartbeat(); 5]).map(move |append| {
         let _dropped_with_the_stream = &all_sent;
         append
     });
