@@ -7,7 +7,6 @@ use admin::Admin;
 use metadata::ids::NodeId;
 use proto::admin::Findings;
 use registry::Registry;
-use runtime::Clock;
 use storage::blob::BlobHealth;
 use tls::Tls;
 
@@ -63,7 +62,7 @@ impl Checks {
         }
         let is_unusable = |tls: &Arc<Tls>| {
             tls.certificate()
-                .is_none_or(|leaf| leaf.not_after_ms < Clock::system().unix_ms())
+                .is_none_or(|leaf| leaf.not_after_ms < self.access.clock().unix_ms())
         };
         if self.tls.as_ref().is_some_and(is_unusable) {
             findings.problems.push(format!(

@@ -161,7 +161,7 @@ pub(crate) async fn redeem(token: &str) -> Result<ClusterSecret, RedeemError> {
     }
     if strangers == failures.len() {
         return Err(RedeemError::Refused(trust::TokenError::Foreign.to_string()));
-    } else if runtime::Clock::system().unix_ms() >= invitation.expires_unix_ms {
+    } else if runtime::Clock::default().unix_ms() >= invitation.expires_unix_ms {
         return Err(RedeemError::Refused(
             "the join token has expired".to_owned(),
         ));

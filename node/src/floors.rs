@@ -63,10 +63,9 @@ pub(crate) fn start(
     let settings = config.raw.bucket.options()?;
     let store = settings.as_ref().map(Store::open).transpose()?;
     let bucket = store.map(|store| {
-        (
-            store.clone(),
-            Bucket::with_upkeep(store, log.clone(), blobs.clone(), upkeep(config, raft)),
-        )
+        let (upkeep, clock) = (upkeep(config, raft), work.clock().clone());
+        let bucket = Bucket::with_clock(store.clone(), log.clone(), blobs.clone(), upkeep, clock);
+        (store, bucket)
     });
     let objects = bucket
         .as_ref()

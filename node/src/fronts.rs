@@ -85,7 +85,8 @@ pub(crate) fn services(
 ) -> (Services, WebServices) {
     let (config, raft, registry) = (parts.config, parts.raft, parts.registry);
     let dialer = Dialer::live(keeper.credentials());
-    let tokens = Tokens::new(raft.clone(), keeper.credentials().clone());
+    let clock = parts.security.access.clock().clone();
+    let tokens = Tokens::with_clock(raft.clone(), keeper.credentials().clone(), clock);
     let nodes = AdminParts {
         raft: raft.clone(),
         blobs: parts.blobs.clone(),

@@ -9,7 +9,7 @@ use access::vault::{SecretSource, Vault};
 use access::{Access, Mode};
 use admin::Admin;
 use consensus::RaftNode;
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 use tls::Tls;
 use tokio::task::spawn_blocking;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
@@ -44,7 +44,7 @@ impl Security {
             raft.clone(),
             vault.clone(),
             config.access.clone(),
-            Clock::system(),
+            work.clock().clone(),
         )?);
         let reloaded = access.clone();
         files.on_change(work, move || reloaded.reload());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use crate::layers::{HOMES, ROOMS, Room, TEST_PACKAGES};
+use crate::layers::{FIXTURE, HOMES, ROOMS, Room, TEST_PACKAGES};
 use crate::workspace::library;
 
 /// Bans that `node/metadata/clippy.toml` must hold: what differs between two processes.
@@ -47,7 +47,8 @@ fn judge(room: &Room, dependency: &Dependency) -> Vec<String> {
     let mut found = Vec::new();
     if ROOMS.iter().any(|other| other.package == library) {
         // A package may name itself to test with its own optional features.
-        if library != room.package && !room.floors_below.contains(&library) {
+        let is_for_tests = library == FIXTURE && dependency.is_dev;
+        if library != room.package && !is_for_tests && !room.floors_below.contains(&library) {
             found.push(format!("must not import {library}"));
         }
         if library == "proto"

@@ -234,6 +234,20 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("container-tests", &ALL)
     },
     room("fuzz-tests", &ALL),
+    room(
+        FIXTURE,
+        &[
+            "metadata",
+            "runtime",
+            "trust",
+            "proto",
+            "storage",
+            "replication",
+            "registry",
+            "access",
+            "mirror",
+        ],
+    ),
     // An abstraction of the protocols: it shares no code with what it judges.
     room("model-tests", &[]),
 ];
@@ -287,8 +301,16 @@ const ALL: [&str; 20] = [
 ];
 
 /// Packages that are nothing but tests: any library may be used there, and unfinished work is no product.
-pub(crate) const TEST_PACKAGES: [&str; 4] =
-    ["tests", "container-tests", "fuzz-tests", "model-tests"];
+pub(crate) const TEST_PACKAGES: [&str; 5] = [
+    "tests",
+    "container-tests",
+    "fuzz-tests",
+    "model-tests",
+    FIXTURE,
+];
+
+/// Any package may import it, but only for its tests.
+pub(crate) const FIXTURE: &str = "fixture";
 
 /// Libraries that live in few rooms, so that replacing one changes few crates.
 pub(crate) const HOMES: &[(&str, &[&str])] = &[

@@ -162,6 +162,11 @@ impl Access {
         })
     }
 
+    /// The clock by which logins expire.
+    pub fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
     /// This node's configuration.
     pub fn options(&self) -> &AccessOptions {
         &self.options

@@ -8,7 +8,6 @@ use metadata::command::{ChangeResources, Command};
 use metadata::resource::{self, ABSENT, Kind, SINGLETON};
 use metadata::view::MetadataView;
 use proto::resource::AdminGuard;
-use runtime::Clock;
 
 use crate::change::Plan;
 use crate::{Admin, AdminError, Principal, Result, documents};
@@ -104,7 +103,7 @@ impl Admin {
                     (has_directory || options.certificate_login || in_file.contains(name))
                         && resource::get::<Locks>(view, name.as_str())?.is_none()
                 }
-                Subject::Robot(name) => has_credentials(view, &subject, name)?,
+                Subject::Robot(name) => has_credentials(view, &subject, name, self.now_ms())?,
                 Subject::Anonymous | Subject::Authenticated | Subject::Group(_) => false,
             };
             admins.extend(can_log_in.then_some(subject));
@@ -146,11 +145,16 @@ fn members(view: &dyn MetadataView, group: &Name) -> Result<Vec<Subject>> {
         .collect())
 }
 
-fn has_credentials(view: &dyn MetadataView, robot: &Subject, name: &Name) -> Result<bool> {
+fn has_credentials(
+    view: &dyn MetadataView,
+    robot: &Subject,
+    name: &Name,
+    now_ms: u64,
+) -> Result<bool> {
     let Some(stored) = resource::get::<Robots>(view, name.as_str())? else {
         return Ok(false);
     };
-    let (owner, now_ms) = (robot.to_string(), Clock::system().unix_ms());
+    let owner = robot.to_string();
     let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?;
     Ok(stored.body.oidc.is_some()
         || tokens.iter().any(|token| {

@@ -31,6 +31,8 @@ mod self_service;
 mod skipped;
 pub mod snapshot;
 mod teams;
+#[cfg(test)]
+mod tests;
 mod tokens;
 mod webhooks;
 
@@ -122,6 +124,10 @@ impl Admin {
             ..stored
         };
         Ok(page.await?.into_iter().map(redact).collect())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.work.clock().unix_ms()
     }
 
     /// A linearizable read.

@@ -8,7 +8,6 @@ use metadata::query::{self, browse};
 use metadata::resource::{Invalid, Kind as _};
 use metadata::view::MetadataView;
 use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
-use runtime::Clock;
 
 use crate::catalog::is_attached;
 use crate::{AdminError, Governance, Principal, Result, TIMEOUT, blocking, documents};
@@ -97,14 +96,14 @@ enum Planned {
     Pulls(Vec<(Covered, Rules)>, String),
 }
 
-fn plan(view: &dyn MetadataView, kind: &str, rule: &str) -> Result<Planned> {
+fn plan(view: &dyn MetadataView, kind: &str, rule: &str, now_ms: u64) -> Result<Planned> {
     let (repositories, tags) = policy::patterns(rule);
     let names = query::matching_repositories(view, &[repositories.parse()?], None, usize::MAX)?;
     let mut preview = Preview::default();
     if names.is_empty() {
         preview.summary = format!("No repository matches {repositories} yet");
     } else if kind == Retentions::NAME {
-        preview = retention::preview(view, &names, Clock::system().unix_ms())?.into();
+        preview = retention::preview(view, &names, now_ms)?.into();
     } else if kind == Quotas::NAME {
         let sizes = names
             .iter()
@@ -159,6 +158,7 @@ impl Governance {
                     &documents::state_after(view, &changes.command),
                     &rule.kind,
                     &rule.name,
+                    admin.now_ms(),
                 )
             })
         });

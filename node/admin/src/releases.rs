@@ -230,6 +230,7 @@ impl Governance {
             let mut release = records::complete(
                 draft.view,
                 principal,
+                self.admin.now_ms(),
                 Release {
                     tags: targets.collect(),
                     ..Release::default()

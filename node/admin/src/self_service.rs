@@ -3,7 +3,6 @@
 use access::kinds::Logouts;
 use metadata::resource;
 use proto::resource::Logout;
-use runtime::Clock;
 
 use crate::{Admin, Principal, Result};
 
@@ -16,7 +15,7 @@ impl Admin {
         let Some(id) = principal.session().and_then(|session| session.id()) else {
             return Ok(());
         };
-        let now_ms = Clock::system().unix_ms();
+        let now_ms = self.now_ms();
         let ended = self.change_unchecked(principal, |view| {
             let oldest = resource::list::<Logouts>(view, "", None, LOGOUTS_CLEARED)?.into_iter();
             let obsolete = oldest.filter(|logout| Logouts::is_obsolete(&logout.name, now_ms));

@@ -9,7 +9,7 @@ use metadata::resource::{self, ABSENT, Invalid};
 use metadata::view::MetadataView;
 use proto::admin::{CreateTokenReply, CreateTokenRequest};
 use proto::resource::{AccessToken, TokenUse};
-use runtime::{Clock, Job};
+use runtime::Job;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -168,8 +168,7 @@ impl Admin {
         let reply = CreateTokenReply {
             id: new.id,
             token: new.token,
-            expires_unix_ms: lifetime
-                .map_or(0, |_| Clock::system().unix_ms() + request.lifetime_ms),
+            expires_unix_ms: lifetime.map_or(0, |_| self.now_ms() + request.lifetime_ms),
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
         };
         self.change_unchecked(principal, |view| {

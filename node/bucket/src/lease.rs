@@ -13,7 +13,7 @@ use metadata::log::{self, LogError, Ownership};
 use metadata::query;
 use metadata::resource::{self, ABSENT, SINGLETON};
 use proto::resource::{BucketHistory, BucketInUse, BucketScrub};
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 
 use crate::owner::{Head, Owner, Read, Relation};
 use crate::status::{InUse, in_use};
@@ -314,7 +314,7 @@ impl Bucket {
         }
         history.is_fenced = false;
         let scrub = BucketScrub {
-            started_unix_ms: Clock::system().unix_ms(),
+            started_unix_ms: self.clock.unix_ms(),
             ..BucketScrub::default()
         };
         let puts = vec![

@@ -20,6 +20,8 @@ mod setup;
 mod status;
 mod stream;
 mod sweep;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 use std::sync::atomic::AtomicBool;
@@ -31,7 +33,7 @@ use metadata::log::{self, LogError, MetadataLog, Ownership};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
-use runtime::Shutdown;
+use runtime::{Clock, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -165,6 +167,7 @@ pub struct Bucket {
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
     upkeep: Upkeep,
+    clock: Clock,
     /// Names this process in heartbeats.
     session: String,
     first_contact: OnceLock<Instant>,
@@ -194,8 +197,20 @@ impl Bucket {
         blobs: Arc<dyn BlobStore>,
         upkeep: Upkeep,
     ) -> Arc<Bucket> {
+        Bucket::with_clock(store, log, blobs, upkeep, Clock::default())
+    }
+
+    /// [`Bucket::with_upkeep`] with the node's clock.
+    pub fn with_clock(
+        store: Store,
+        log: Arc<dyn MetadataLog>,
+        blobs: Arc<dyn BlobStore>,
+        upkeep: Upkeep,
+        clock: Clock,
+    ) -> Arc<Bucket> {
         Arc::new(Bucket {
             upkeep,
+            clock,
             session: format!("{:016x}", rand::random::<u64>()),
             first_contact: OnceLock::new(),
             beating: tokio::sync::Mutex::default(),

@@ -142,6 +142,17 @@ impl Store {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn in_memory(store: Arc<object_store::memory::InMemory>) -> Store {
+        Store {
+            objects: store.clone(),
+            multipart: store,
+            signer: None,
+            url: "s3://memory".to_owned(),
+            prefix: String::new(),
+        }
+    }
+
     pub(crate) fn path(&self, below_prefix: &str) -> Path {
         Path::from(format!("{}/{below_prefix}", self.prefix))
     }

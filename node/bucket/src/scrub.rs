@@ -13,7 +13,7 @@ use metadata::{log, query};
 use object_store::{Error, ObjectStoreExt as _};
 use oci::{Digest, Hasher};
 use proto::resource::{BucketScrub, DamagedObject};
-use runtime::{Clock, Job, Pacer, Shutdown};
+use runtime::{Job, Pacer, Shutdown};
 
 use crate::keys::{self, Object};
 use crate::{Bucket, BucketError, Result};
@@ -198,7 +198,7 @@ impl Bucket {
         }
         let (last, now_ms) = (
             self.look(|view| resource::get::<Scrub>(view, SINGLETON))?,
-            Clock::system().unix_ms(),
+            self.clock.unix_ms(),
         );
         let is_wanted = self.scrub.is_wanted.load(Ordering::Relaxed);
         if is_wanted {
@@ -232,7 +232,7 @@ impl Bucket {
                     .await?;
                 (pass.after, pass.blobs) = (digest.to_string(), pass.blobs + 1);
             } else {
-                pass.ended_unix_ms = Clock::system().unix_ms();
+                pass.ended_unix_ms = self.clock.unix_ms();
             }
         }
         self.propose(resource::put::<Scrub>(SINGLETON, pass, None)?)

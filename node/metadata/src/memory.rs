@@ -86,8 +86,10 @@ pub struct MemoryLog {
     shared: Arc<Mutex<Shared>>,
 }
 
+#[derive(Clone)]
 struct Shared {
-    view: MemoryView,
+    /// Readers hold no lock, so that they can read again, as with the real log.
+    view: Arc<MemoryView>,
     leader: NodeId,
     wall_clock: Timestamp,
     sequence: u64,
@@ -99,7 +101,7 @@ impl MemoryLog {
     /// An empty log, not initialised. `node` is this node and the leader.
     pub fn new(node: NodeId) -> MemoryLog {
         let shared = Shared {
-            view: MemoryView::new(),
+            view: Arc::default(),
             leader: node,
             wall_clock: Timestamp(0),
             sequence: 0,
@@ -184,7 +186,7 @@ impl MemoryLog {
     pub fn advance_ms(&self, mut elapsed_ms: u64) -> Result<(), LogError> {
         while elapsed_ms > 0 {
             let step_ms = elapsed_ms.min(crate::apply::MAX_TICK_MS);
-            let (_, previous_sequence) = query::time(&self.shared().view).map_err(fatal)?;
+            let (_, previous_sequence) = query::time(&*self.shared().view).map_err(fatal)?;
             self.apply(Command::Tick(Tick {
                 previous_sequence,
                 elapsed_ms: step_ms,
@@ -206,12 +208,21 @@ impl MemoryLog {
     pub fn damage(&self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let mut shared = self.shared();
         let applied = shared.view.applied;
-        shared.view.commit(Changes::from([(key, value)]), applied);
+        Arc::make_mut(&mut shared.view).commit(Changes::from([(key, value)]), applied);
     }
 
     /// A copy of the state as it is now.
     pub fn snapshot(&self) -> MemoryView {
-        self.shared().view.clone()
+        MemoryView::clone(&self.shared().view)
+    }
+
+    /// A log with the same state, whose later entries are its own.
+    #[cfg(feature = "testing")]
+    pub fn fork(&self) -> MemoryLog {
+        MemoryLog {
+            node: self.node,
+            shared: Arc::new(Mutex::new(self.shared().clone())),
+        }
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
@@ -240,10 +251,10 @@ impl Shared {
         };
         let entry = decode_entry(encode_entry(&entry)).map_err(fatal)?;
         let at = LogIndex(self.view.applied.0 + 1);
-        let mut overlay = Overlay::new(&self.view);
+        let mut overlay = Overlay::new(&*self.view);
         let outcome = apply_outcome(&mut overlay, at, &entry).map_err(fatal)?;
         let changes = overlay.into_changes();
-        self.view.commit(changes, at);
+        Arc::make_mut(&mut self.view).commit(changes, at);
         Ok(outcome)
     }
 
@@ -295,7 +306,8 @@ impl MetadataLog for MemoryLog {
         &self,
         reader: &mut dyn FnMut(&dyn MetadataView) -> Result<(), ViewError>,
     ) -> Result<(), ViewError> {
-        reader(&self.shared().view)
+        let view = self.shared().view.clone();
+        reader(&*view)
     }
 
     fn node_id(&self) -> NodeId {

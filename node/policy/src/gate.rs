@@ -209,8 +209,12 @@ impl Policies {
         {
             return Err(MirrorError::Denied(refusal));
         }
-        self.pulls
-            .note(pull.repository, pull.digest, !requester.is_head);
+        self.pulls.note(
+            pull.repository,
+            pull.digest,
+            !requester.is_head,
+            self.clock.unix_ms(),
+        );
         Ok(())
     }
 
@@ -282,9 +286,9 @@ impl Policies {
             )));
         };
         for platform in &platforms {
-            let refusal = self
-                .local
-                .look(|view| scan::refusal(view, pull, platform, &blocking))?;
+            let refusal = self.local.look(|view| {
+                scan::refusal(view, pull, platform, &blocking, self.clock.unix_ms())
+            })?;
             if refusal.is_some() {
                 return Ok(refusal);
             }

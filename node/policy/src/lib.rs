@@ -21,7 +21,7 @@ use metadata::policy::{QuotaUsages, Quotas, quota_id};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, resource};
 use mirror::{Local, Result};
-use runtime::{Job, Shutdown};
+use runtime::{Clock, Job, Shutdown};
 
 pub use error::PolicyError;
 pub use exceptions::{Action, Login, ManifestRequest};
@@ -45,6 +45,7 @@ pub struct Policies {
     local: Local,
     cache: Arc<mirror::cache::Cache>,
     options: Options,
+    clock: Clock,
     gates: gate::State,
     pulls: pulls::State,
 }
@@ -61,6 +62,7 @@ impl Policies {
             local,
             cache,
             options,
+            clock: work.clock().clone(),
             gates: gate::State::default(),
             pulls: pulls::State::default(),
         });

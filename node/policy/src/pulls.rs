@@ -13,7 +13,7 @@ use metadata::{query, resource};
 use mirror::Result;
 use oci::{Digest, RepositoryName};
 use proto::resource::LastPull;
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 use tokio::sync::Notify;
 
 use crate::Policies;
@@ -50,11 +50,17 @@ impl State {
     }
 
     /// A HEAD keeps an image in use, but is not counted: clients send one before each GET.
-    pub(crate) fn note(&self, repository: &RepositoryName, digest: Digest, is_counted: bool) {
+    pub(crate) fn note(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        is_counted: bool,
+        unix_ms: u64,
+    ) {
         self.add(
             (repository.clone(), digest),
             LastPull {
-                unix_ms: Clock::system().unix_ms(),
+                unix_ms,
                 count: is_counted.into(),
             },
         );
@@ -157,7 +163,7 @@ impl Policies {
             return Ok(unix_ms);
         }
         let now = LastPull {
-            unix_ms: Clock::system().unix_ms(),
+            unix_ms: self.clock.unix_ms(),
             count: 0,
         };
         drop(

@@ -3,6 +3,8 @@
 mod age;
 mod plan;
 #[cfg(test)]
+mod schedule_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::HashSet;
@@ -16,7 +18,7 @@ use metadata::{log, policy, query, resource};
 use mirror::{MirrorError, Result};
 use oci::{RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 
 use self::plan::{Plan, Times, plan};
 pub use self::plan::{Retentions, UNTAGGED};
@@ -173,7 +175,7 @@ impl Policies {
         let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Plan::default());
         let times = Times {
             pulls_known_since_ms: self.pulls_known_since().await?,
-            now_ms: Clock::system().unix_ms(),
+            now_ms: self.clock.unix_ms(),
         };
         for _ in 0..PLANS_MAX {
             let repository = name.clone();

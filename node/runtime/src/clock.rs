@@ -18,6 +18,16 @@ enum Source {
     Manual(ManualClock),
 }
 
+impl Default for Clock {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one place that asks the system"
+    )]
+    fn default() -> Clock {
+        Clock::system()
+    }
+}
+
 impl Clock {
     /// The time of the machine. Its monotonic part is tokio's, so it stands still with a paused runtime.
     pub fn system() -> Clock {
@@ -128,7 +138,7 @@ mod tests {
 
     #[test]
     fn the_system_clock_tells_the_time_of_the_machine() {
-        let clock = Clock::system();
+        let clock = Clock::default();
         let before = clock.monotonic();
         // 2020-01-01: any machine that builds this is past it.
         assert!(clock.unix_ms() > 1_577_836_800_000);
@@ -137,7 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_system_clock_follows_a_paused_runtime() {
-        let clock = Clock::system();
+        let clock = Clock::default();
         tokio::time::advance(Duration::from_secs(3600)).await;
         assert_eq!(clock.monotonic(), Duration::from_secs(3600));
     }

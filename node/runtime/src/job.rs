@@ -39,6 +39,7 @@ struct State {
     tolerated_until: Option<Instant>,
     is_standing_by: bool,
     is_advisory: bool,
+    clock: Clock,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -88,6 +89,7 @@ impl JobProgress {
         state
             .tolerated_until
             .get_or_insert(Instant::now() + tolerance);
+        let now_ms = state.clock.unix_ms();
         let status = &mut state.status;
         status.failures += 1;
         if status.failures == 1
@@ -98,7 +100,7 @@ impl JobProgress {
         {
             tracing::warn!(job = status.name, error, "failed to {}", action);
         }
-        status.last_error = Some((Clock::system().unix_ms(), error));
+        status.last_error = Some((now_ms, error));
     }
 
     /// Ends a series of failures.
@@ -108,7 +110,7 @@ impl JobProgress {
             tracing::info!(job = state.status.name, "the job works again");
         }
         state.status.failures = 0;
-        state.status.last_success_ms = Some(Clock::system().unix_ms());
+        state.status.last_success_ms = Some(state.clock.unix_ms());
     }
 }
 
@@ -132,6 +134,7 @@ impl Job {
         interval: Duration,
     ) -> Job {
         let state = JobProgress::default();
+        lock(&state.0).clock = work.clock().clone();
         lock(&state.0).status = JobStatus {
             name: name.into(),
             interval,

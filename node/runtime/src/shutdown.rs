@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::Clock;
 use crate::job::Jobs;
 use crate::request_scope::RequestScope;
 
@@ -23,6 +24,7 @@ struct Inner {
     token: CancellationToken,
     tracker: TaskTracker,
     jobs: Jobs,
+    clock: Clock,
     /// How many tasks of each name are running.
     inside: Mutex<BTreeMap<&'static str, usize>>,
 }
@@ -31,6 +33,19 @@ impl Shutdown {
     /// A group without tasks, open.
     pub fn new() -> Shutdown {
         Shutdown::default()
+    }
+
+    /// A group whose services and jobs read the time from `clock` instead of the system.
+    pub fn with_clock(clock: Clock) -> Shutdown {
+        Shutdown(Arc::new(Inner {
+            clock,
+            ..Inner::default()
+        }))
+    }
+
+    /// The clock of every service that runs in this group.
+    pub fn clock(&self) -> &Clock {
+        &self.0.clock
     }
 
     /// Runs a future that [`Shutdown::close_and_wait`] will wait for. The task runs to its end even when the handle

@@ -14,6 +14,7 @@ use metadata::response::{Rejection, Response as Answer};
 use proto::join as wire;
 use proto::join::join_server::{Join, JoinServer};
 use rpc::status;
+use runtime::Clock;
 use tonic::{Request, Response, Status};
 use trust::{ClusterSecret, Credentials, JoinToken, LiveCredentials, TrustError};
 
@@ -31,12 +32,25 @@ const VALID_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 pub struct Tokens {
     raft: Arc<RaftNode>,
     credentials: LiveCredentials,
+    clock: Clock,
 }
 
 impl Tokens {
     /// Of the cluster with the secret of these.
     pub fn new(raft: Arc<RaftNode>, credentials: LiveCredentials) -> Tokens {
-        Tokens { raft, credentials }
+        Tokens::with_clock(raft, credentials, Clock::default())
+    }
+
+    pub(crate) fn with_clock(
+        raft: Arc<RaftNode>,
+        credentials: LiveCredentials,
+        clock: Clock,
+    ) -> Tokens {
+        Tokens {
+            raft,
+            credentials,
+            clock,
+        }
     }
 
     /// To be mounted on the gRPC front.

@@ -12,7 +12,6 @@ use ipnet::IpNet;
 use oci::{RepositoryName, Route};
 use registry::{Freshness, Permit, RegistryError};
 use responses::HttpError;
-use runtime::Clock;
 
 use super::location::Locations;
 use super::peer::Peer;
@@ -128,7 +127,7 @@ impl Front {
             return Ok(());
         }
         let refuse = |error| self.refusal(error, &head.parts, need);
-        let credentials = credentials(&head.parts).map_err(refuse)?;
+        let credentials = credentials(&head.parts, &gate.access).map_err(refuse)?;
         // Clients log in only after a challenge here, even where anonymous pulls are allowed.
         if *need == Need::Credentials && !gate.is_presented(&credentials) {
             return Err(refuse(AccessError::LoginRequired));
@@ -213,7 +212,9 @@ impl Front {
         };
         let need = Need::Role(repository.clone(), Role::Create);
         let current = || {
-            let session = gate.access.recheck(&credentials(&head.parts)?, session)?;
+            let session = gate
+                .access
+                .recheck(&credentials(&head.parts, &gate.access)?, session)?;
             need.check(&session).map(|()| session)
         };
         let may_push = |session: Session| session.require(repository, Role::Push).is_ok();
@@ -238,7 +239,7 @@ impl Front {
         let (Some(gate), Some(session)) = (&self.gate, head.session.clone()) else {
             return Ok(());
         };
-        let (access, credentials) = (gate.access.clone(), credentials(&head.parts)?);
+        let (access, credentials) = (gate.access.clone(), credentials(&head.parts, &gate.access)?);
         head.caller.permit = Some(Permit::new(move || {
             match access.recheck(&credentials, &session) {
                 Ok(now)
@@ -269,7 +270,7 @@ impl Front {
         match &self.gate {
             Some(gate) if head.session.is_none() && is_undecided && !gate.is_open()? => {
                 // Its credentials were never checked and may be good, as on a node that has just joined.
-                let error = match credentials(&head.parts) {
+                let error = match credentials(&head.parts, &gate.access) {
                     Ok(credentials) if gate.is_presented(&credentials) => AccessError::Unavailable(
                         "authentication was enabled during the request".to_owned(),
                     ),
@@ -290,7 +291,7 @@ impl Front {
         else {
             return true;
         };
-        let Ok(credentials) = credentials(parts) else {
+        let Ok(credentials) = credentials(parts, &gate.access) else {
             return false;
         };
         let session = gate
@@ -365,14 +366,14 @@ pub const PENDING: &str =
     "authentication is not enabled yet; that needs a quorum, and every node upgraded";
 
 /// The `Authorization` header, or else the client certificate.
-pub(super) fn credentials(parts: &Parts) -> Result<Credentials, AccessError> {
+pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials, AccessError> {
     let malformed = || AccessError::BadCredentials("malformed Authorization header".to_owned());
     let certificate = || {
         let peer = Peer::of(parts);
         // A connection may outlive its certificate.
         let valid = peer
             .certificate
-            .filter(|client| Clock::system().unix_ms() < client.not_after_ms);
+            .filter(|client| access.clock().unix_ms() < client.not_after_ms);
         valid
             .and_then(|client| client.common_name.clone())
             .map_or(Credentials::None, Credentials::Certificate)

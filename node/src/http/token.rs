@@ -69,7 +69,7 @@ impl Front {
                 password: one("password"),
             },
             (&Method::POST, _) => return Err(bad_request("unsupported grant_type; use password")),
-            _ => gate::credentials(&head.parts)
+            _ => gate::credentials(&head.parts, &gate.access)
                 .map_err(|error| self.refusal(error, &head.parts, &need))?,
         };
         // Each request with the token is checked again, at its own level.

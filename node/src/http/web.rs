@@ -180,6 +180,9 @@ impl Server for Front {
     }
 
     fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError> {
-        gate::credentials(parts)
+        let gate = self.gate.as_ref();
+        gate.map_or(Ok(Credentials::None), |gate| {
+            gate::credentials(parts, &gate.access)
+        })
     }
 }

@@ -32,6 +32,7 @@ pub(crate) struct Acme {
     options: AcmeOptions,
     log: Arc<dyn MetadataLog>,
     vault: Vault,
+    clock: Clock,
     challenges: Challenges,
     account_name: String,
     certificate_name: String,
@@ -39,10 +40,16 @@ pub(crate) struct Acme {
 
 impl Acme {
     /// Secrets are named by their configuration, so that nodes keep their certificates while a change of it rolls out.
-    pub(crate) fn new(options: AcmeOptions, log: Arc<dyn MetadataLog>, vault: Vault) -> Acme {
+    pub(crate) fn new(
+        options: AcmeOptions,
+        log: Arc<dyn MetadataLog>,
+        vault: Vault,
+        clock: Clock,
+    ) -> Acme {
         let id = |text: &str| hex::encode(&Sha256::digest(text)[..8]);
         let order = format!("{} {}", options.directory_url, options.domains.join(" "));
         Acme {
+            clock,
             account_name: format!("acme-account/{}", id(&options.directory_url)),
             certificate_name: format!("{CERTIFICATES}{}", id(&order)),
             challenges: Challenges::new(log.clone()),
@@ -112,7 +119,7 @@ impl Acme {
         let renew_at = |leaf: Certificate| {
             leaf.not_after_ms - leaf.not_after_ms.saturating_sub(leaf.not_before_ms) / 3
         };
-        (leaf.map_or(0, renew_at) <= Clock::system().unix_ms()).then_some(revision)
+        (leaf.map_or(0, renew_at) <= self.clock.unix_ms()).then_some(revision)
     }
 
     async fn renew(&self, work: &Shutdown) {

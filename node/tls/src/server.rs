@@ -98,9 +98,12 @@ impl Tls {
         work: &Shutdown,
     ) -> Result<Arc<Tls>, TlsError> {
         let acme = match &options.certificate {
-            CertificateSource::Acme(acme) => {
-                Some(Acme::new(acme.clone(), log.clone(), vault.clone()))
-            }
+            CertificateSource::Acme(acme) => Some(Acme::new(
+                acme.clone(),
+                log.clone(),
+                vault.clone(),
+                work.clock().clone(),
+            )),
             CertificateSource::Files { .. } | CertificateSource::Cluster(_) => None,
         };
         let tls = Arc::new(Tls {

@@ -66,6 +66,7 @@ impl Dispatcher {
                 dispatcher: self.clone(),
                 webhook,
                 endpoint: None,
+                clock: tasks.clock().clone(),
             }
             .run(tasks.clone())
         };
@@ -77,6 +78,7 @@ struct Worker {
     dispatcher: Dispatcher,
     webhook: Stored<Webhook>,
     endpoint: Option<Endpoint>,
+    clock: Clock,
 }
 
 /// What one step sends.
@@ -192,10 +194,11 @@ impl Worker {
             if started.elapsed() > BATCH_TIME {
                 return Ok(());
             }
-            self.endpoint()?.post(message).await?;
+            let now_ms = self.clock.unix_ms();
+            self.endpoint()?.post(message, now_ms).await?;
             progress.delivered += 1;
             (progress.failures, progress.last_error) = (0, String::new());
-            progress.last_success_unix_ms = Some(Clock::system().unix_ms());
+            progress.last_success_unix_ms = Some(self.clock.unix_ms());
         }
         progress.cursor = end;
         Ok(())
@@ -222,42 +225,4 @@ impl Worker {
 }
 
 #[cfg(test)]
-mod tests {
-    use metadata::testing::images::Images;
-
-    use super::*;
-
-    #[test]
-    fn the_worker_of_a_replaced_webhook_takes_no_more_events() {
-        let images = Images::new("app");
-        let log: Arc<dyn MetadataLog> = Arc::new(images.log.clone());
-        images.apply(resource::put::<Progress>("cd", WebhookProgress::default(), None).unwrap());
-        let define = |url: &str| {
-            let webhook = Webhook {
-                url: url.to_owned(),
-                ..Webhook::default()
-            };
-            images.apply(resource::put::<Webhooks>("cd", webhook, None).unwrap());
-            let stored = resource::get::<Webhooks>(&images.log.snapshot(), "cd");
-            Worker {
-                dispatcher: Dispatcher {
-                    log: log.clone(),
-                    vault: Vault::new(log.clone(), Arc::new(|| None)),
-                    origin: String::new(),
-                },
-                webhook: stored.unwrap().unwrap(),
-                endpoint: None,
-            }
-        };
-        let takes_events = |worker: &Worker| {
-            let batch = worker.batch(&images.log.snapshot(), Format::Docker);
-            batch.unwrap().is_some()
-        };
-
-        let old = define("http://127.0.0.1:1");
-        assert!(takes_events(&old));
-        let new = define("http://127.0.0.1:2");
-        assert!(!takes_events(&old));
-        assert!(takes_events(&new));
-    }
-}
+mod tests;

@@ -9,7 +9,6 @@ use metadata::resource::Invalid;
 use proto::resource::{Webhook, WebhookSecret};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
-use runtime::Clock;
 use sha2::Sha256;
 use trust::web::CertificateDer;
 
@@ -132,8 +131,8 @@ impl Endpoint {
         })
     }
 
-    pub(crate) async fn post(&self, message: &Message) -> Result<(), DeliveryError> {
-        let timestamp = Clock::system().unix_ms() / 1000;
+    pub(crate) async fn post(&self, message: &Message, now_ms: u64) -> Result<(), DeliveryError> {
+        let timestamp = now_ms / 1000;
         let signer = self
             .signer
             .clone()

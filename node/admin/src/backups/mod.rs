@@ -10,7 +10,6 @@ use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::MetadataView;
 use proto::admin::{BackupScheduleStatus, Findings, SetScheduleRequest};
 use proto::resource::{BackupProgress, BackupSchedule};
-use runtime::Clock;
 
 use crate::change::Plan;
 use crate::{Admin, AdminError, Principal, Result};
@@ -63,10 +62,10 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<BackupScheduleStatus> {
     })
 }
 
-fn fresh(schedule: &BackupSchedule) -> BackupProgress {
+fn fresh(schedule: &BackupSchedule, now_ms: u64) -> BackupProgress {
     BackupProgress {
         schedule: Some(schedule.clone()),
-        since_unix_ms: Clock::system().unix_ms(),
+        since_unix_ms: now_ms,
         ..BackupProgress::default()
     }
 }
@@ -124,7 +123,11 @@ impl Admin {
                     validate(schedule)?;
                     let puts = vec![
                         resource::put_command::<Schedule>(SINGLETON, schedule.clone(), None)?,
-                        resource::put_command::<Progress>(SINGLETON, fresh(schedule), None)?,
+                        resource::put_command::<Progress>(
+                            SINGLETON,
+                            fresh(schedule, self.now_ms()),
+                            None,
+                        )?,
                     ];
                     Command::ChangeResources(ChangeResources {
                         puts,

@@ -10,7 +10,7 @@ use metadata::ids::LogIndex;
 use metadata::resource::{self, ABSENT, SINGLETON};
 use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
-use runtime::{Clock, Job};
+use runtime::Job;
 
 use super::{Progress, SECRET, Schedule, fresh};
 use crate::{Admin, AdminError, Result, deadline};
@@ -129,8 +129,8 @@ impl Admin {
             let (mut progress, mut outcome) =
                 (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
             if progress.schedule.as_ref() != Some(schedule) {
-                progress = fresh(schedule);
-            } else if let Some(step) = due(schedule, &progress, Clock::system().unix_ms()) {
+                progress = fresh(schedule, self.now_ms());
+            } else if let Some(step) = due(schedule, &progress, self.now_ms()) {
                 outcome = self.take_step(runner, step, schedule, &mut progress).await;
                 progress.error = outcome
                     .as_ref()
@@ -161,11 +161,7 @@ impl Admin {
         schedule: &BackupSchedule,
         progress: &mut BackupProgress,
     ) -> Result<()> {
-        let (variables, store, now_ms) = (
-            self.store_variables()?,
-            &*schedule.store,
-            Clock::system().unix_ms(),
-        );
+        let (variables, store, now_ms) = (self.store_variables()?, &*schedule.store, self.now_ms());
         let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
         if !progress.is_copy && !progress.last_id.is_empty() {
             match runner.run(&["list", "--from", store], &variables).await {

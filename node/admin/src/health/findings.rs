@@ -6,7 +6,6 @@ use metadata::ids::NodeId;
 use proto::admin::{Findings, JobStatus, SkippedImages};
 use registry::Registry;
 use registry::heal::{LossKind, LossPage};
-use runtime::Clock;
 
 use crate::{Admin, Result, backups, blocking, skipped};
 
@@ -26,7 +25,7 @@ impl Admin {
             if let Some(reason) = admin.look(|view| Ok(metadata::query::gc(view)?))?.paused {
                 findings.cluster_warnings.push(format!("garbage collection is paused: {reason}"));
             }
-            backups::note_overdue(&mut findings, &admin.look(backups::status)?, Clock::system().unix_ms());
+            backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }

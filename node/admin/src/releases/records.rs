@@ -10,7 +10,7 @@ use metadata::view::MetadataView;
 use oci::RepositoryName;
 use proto::admin::NamedRelease;
 use proto::resource::Release;
-use runtime::{Clock, RequestScope};
+use runtime::RequestScope;
 
 use crate::teams::{self, Authority};
 use crate::{AdminError, Principal, Result};
@@ -41,13 +41,14 @@ fn targets(release: &Release) -> Vec<&str> {
 pub(super) fn complete(
     view: &dyn MetadataView,
     principal: &Principal,
+    now_ms: u64,
     release: Release,
 ) -> Result<Release> {
     let (owners, targets) = (teams::owners(view)?, targets(&release));
     let team = teams::narrowest(owners.iter().map(|owner| &owner.repositories), &targets);
     Ok(Release {
         principal: metadata::entry::attributed(principal.name(), RequestScope::current_operator()),
-        unix_ms: Clock::system().unix_ms(),
+        unix_ms: now_ms,
         team: team
             .map(|team| team.as_str().to_owned())
             .unwrap_or_default(),

@@ -14,7 +14,6 @@ use metadata::view::MetadataView;
 use oci::glob_matches;
 use proto::admin::{NamedRelease, RewindReply, RewindRequest};
 use proto::resource::{Release, Rewind};
-use runtime::Clock;
 use tokio::sync::Semaphore;
 
 use super::past::Past;
@@ -31,8 +30,7 @@ fn shown(unix_ms: u64) -> humantime::Rfc3339Timestamp {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms))
 }
 
-fn parse_time(text: &str) -> Result<u64> {
-    let now_ms = Clock::system().unix_ms();
+fn parse_time(text: &str, now_ms: u64) -> Result<u64> {
     let problem = match input::moment(text, now_ms) {
         Some(unix_ms) if unix_ms <= now_ms => return Ok(unix_ms),
         Some(_) => format!(
@@ -181,7 +179,7 @@ impl Governance {
         request: &RewindRequest,
     ) -> Result<RewindReply> {
         let pattern = self.may_rewind(principal, request.repositories.trim())?;
-        let to_unix_ms = parse_time(&request.to)?;
+        let to_unix_ms = parse_time(&request.to, self.admin.now_ms())?;
         let _turn = principal.authority()?.long_call()?;
         for _ in 0..ATTEMPTS {
             let wanted = pattern.clone();
@@ -208,9 +206,9 @@ impl Governance {
                     rewind: Some(rewind.clone()),
                     ..Release::default()
                 };
-                let release = self
-                    .admin
-                    .look(|view| records::complete(view, principal, release))?;
+                let release = self.admin.look(|view| {
+                    records::complete(view, principal, self.admin.now_ms(), release)
+                })?;
                 // Random, so that no pusher can take the name first.
                 name = format!("rewind-{:08x}", rand::random::<u32>());
                 let (key, team) = (records::key(&name, &release), release.team.clone());

@@ -8,7 +8,6 @@ use metadata::ids::LogIndex;
 use metadata::resource::{self, ABSENT, Invalid};
 use metadata::response::{Rejection, Response};
 use proto::resource::SnapshotRecord;
-use runtime::Clock;
 
 use super::kinds::{self, Imports};
 use super::report::{ImportReport, ImportStatus, obstacle};
@@ -43,7 +42,7 @@ impl Snapshots {
                 record: verdict
                     .signer
                     .as_ref()
-                    .map(|signer| record(job, signer, verdict.planned_at))
+                    .map(|signer| record(job, signer, verdict.planned_at, self.admin.now_ms()))
                     .transpose()?,
             };
             let published = if command.manifests.is_empty()
@@ -149,11 +148,16 @@ impl Snapshots {
     }
 }
 
-fn record(job: &Job, signer: &str, planned_at: LogIndex) -> Result<metadata::command::PutResource> {
+fn record(
+    job: &Job,
+    signer: &str,
+    planned_at: LogIndex,
+    now_ms: u64,
+) -> Result<metadata::command::PutResource> {
     let record = SnapshotRecord {
         signer: signer.to_owned(),
         maps: job.map.to_strings(),
-        imported_unix_ms: Clock::system().unix_ms(),
+        imported_unix_ms: now_ms,
         ..kinds::record_of(&job.inventory)
     };
     let name = format!("{}/{planned_at}", job.inventory.id);

@@ -13,7 +13,6 @@ use metadata::view::MetadataView;
 use oci::{Digest, Platforms};
 use proto::admin::ExportNotes;
 use proto::resource::SnapshotRecord;
-use runtime::Clock;
 use storage::state::StateCheckpoint;
 use tokio::sync::mpsc;
 
@@ -105,8 +104,9 @@ impl Snapshots {
             checkpoint.clone(),
         );
         let (platforms, has_notes) = (options.platforms.to_strings(), options.max_format > 0);
+        let now_ms = self.admin.now_ms();
         let (inventory, json, state, mut notes) = blocking(move || {
-            let (inventory, state, notes) = read(&*view, |view| compute(view, options))?;
+            let (inventory, state, notes) = read(&*view, |view| compute(view, options, now_ms))?;
             let json = Bytes::from(inventory.to_json()?);
             Ok((inventory, json, state.encode(), notes))
         })
@@ -252,8 +252,8 @@ fn read<T>(
 fn compute(
     view: &dyn MetadataView,
     options: ExportOptions,
+    created_unix_ms: u64,
 ) -> Result<(Inventory, State, ExportNotes)> {
-    let created_unix_ms = Clock::system().unix_ms();
     let base = options
         .base
         .as_deref()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::TryStreamExt as _;
 use metadata::log;
 use object_store::buffered::BufWriter;
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 use tokio::io::AsyncWriteExt as _;
 
 use super::Replica;
@@ -57,7 +57,7 @@ impl Bucket {
             cluster_id: self.facts()?.cluster_id,
             checkpoint: key,
             checkpoint_index: index.0,
-            checkpoint_unix_ms: Clock::system().unix_ms(),
+            checkpoint_unix_ms: self.clock.unix_ms(),
             ..Journal::default()
         };
         self.beat(|head| head.journal = Some(journal))
@@ -123,7 +123,7 @@ impl Bucket {
                 is_due(
                     &journal,
                     &Chain::of(&journal, &listed),
-                    Clock::system().unix_ms(),
+                    self.clock.unix_ms(),
                 )
             })
         {

@@ -15,7 +15,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
 use proto::resource::{CachedManifest, Upstream};
-use runtime::{Clock, Job};
+use runtime::Job;
 
 use super::Cache;
 use super::upstreams::Cached;
@@ -148,7 +148,7 @@ impl Cache {
             if limits.max_bytes == 0 && limits.max_idle_ms == 0 {
                 continue;
             }
-            let (mut items, now) = (self.items(&entry.name).await?, Clock::system().unix_ms());
+            let (mut items, now) = (self.items(&entry.name).await?, self.now_ms());
             *scanning += started.elapsed();
             items.retain(|item| item.exceeds(limits, now));
             self.evict_all(&entry.name, items).await?;

@@ -13,7 +13,6 @@ use proto::resource::CachedManifest;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as Lru;
 use registry::{Caller, ManifestInfo, Seen};
-use runtime::Clock;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -417,7 +416,7 @@ impl Cache {
 
     async fn record_use(&self, target: &Target, digest: &Digest) -> Result<()> {
         let used = CachedManifest {
-            used_unix_ms: Clock::system().unix_ms(),
+            used_unix_ms: self.now_ms(),
         };
         let put = resource::put::<Cached>(&format!("{}@{digest}", target.local), used, None)?;
         self.writer(&target.upstream.name)

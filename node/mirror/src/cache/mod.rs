@@ -131,6 +131,10 @@ impl Cache {
         &self.connector
     }
 
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.work.clock().unix_ms()
+    }
+
     pub(crate) fn local(&self) -> &Local {
         &self.local
     }

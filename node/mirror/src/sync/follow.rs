@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use metadata::{query, resource};
 use proto::resource::SyncProgress;
-use runtime::Clock;
 
 use super::Progress;
 use super::events::BATCH_EVENTS;
@@ -50,7 +49,7 @@ impl Worker {
     async fn until_run_is_wanted(&self) -> Result<()> {
         let is_idle = |progress: &SyncProgress| {
             progress.requested <= progress.finished
-                && !is_due(&self.rule, progress, Clock::system().unix_ms())
+                && !is_due(&self.rule, progress, self.cache.now_ms())
         };
         while self.progress()?.is_some_and(|stored| is_idle(&stored.body)) {
             tokio::time::sleep(RUN_POLL).await;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRun};
-use runtime::Clock;
 
 use super::FAILURES_LISTED;
 use super::worker::{Worker, failure};
@@ -50,7 +49,7 @@ impl Worker {
     pub(super) async fn run(&self, copier: &Copier<'_>, progress: SyncProgress) -> Result<()> {
         let mut run = progress.current.unwrap_or(SyncRun {
             number: progress.requested,
-            started_unix_ms: Clock::system().unix_ms(),
+            started_unix_ms: self.cache.now_ms(),
             ..SyncRun::default()
         });
         let outcome = self.repositories(copier, &mut run).await;
@@ -61,7 +60,7 @@ impl Worker {
                 .await
                 .and(outcome);
         }
-        run.finished_unix_ms = Clock::system().unix_ms();
+        run.finished_unix_ms = self.cache.now_ms();
         self.update(|progress| {
             (progress.finished, progress.current, progress.last) =
                 (run.number, None, Some(run.clone()));
@@ -79,10 +78,10 @@ impl Worker {
     pub(super) async fn verify(&self) -> Result<SyncRun> {
         let (remote, mut run) = (self.connect()?, SyncRun::default());
         let mut copier = self.copier(&remote);
-        (copier.only_compares, run.started_unix_ms) = (true, Clock::system().unix_ms());
+        (copier.only_compares, run.started_unix_ms) = (true, self.cache.now_ms());
         self.repositories(&copier, &mut run).await?;
         collect(&copier, &mut run);
-        run.finished_unix_ms = Clock::system().unix_ms();
+        run.finished_unix_ms = self.cache.now_ms();
         Ok(run)
     }
 

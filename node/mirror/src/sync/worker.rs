@@ -9,7 +9,7 @@ use metadata::log;
 use metadata::resource::{self, Stored};
 use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
-use runtime::{Clock, Job, JobProgress, Pacer, Shutdown};
+use runtime::{Job, JobProgress, Pacer, Shutdown};
 
 use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
 use crate::cache::Cache;
@@ -125,7 +125,7 @@ impl Worker {
                 return Ok(());
             }
             self.run(&copier(), progress).await
-        } else if is_due(&self.rule, &progress, Clock::system().unix_ms()) {
+        } else if is_due(&self.rule, &progress, self.cache.now_ms()) {
             self.update(|progress| progress.requested += 1).await
         } else if follows_source(&self.rule) {
             self.follow_source(remote, &progress).await

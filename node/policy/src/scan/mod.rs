@@ -16,7 +16,6 @@ use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
 use proto::resource::{Finding, ScanRequest, ScanResult, ScanRule, Severity};
-use runtime::Clock;
 
 use self::overview::tags_above;
 pub use self::overview::{counts_of, overview, severity_counts};
@@ -103,12 +102,12 @@ pub(crate) fn refusal(
     pull: &Pull<'_>,
     platform: &Platform,
     rules: &[&Stored<ScanRule>],
+    now_ms: u64,
 ) -> Read<Option<String>> {
     let result = result(view, pull.repository, &platform.digest)?.unwrap_or_default();
     if result.scanned_unix_ms == 0 && !platform.needs_scan {
         return Ok(None);
     }
-    let now_ms = Clock::system().unix_ms();
     Ok(rules.iter().find_map(|rule| {
         let reason = objection(&rule.body, &result, now_ms)?;
         let what = if platform.digest == pull.digest {

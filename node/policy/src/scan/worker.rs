@@ -16,7 +16,7 @@ use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::ScanResult;
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Job, Shutdown};
 use serde_json::json;
 
 use super::trivy::{Reports, ScanError, Trivy};
@@ -257,7 +257,7 @@ impl Policies {
         };
         let (rules, age_ms) = (
             self.rules(repository)?,
-            Clock::system()
+            self.clock
                 .unix_ms()
                 .saturating_sub(result.attempted_unix_ms),
         );
@@ -280,7 +280,7 @@ impl Policies {
                 Some(trivy) => trivy.scan(&name, &image).await,
                 None => Err(ScanError::Failed("the leader has no scan.trivy".to_owned())),
             };
-            let now_ms = Clock::system().unix_ms();
+            let now_ms = self.clock.unix_ms();
             let result = match scanned {
                 Ok((result, reports)) => {
                     // A cache holds only what its upstream has.

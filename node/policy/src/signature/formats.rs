@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use input::Limits;
 use oci::{Descriptor, Digest};
+use runtime::Clock;
 use serde_json::Value;
 use trust::verify::TrustedKeys;
 
@@ -43,7 +44,7 @@ pub fn check_any(envelope: &[u8], annotation: &str, digest: &Digest, keys: &Trus
         .insert(COSIGN_ANNOTATION.to_owned(), annotation.to_owned());
     [simple_signing, bundle, jws]
         .iter()
-        .any(|check| check(&layer, envelope, digest, keys).is_some())
+        .any(|check| check(&layer, envelope, digest, keys) > Some(Clock::default().unix_ms()))
 }
 
 fn json(bytes: &[u8]) -> Option<Value> {
@@ -125,5 +126,5 @@ fn jws(_: &Descriptor, envelope: &[u8], digest: &Digest, keys: &TrustedKeys) -> 
             .ok()?,
         );
     }
-    Some(until).filter(|until| runtime::Clock::system().unix_ms() < *until)
+    Some(until)
 }

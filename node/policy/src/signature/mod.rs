@@ -67,7 +67,7 @@ impl Policies {
             .gates
             .verified
             .get(&key(pull.digest))
-            .filter(|known| runtime::Clock::system().unix_ms() < known.until_unix_ms)
+            .filter(|known| self.clock.unix_ms() < known.until_unix_ms)
         {
             // A deleted signature stops counting at once.
             let exists = |digest| {
@@ -151,6 +151,7 @@ impl Policies {
                     .filter(|bytes| bytes.len() as u64 <= layer.size_bytes);
                 if let Some(until_unix_ms) =
                     envelope.and_then(|envelope| check(layer, &envelope, &signed, keys))
+                    && self.clock.unix_ms() < until_unix_ms
                 {
                     return Ok(Some(Verified {
                         format,

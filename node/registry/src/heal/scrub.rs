@@ -1,7 +1,6 @@
 //! Reading everything again: each blob of this node and each manifest in its state, against the digest.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 use metadata::ids::RepositoryId;
@@ -39,7 +38,12 @@ impl Registry {
             let is_wanted = std::mem::take(&mut self.heal.memory().scrub_wanted);
             self.heal.memory().scrub = last;
             let interval_ms = self.options.heal.scrub_interval.as_millis();
-            let pass = next_pass(last, is_wanted, interval_ms, unix_ms());
+            let pass = next_pass(
+                last,
+                is_wanted,
+                interval_ms,
+                self.shutdown.clock().unix_ms(),
+            );
             let begins = matches!(&pass, Pass::Due(progress) if progress.after.is_none());
             // What was found in them is forgotten with the process, and the state may be another one since.
             let has_read_manifests = self.heal.memory().has_read_manifests;
@@ -73,7 +77,7 @@ impl Registry {
                 progress.bad += u64::from(!is_fine);
             }
             if page.len() < NOTE_BLOBS {
-                progress.ended_at_ms = unix_ms();
+                progress.ended_at_ms = self.shutdown.clock().unix_ms();
             }
             self.note(progress).await?;
             if progress.ended_at_ms > 0 {
@@ -176,11 +180,6 @@ fn next_pass(last: Option<ScrubProgress>, is_wanted: bool, interval_ms: u128, no
             }
         }
     }
-}
-
-fn unix_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

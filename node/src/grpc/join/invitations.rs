@@ -8,7 +8,6 @@ use metadata::log::{self, LogError, MetadataLog as _};
 use metadata::query;
 use metadata::response::Rejection;
 use rpc::status;
-use runtime::Clock;
 use tonic::Status;
 use trust::{ClusterSecret, Invitation};
 
@@ -43,7 +42,7 @@ impl Tokens {
         members.sort_by_key(|member| (member.node != self.raft.node_id(), !member.is_voter));
         let invitation = Invitation {
             expires_at_ms: now_ms + valid_ms,
-            expires_unix_ms: Clock::system().unix_ms() + valid_ms,
+            expires_unix_ms: self.clock.unix_ms() + valid_ms,
             addresses: members
                 .into_iter()
                 .take(ADDRESSES_MAX)
@@ -65,7 +64,7 @@ impl Tokens {
     ) -> Result<(), Status> {
         let invitation = Invitation::verify(token, secret)
             .map_err(|error| Status::permission_denied(error.to_string()))?;
-        if Clock::system().unix_ms() >= invitation.expires_unix_ms
+        if self.clock.unix_ms() >= invitation.expires_unix_ms
             || self.log_time_ms().await? >= invitation.expires_at_ms
         {
             return Err(refused(&Rejection::TokenExpired));

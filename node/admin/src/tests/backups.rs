@@ -1,0 +1,118 @@
+//! The backup schedule, with a runner that records its commands.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use fixture::DAY;
+use proto::admin::SetScheduleRequest;
+use proto::resource::BackupSchedule;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::backups::Runner;
+
+#[derive(Default)]
+struct Recorder {
+    commands: Mutex<Vec<String>>,
+    failing: Mutex<&'static str>,
+}
+
+#[async_trait]
+impl Runner for Recorder {
+    async fn run(
+        &self,
+        arguments: &[&str],
+        _: &BTreeMap<String, String>,
+    ) -> std::io::Result<Value> {
+        let command = arguments[0];
+        if command == "list" {
+            return Ok(json!([]));
+        }
+        self.commands.lock().unwrap().push(command.to_owned());
+        if command == *self.failing.lock().unwrap() {
+            return Err(std::io::Error::other("the store is broken"));
+        }
+        Ok(json!({ "id": "an ID" }))
+    }
+}
+
+struct Daily {
+    fixture: Fixture,
+    admin: Admin,
+    runner: Arc<Recorder>,
+}
+
+impl Daily {
+    async fn start(failing: &'static str) -> Daily {
+        let (fixture, runner) = (Fixture::default(), Arc::new(Recorder::default()));
+        *runner.failing.lock().unwrap() = failing;
+        let admin = start(&fixture);
+        admin.start_backups(runner.clone(), None);
+        let request = SetScheduleRequest {
+            schedule: Some(BackupSchedule {
+                store: "/backups".to_owned(),
+                interval_ms: DAY.as_secs() * 1000,
+                keep: 7,
+            }),
+            ..SetScheduleRequest::default()
+        };
+        admin.set_backup_schedule(OPERATOR, &request).await.unwrap();
+        Daily {
+            fixture,
+            admin,
+            runner,
+        }
+    }
+
+    /// The commands of the minute after `time` has passed. Retries count once.
+    async fn after(&self, time: Duration) -> String {
+        self.fixture.jump(time);
+        self.fixture.pass(60).await;
+        let mut commands = std::mem::take(&mut *self.runner.commands.lock().unwrap());
+        commands.dedup();
+        commands.join(" ")
+    }
+
+    async fn is_overdue(&self) -> bool {
+        let findings = self.admin.findings(&self.fixture.registry()).await.unwrap();
+        findings
+            .cluster_problems
+            .iter()
+            .any(|problem| problem.contains("overdue"))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_is_made_each_day_and_verified_each_week() {
+    let daily = Daily::start("").await;
+    assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
+    for _ in 1..7 {
+        assert_eq!(daily.after(DAY / 2).await, "");
+        assert_eq!(daily.after(DAY / 2).await, "create delete");
+    }
+    assert_eq!(daily.after(DAY).await, "create verify delete");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_pruned_until_a_backup_has_verified() {
+    let daily = Daily::start("verify").await;
+    assert_eq!(daily.after(Duration::ZERO).await, "create verify");
+    let status = daily.admin.backup_schedule(OPERATOR).await.unwrap();
+    assert_eq!(status.progress.unwrap().error, "the store is broken");
+    *daily.runner.failing.lock().unwrap() = "";
+    assert_eq!(daily.after(DAY).await, "create verify delete");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_makes_backups_and_a_missed_one_fails_health() {
+    let daily = Daily::start("").await;
+    daily.after(Duration::ZERO).await;
+    daily.fixture.images.log.set_leader(NodeId(2));
+    assert_eq!(daily.after(DAY).await, "");
+    assert!(!daily.is_overdue().await);
+    assert_eq!(daily.after(DAY).await, "");
+    assert!(daily.is_overdue().await);
+    daily.fixture.images.log.set_leader(NodeId(1));
+    assert_eq!(daily.after(Duration::ZERO).await, "create delete");
+    assert!(!daily.is_overdue().await);
+}

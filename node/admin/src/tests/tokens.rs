@@ -1,0 +1,70 @@
+//! Tokens expire by the node's clock, also once they are cached.
+
+use std::net::Ipv4Addr;
+
+use access::{AccessError, Credentials, Session};
+use fixture::DAY;
+use proto::admin::CreateTokenRequest;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn with_token(lifetime: Duration) -> (Fixture, Admin, Credentials) {
+    let fixture = Fixture::default();
+    let admin = start(&fixture);
+    admin
+        .add_user(OPERATOR, "ann", "a long password".to_owned())
+        .await
+        .unwrap();
+    admin.access.maintain_token_keys().await.unwrap();
+    let request = CreateTokenRequest {
+        owner: "user:ann".to_owned(),
+        lifetime_ms: lifetime.as_secs() * 1000,
+        ..CreateTokenRequest::default()
+    };
+    let credentials = Credentials::Basic {
+        user: "ann".to_owned(),
+        password: admin.issue_token(OPERATOR, request).await.unwrap().token,
+    };
+    (fixture, admin, credentials)
+}
+
+async fn log_in(admin: &Admin, credentials: &Credentials) -> Option<Session> {
+    match admin
+        .access
+        .authenticate(credentials, Ipv4Addr::LOCALHOST.into())
+        .await
+    {
+        Err(AccessError::BadCredentials(_)) => None,
+        outcome => Some(outcome.unwrap()),
+    }
+}
+
+async fn bearer(admin: &Admin, credentials: &Credentials) -> Credentials {
+    let session = log_in(admin, credentials).await.unwrap();
+    Credentials::Bearer(admin.access.issue_token(&session, &[]).unwrap().token)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_works_until_its_last_second_and_takes_its_bearer_tokens_with_it() {
+    let (fixture, admin, token) = with_token(30 * DAY).await;
+    fixture.jump(30 * DAY - SECOND);
+    let bearer = bearer(&admin, &token).await;
+    assert!(log_in(&admin, &bearer).await.is_some());
+    fixture.jump(SECOND);
+    assert!(log_in(&admin, &token).await.is_none());
+    assert!(log_in(&admin, &bearer).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bearer_token_expires_although_its_login_never_does() {
+    let (fixture, admin, token) = with_token(Duration::ZERO).await;
+    let bearer = bearer(&admin, &token).await;
+    fixture.jump(admin.access.options().token_lifetime - SECOND);
+    assert!(log_in(&admin, &bearer).await.is_some());
+    fixture.jump(SECOND);
+    assert!(log_in(&admin, &bearer).await.is_none());
+    fixture.jump(36_500 * DAY);
+    assert!(log_in(&admin, &token).await.is_some());
+}
