@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::RaftNode;
-use futures::Stream;
-use futures::stream::FuturesOrdered;
 use metadata::ids::NodeId;
 use runtime::RequestScope;
 use tonic::metadata::MetadataValue;
@@ -89,19 +87,18 @@ impl Members {
         members.filter(|node| *node != status.node).collect()
     }
 
-    /// Calls all of `nodes` at once, and yields their outcomes in that order. `timeout` includes connecting.
+    /// A call to each of `nodes`, for `join_all` or `try_join_all`. `timeout` includes connecting.
     pub fn fan_out<'a, T, F: Future<Output = Result<Response<T>, Status>> + 'a>(
         &'a self,
         nodes: Vec<NodeId>,
         timeout: Duration,
         call: impl Fn(Channel) -> F + Copy + 'a,
-    ) -> impl Stream<Item = (NodeId, Result<T, Status>)> + 'a {
-        let calls = nodes.into_iter().map(move |node| async move {
+    ) -> impl Iterator<Item = impl Future<Output = (NodeId, Result<T, Status>)>> {
+        nodes.into_iter().map(move |node| async move {
             let reply = async { call(self.connect_within(node, timeout).await?).await };
             let reply = tokio::time::timeout(timeout, Box::pin(reply)).await;
             let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
             (node, reply.map(Response::into_inner))
-        });
-        FuturesOrdered::from_iter(calls)
+        })
     }
 }

@@ -1,10 +1,9 @@
 //! What `admin` asks of the other members.
 
-use std::future::ready;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::StreamExt as _;
+use futures::future::join_all;
 use metadata::ids::{LogIndex, NodeId};
 use proto::admin::access_client::AccessClient;
 use proto::admin::{AwaitRevisionRequest, GetAuthRequest};
@@ -22,17 +21,18 @@ impl admin::Peers for Members {
         };
         let call =
             |channel| async move { AccessClient::new(channel).await_revision(request).await };
-        let replies = self.fan_out(self.others(), CONFIRM_TIMEOUT, call);
-        let unconfirmed = replies.filter_map(|(node, reply)| ready(reply.is_err().then_some(node)));
-        unconfirmed.collect().await
+        let replies = join_all(self.fan_out(self.others(), CONFIRM_TIMEOUT, call)).await;
+        let unconfirmed = replies.into_iter().filter(|(_, reply)| reply.is_err());
+        unconfirmed.map(|(node, _)| node).collect()
     }
 
     async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)> {
         let request = GetAuthRequest::default();
         let call = |channel| async move { AccessClient::new(channel).get_auth(request).await };
-        self.fan_out(self.others(), CONFIRM_TIMEOUT, call)
+        let replies = join_all(self.fan_out(self.others(), CONFIRM_TIMEOUT, call)).await;
+        replies
+            .into_iter()
             .map(|(node, status)| (node, status.ok().map(|status| status.sources)))
             .collect()
-            .await
     }
 }

@@ -48,7 +48,6 @@ pub fn of_autopilot(error: AutopilotError) -> Status {
 }
 
 /// Says why a change of membership was refused.
-/// The status for an error of a change of members.
 pub fn of_membership(error: &MembershipError) -> Status {
     let message = error.to_string();
     match error {
@@ -89,7 +88,6 @@ fn node_removed(message: String) -> Status {
 }
 
 /// Says why a secret was not replaced, or is none.
-/// The status for an error of a secret or certificate.
 pub fn of_trust(error: &TrustError) -> Status {
     let message = error.to_string();
     match error {
@@ -106,7 +104,6 @@ pub fn of_trust(error: &TrustError) -> Status {
 }
 
 /// The state could not be read, or not to its end.
-/// The status for an error of a read of the state.
 pub fn of_view(error: &ViewError) -> Status {
     let message = error.to_string();
     if error.0.is::<Stopped>() {
@@ -147,7 +144,6 @@ pub(super) fn of_placement(error: &PlacementError) -> Status {
 }
 
 /// Says why a node was not restored.
-/// The status for an error of a restore.
 pub fn of_restore(error: &RestoreError) -> Status {
     let message = error.to_string();
     match error {

@@ -358,7 +358,6 @@ fn removed(given_up: &[GivenUp], voters: Vec<u64>) -> wire::RemoveMemberReply {
     }
 }
 
-/// A connection to the node that leads, as far as this one knows.
 fn member(wire: wire::InitMember) -> Member {
     Member {
         node: NodeId(wire.id),

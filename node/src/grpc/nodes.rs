@@ -1,12 +1,11 @@
 //! Calls to the members on behalf of `clusterctl`, the web UI and the REST API.
 
-use std::future::ready;
 use std::time::Duration;
 
 use admin::AdminError;
 use admin::cluster::Nodes;
 use async_trait::async_trait;
-use futures::StreamExt as _;
+use futures::future::join_all;
 use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
@@ -65,11 +64,8 @@ impl Nodes for AdminParts {
                 .status(wire::StatusRequest {})
                 .await
         };
-        let replies = members.fan_out(members.others(), timeout, call);
-        let others = replies
-            .filter_map(|(_, reply)| ready(reply.ok()))
-            .collect()
-            .await;
+        let replies = join_all(members.fan_out(members.others(), timeout, call)).await;
+        let others = replies.into_iter().flat_map(|(_, reply)| reply).collect();
         Ok((own, others))
     }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use admin::gc::replies::round_reply;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::FutureExt as _;
+use futures::future::try_join_all;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::{log, query};
 use oci::{Digest, RepositoryName};
@@ -36,13 +37,14 @@ impl GcFront {
         let replies = self
             .members
             .fan_out(members.filter(is_up).collect(), timeout, call);
-        let replies = replies.map(|(node, reply)| {
+        let replies = replies.map(|reply| async {
+            let (node, reply) = reply.await;
             reply.map_err(|error| {
                 tracing::warn!(%node, %error, "failed to collect at once");
                 GcError::NodeUnreachable(node)
             })
         });
-        replies.try_collect().await
+        try_join_all(replies).await
     }
 
     async fn uses_on_all(
