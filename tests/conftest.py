@@ -5,6 +5,10 @@ import pytest
 from harness import repeatable
 
 
+def pytest_addoption(parser):
+    parser.addoption("--endpoint", action="append", default=[], help="test the behaviours of the registry at this URL")
+
+
 @pytest.fixture(autouse=True)
 def _seed(request):
     repeatable.seed(request.node.name)
@@ -16,10 +20,9 @@ def stable_leader(monkeypatch):
         monkeypatch.setenv(name, value)
 
 
-def pytest_deselected(items):
-    if items and not hasattr(items[0].config, "workerinput"):
-        reporter = items[0].config.pluginmanager.get_plugin("terminalreporter")
-        reporter.write_line("left out: " + ", ".join(item.name for item in items))
+def pytest_collection_modifyitems(items):
+    # These take minutes each. Started last, they would leave the other workers idle.
+    items.sort(key=lambda item: item.get_closest_marker("faults") is None)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -174,14 +174,14 @@ def spread(front, what, function):
     check(len(got) == 3 and all(got.values()), f"{what} sent its requests to {got}")
 
 
-BEHAVIOURS = Path(__file__).resolve().parents[1] / "behaviours/run.py"
+BEHAVIOURS = Path(__file__).resolve().parents[1] / "behaviours"
 
 
 @scenario("balanced-behaviours", "the black-box behaviours through the balancer, as through one node (C09)", slow=True)
 def balanced_behaviours():
     with Cluster() as cluster, balancer(cluster) as front:
         before = front.requests()
-        said = run(BEHAVIOURS, "--endpoint", front.url, "--failures", seconds=3600)
+        said = run("pytest", "--quiet", BEHAVIOURS, f"--endpoint={front.url}", seconds=3600)
         got = {name: count - before[name] for name, count in front.requests().items()}
         print(f"      {said.splitlines()[-1]}; requests {got}", flush=True)
         check(min(got.values()) > 100, f"the requests went to {got}")

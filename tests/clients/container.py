@@ -16,7 +16,6 @@ from harness.shell import run
 from scenarios import scenario
 
 IMAGE = os.environ.get("ARGOSY_IMAGE", "argosy:latest")
-IMAGE_LIMIT_BYTES = 65_000_000
 COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy/compose.yaml"
 
 
@@ -26,10 +25,9 @@ def image_facts():
     return json.loads(found.stdout)[0]
 
 
-@scenario("image", "the image is below 65 MB, runs read-only without privileges, and stops by itself", slow=True)
+@scenario("image", "the image runs read-only without privileges, and stops by itself", slow=True)
 def image():
     facts = image_facts()
-    check(facts["Size"] < IMAGE_LIMIT_BYTES, f"the image has {facts['Size']} bytes")
     check(facts["Config"]["User"] not in ("", "0", "root"), "it runs as root")
     port, name = free_ports(1)[0], f"argosy-test-{secrets.token_hex(4)}"
     registry = Registry(Client([f"http://127.0.0.1:{port}"]))

@@ -1,4 +1,4 @@
-"""deploy/local/up and down, as the README's first command. It builds what the image has, unless that is built."""
+"""deploy/local/up and down, as the README's first command. Stages of tests/run have made its builds."""
 
 import os
 import random
@@ -9,7 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness.cluster import build_directory
+from harness.cluster import binary, build_directory
 from harness.http_raw import Client
 from harness.ports import RANGE, claim
 from harness.registry import Registry, check, expect
@@ -19,7 +19,7 @@ from scenarios import scenario
 
 LOCAL = Path(__file__).resolve().parents[2] / "deploy/local"
 # Where each build is.
-PROGRAMS = {"release": "static/bin", "debug": "local"}
+PROGRAMS = {"release": "static/bin", "debug": "local/debug"}
 
 
 def built_at():
@@ -101,8 +101,8 @@ class Local:
             check(response.body == image.body, f"{url} has other bytes")
 
     def check_program(self, profile):
-        """Every node runs the program of that build."""
-        wanted = (build_directory() / PROGRAMS[profile] / "argosy").resolve()
+        """Every node runs the program of that build, or else the one under test."""
+        wanted = (build_directory() / PROGRAMS[profile] / "argosy" if profile else Path(binary())).resolve()
         for pid in self.pids():
             runs = Path(f"/proc/{pid}/exe").resolve()
             check(runs == wanted, f"a node runs {runs}, not {wanted}")
@@ -115,7 +115,7 @@ def answers(url):
 
 
 @scenario("local",
-          "deploy/local/up and down: ready, the data survives, killed nodes come back, bad wishes are refused", slow=True, alone=True)
+          "deploy/local/up and down: ready, the data survives, killed nodes come back, bad wishes are refused", slow=True)
 def local():
     with Local(3) as one:
         said = one.up()
@@ -137,10 +137,11 @@ def local():
 
 
 @scenario("local-one",
-          "deploy/local/up --nodes 1: one node without members, the data survives, it stays one node", slow=True, alone=True)
+          "deploy/local/up --nodes 1: one node without members, the data survives, it stays one node", slow=True)
 def local_one():
-    with Local(1, "--nodes", "1") as one:
+    with Local(1, "--nodes", "1", "--binaries", Path(binary()).parent) as one:
         one.check_said(one.up())
+        one.check_program(None)
         check(not (one.directory / "node-2").exists(), "there is a second node")
         check("members" not in (one.directory / "node-1/config.toml").read_text(), "its configuration names members")
         image, pids = one.registry.image("team/app", "v1"), one.pids()
@@ -177,7 +178,7 @@ def refused(one):
         taken = one.up(check=False)
         check(taken.returncode != 0 and f"port {one.base + 2} is already in use" in taken.stderr, f"said {taken.stderr[-300:]}")
     for options, word in ((("--nodes", "5"), "3 nodes"), (("--nodes", "0"), "--nodes"), (("--nodes", "x"), "--nodes"),
-                          (("--colour",), "--colour")):
+                          (("--colour",), "--colour"), (("--binaries", one.directory), "lacks argosy")):
         other = one.up(*options, check=False)
         check(other.returncode != 0 and word in other.stderr, f"{options} said {other.stderr[-300:]}")
     for url in one.urls:

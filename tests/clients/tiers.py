@@ -1,11 +1,13 @@
-"""Which scenarios the short tiers run, and under which timeouts."""
+"""Which scenarios each tier runs, and under which timeouts."""
 
+import importlib
 import os
-from collections.abc import Callable
+import sys
+import traceback
+from pathlib import Path
 
-from harness.repeatable import STABLE_LEADER
-from harness.report import TIMEOUT_SECONDS
-from scenarios import Scenario
+from harness.repeatable import STABLE_LEADER, TimedOut, seed, time_limit
+from scenarios import TABLE, Scenario
 
 # One scenario for each feature. The longest come first, so that the workers finish together.
 GATE = (
@@ -46,17 +48,41 @@ SMOKE = ("skopeo", "gc", "backup-incremental", "status")
 OWN_ELECTION_TIMEOUTS = ("witness",)
 
 
-def prepared(scenario: Scenario) -> Callable[[], None]:
-    """The scenario with its environment, which is the same in every tier. Call it in a process of its own."""
+def all_scenarios() -> dict[str, Scenario]:
+    """From every module in this directory, so that a new one cannot be forgotten."""
+    for path in sorted(Path(__file__).parent.glob("*.py")):
+        if "@scenario(" in path.read_text() and path.stem != __name__:
+            importlib.import_module(path.stem)
+    return {name: TABLE[name] for name in (*GATE, *TABLE)}
 
-    def run() -> None:
-        if scenario.name in GATE + SMOKE and scenario.name not in OWN_ELECTION_TIMEOUTS:
-            os.environ.update(STABLE_LEADER)
-        scenario.function()
 
-    return run
+def marks(scenario: Scenario) -> list[str]:
+    """Its pytest markers."""
+    applies = {
+        "smoke": scenario.name in SMOKE,
+        "full": scenario.name not in GATE,
+        "thorough": scenario.thorough,
+        "alone": scenario.alone,
+    }
+    return [mark for mark in applies if applies[mark]]
 
 
 def timeout_of(scenario: Scenario) -> int:
-    """Seconds after which it counts as hung. Some of the slow ones compile."""
-    return 3600 if scenario.slow or scenario.thorough else TIMEOUT_SECONDS
+    """Seconds after which it counts as hung."""
+    return 3600 if scenario.slow or scenario.thorough else 600
+
+
+def run_and_exit(scenario: Scenario, seconds: float) -> None:
+    """Runs it in an environment that is the same in every tier. It needs a process of its own."""
+    if scenario.name in GATE + SMOKE and scenario.name not in OWN_ELECTION_TIMEOUTS:
+        os.environ.update(STABLE_LEADER)
+    seed(scenario.name)
+    try:
+        with time_limit(seconds):
+            scenario.function()
+    except (Exception, TimedOut):
+        sys.stdout.flush()
+        traceback.print_exc()
+        # A normal exit would wait for threads that hang.
+        os._exit(1)
+    sys.exit(0)

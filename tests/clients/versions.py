@@ -1,21 +1,19 @@
 """Nodes of several versions in one cluster, as during an upgrade."""
 
-from pathlib import Path
-
 from balanced import balancer
 from faults import whole
 from harness.cluster import Cluster, wait_for
 from harness.registry import check
+from harness.releases import binaries
 from harness.shell import run
 from operating import clusterctl, status
 from recovering import configure
 from rolling import Load, restart
 from scenarios import scenario
 
-PREVIOUS = Path(__file__).resolve().parents[1] / "previous"
-# Feature levels. The last release is the default of tests/previous.
-LAST_RELEASE_LEVEL = 3
-FIRST_RELEASE, FIRST_RELEASE_LEVEL = "8d152b1", 2
+# Feature levels: of each release, and of the program under test.
+LEVELS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4}
+LEVEL = 4
 # The program under test knows no more than the first one did.
 OLD = {"FAILPOINTS_FEATURE_LEVEL": "1"}
 
@@ -69,8 +67,9 @@ def versions():
         clusterctl(first, "check")
 
 
-def upgrade(previous, old_level, leader_last):
+def upgrade(version, leader_last):
     """One after the other, and the first of them back and forth: an upgrade may be given up while it is under way."""
+    previous, old_level = binaries(version) / "argosy", LEVELS[version]
     with Cluster(start=False) as cluster:
         for node in cluster.nodes:
             node.program = previous
@@ -83,20 +82,25 @@ def upgrade(previous, old_level, leader_last):
                 for node, program in ((order[0], None), (order[0], previous), *((node, None) for node in order)):
                     node.program = program
                     restart(node, load)
-                wait_for(lambda: level(order[0]) > old_level, "the new features are in force", 20)
+                wait_for(lambda: level(order[0]) == LEVEL, "the new features are in force", 20)
             load.check(cluster, 5)
         clusterctl(order[0], "check")
-        run(Path(previous).with_name("clusterctl"), "--endpoints", order[0].grpc, "check")
+        run(previous.with_name("clusterctl"), "--endpoints", order[0].grpc, "check")
 
 
 @scenario("previous-version", "from the last release to this one, a node at a time, the leader last and first: no pull fails, "
           "no push that is retried", slow=True)
 def previous_version():
-    previous = run(PREVIOUS, seconds=3600)
     for leader_last in (True, False):
-        upgrade(previous, LAST_RELEASE_LEVEL, leader_last)
+        upgrade("0.3.0", leader_last)
 
 
 @scenario("first-version", "from the first release to this one, skipping those between, the leader last", slow=True)
 def first_version():
-    upgrade(run(PREVIOUS, FIRST_RELEASE, seconds=3600), FIRST_RELEASE_LEVEL, leader_last=True)
+    upgrade("0.1.0", leader_last=True)
+
+
+@scenario("second-version", "from 0.2.0 to this one, the leader last and first", slow=True)
+def second_version():
+    for leader_last in (True, False):
+        upgrade("0.2.0", leader_last)

@@ -4,7 +4,7 @@ unset SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE
 "$root/deploy/build/packages" e2fsprogs xfsprogs libfaketime util-linux
 
 # Not in a subshell: the program finds the nodes by CARGO_TARGET_DIR.
-source "$root/deploy/build/prepare"
+ARGOSY_QUICK_BUILD=${ARGOSY_BIN_DIR:+1} source "$root/deploy/build/prepare"
 
 # Builds what is missing and prints the program that makes the faults.
 faults() {

@@ -4,7 +4,7 @@
 NEXTEST_VERSION=0.9.143
 tools=$CARGO_TARGET_DIR/tools
 # Debian keeps haproxy, nginx and named outside a user's PATH.
-export PATH=$tools/python/bin:$tools/cargo/bin:$PATH:/usr/sbin:/sbin
+export PATH=$tools/python/bin:$tools/cargo/bin:$tools/notation/usr/bin:$PATH:/usr/sbin:/sbin:$tools/conda/bin
 
 install_packages() {
     local packages=(curl ca-certificates openssl skopeo podman buildah umoci haproxy nginx keepalived bind9
@@ -40,7 +40,6 @@ install_conda() {
     local prefix=$tools/conda packages
     mapfile -t packages < <(awk 'NF && !/^#/ { print $1 }' "$1")
     if [ ${#packages[@]} -eq 0 ]; then return; fi
-    export PATH=$PATH:$prefix/bin
     if cmp -s "$1" "$prefix/packages.txt"; then return; fi
     if ! command -v micromamba >/dev/null; then
         echo "run: this tier needs ${packages[*]} from conda-forge; install micromamba and run it again" >&2
@@ -54,7 +53,6 @@ install_conda() {
 # Unpacks notation from Debian sid, the only suite that has it. An apt state of its own keeps sid out of the machine's.
 install_notation() {
     local prefix=$tools/notation mirror
-    export PATH=$prefix/usr/bin:$PATH
     if [ -x "$prefix/usr/bin/notation" ]; then return; fi
     deploy/build/packages debian-archive-keyring
     # shellcheck disable=SC2016 # apt expands the field.
@@ -74,6 +72,13 @@ install_notation() {
         dpkg-deb -x notation_*.deb root && root/usr/bin/notation version >/dev/null) || return 1
     mv "$state/root" "$prefix"
     rm -rf "$state"
+}
+
+install_for_full() {
+    install_conda tests/conda-packages.txt
+    install_notation
+    # For the planted vulnerability database.
+    deploy/build/packages golang-github-coreos-bbolt-dev
 }
 
 # Uses the running docker daemon, or starts one that stop_docker ends.

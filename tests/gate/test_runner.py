@@ -1,62 +1,119 @@
-"""The gate fails when a test does, however that test ends."""
+"""tests/run fails when a test does, however that test ends, and resumes where it failed."""
 
-import contextlib
-import threading
+import sys
 from pathlib import Path
 
 import pytest
 
-from harness.report import run_side_by_side
+from gate.runner import Tier
+from gate.stages import TIERS, Stage
 from harness.shell import run
 
 HERE = Path(__file__).parent
+PASS, FAILURE = "<testcase/>", "<testcase><failure/></testcase>"
+pytestmark = pytest.mark.smoke
+
+
+@pytest.fixture
+def root(tmp_path):
+    run("git", "init", tmp_path / "source")
+    return tmp_path / "source"
+
+
+@pytest.fixture
+def attempt(root, capsys):
+    """Runs stages as `tests/run` does, and returns the stages that ran and the last line."""
+
+    def attempt(stages, only=None, failed=False):
+        tier = Tier(stages, root.with_name("logs"), root)
+        chosen = tier.with_needs(tier.unfinished() if failed else only or [stage.name for stage in stages])
+        tier.run(chosen)
+        is_green = tier.summary(chosen, stages if failed else (), "")
+        lines = capsys.readouterr().out.splitlines()
+        assert is_green == lines[-1].endswith(" 0 failed")
+        return [line.split()[1].rstrip(":") for line in lines if line.startswith("--- ")], lines[-1]
+
+    return attempt
 
 
 @pytest.mark.parametrize(
-    ("output", "code", "total"),
+    ("cases", "code", "total"),
     [
-        ("", 0, "1 passed, 0 failed"),
-        ("", 1, "0 passed, 1 failed"),
-        ("3 passed, 0 failed", 1, "3 passed, 1 failed"),
-        ("3 passed, 2 failed", 0, "3 passed, 2 failed"),
-        ("1 failed, 4 passed, 3 deselected, 2 errors in 1.00s", 1, "4 passed, 3 failed"),
-        ("     Summary [ 1.0s] 9 tests run: 6 passed (1 slow), 2 failed, 1 timed out", 100, "6 passed, 3 failed"),
+        (None, 0, "1 passed, 0 failed"),
+        (None, 1, "0 passed, 1 failed"),
+        ("", 0, "0 passed, 1 failed"),
+        ("<cut off", 0, "0 passed, 1 failed"),
+        (PASS * 3, 0, "3 passed, 0 failed"),
+        (PASS * 3, 1, "3 passed, 1 failed"),
+        (PASS * 3 + FAILURE * 2, 0, "3 passed, 2 failed"),
+        (PASS + "<testcase><error/></testcase><testcase><skipped/></testcase>", 1, "1 passed, 2 failed"),
     ],
 )
-def test_total_and_exit_code(tmp_path, output, code, total):
-    script = """set -euo pipefail; source report.sh; section one sh -c 'echo "$output"; exit $status'; summary"""
-    done = run("bash", "-c", script, cwd=HERE, check=False, logs=str(tmp_path), output=output, status=str(code))
-    assert done.stdout.splitlines()[-1] == total
-    assert (done.returncode == 0) == total.endswith(" 0 failed")
+def test_total_and_exit_code(attempt, cases, code, total):
+    report = "" if cases is None else f'echo "<testsuite>{cases}</testsuite>" >"$JUNIT"; '
+    assert attempt([Stage("one", "", f"{report}exit {code}")]) == (["one"], total)
 
 
-@pytest.mark.parametrize(
-    ("lane", "total"),
-    [
-        ("section c true", "3 passed, 0 failed"),
-        ("section c false; section d true", "3 passed, 1 failed"),
-        ("false; section c true", "2 passed, 1 failed"),
-        ("exit 0", "2 passed, 1 failed"),
-    ],
-)
-def test_parallel_sections_count(tmp_path, lane, total):
-    script = f"""set -euo pipefail; source report.sh; one() {{ {lane}; }}; two() {{ section b true; }}
-        section a true; in_parallel one two; summary"""
-    done = run("bash", "-c", script, cwd=HERE, check=False, logs=str(tmp_path))
-    assert done.stdout.splitlines()[-1] == total
-    assert (done.returncode == 0) == total.endswith(" 0 failed")
+def test_a_failed_build_stops_only_its_tests(attempt):
+    stages = [Stage("build", "", "false"), Stage("test", "", "true", ("build",)), Stage("lint", "", "true")]
+    assert attempt(stages) == (["build", "lint"], "1 passed, 1 failed")
+
+
+def test_a_stage_runs_after_the_builds_that_it_needs(attempt):
+    stages = [Stage(name, "", "true", tuple(needs)) for name, needs in {"a": "", "b": "a", "c": "", "d": "b"}.items()]
+    assert attempt(stages, only=["d"]) == (["a", "b", "d"], "3 passed, 0 failed")
+
+
+@pytest.mark.parametrize(("fix", "total"), [("../outside", "3 passed, 0 failed"), ("edited", "2 passed, 0 failed")])
+def test_resuming_counts_only_results_of_the_same_source(attempt, root, fix, total):
+    late = Stage("late", "", f"test -e {root / fix}", ("build",))
+    stages = [Stage("build", "", "true"), Stage("early", "", "true", ("build",)), late]
+    assert attempt(stages) == (["build", "early", "late"], "2 passed, 1 failed")
+    assert attempt(stages, failed=True) == (["build", "late"], "2 passed, 1 failed")
+    (root / fix).touch()
+    assert attempt(stages, failed=True) == (["build", "late"], total)
+
+
+def test_an_earlier_pass_does_not_stand_for_a_stage_that_could_not_run(attempt, root):
+    broken = root.with_name("broken")
+    stages = [Stage("build", "", f"test ! -e {broken}"), Stage("test", "", "true", ("build",))]
+    attempt(stages)
+    broken.touch()
+    attempt(stages)
+    broken.unlink()
+    assert attempt(stages, failed=True) == (["build", "test"], "2 passed, 0 failed")
+
+
+@pytest.mark.parametrize("tier", TIERS)
+def test_builds_come_before_their_tests(tier):
+    names = [stage.name for stage in TIERS[tier]]
+    assert len(set(names)) == len(names)
+    assert [stage.name for at, stage in enumerate(TIERS[tier]) if not set(stage.needs) <= set(names[:at])] == []
+
+
+def test_an_unknown_stage_is_refused():
+    done = run(HERE.parent / "run", "--only", "faults", check=False)
+    assert done.returncode == 2
+    assert "no stage 'faults'; --full has it" in done.stderr
 
 
 def test_a_hung_scenario_fails_and_cleans_up(tmp_path):
-    def hang():
-        try:
-            threading.Thread(target=threading.Event().wait).start()
-            with contextlib.suppress(Exception):
-                threading.Event().wait()
-        finally:
-            (tmp_path / "cleaned").touch()
-
-    assert run_side_by_side([("hangs", hang, 1), ("passes", lambda: None, 600)], 2) == 1
+    script = """if True:
+        import contextlib, pathlib, threading
+        import scenarios, tiers
+        def hang():
+            try:
+                threading.Thread(target=threading.Event().wait).start()
+                with contextlib.suppress(Exception):
+                    threading.Event().wait()
+            finally:
+                pathlib.Path("cleaned").touch()
+        tiers.run_and_exit(scenarios.Scenario("hangs", "", hang, False, False, False), 1)"""
+    done = run(
+        sys.executable, "-c", script, cwd=tmp_path, check=False, PYTHONPATH=f"{HERE.parent}:{HERE.parent}/clients"
+    )
+    assert done.returncode == 1
+    assert "timed out after 1 s" in done.stderr
     assert (tmp_path / "cleaned").exists()
 
 

@@ -1,6 +1,5 @@
 """Real `argosy` processes on loopback, each test with its own, stopped by what started them."""
 
-import contextlib
 import os
 import shutil
 import signal
@@ -36,19 +35,6 @@ def binary(name="argosy"):
     path = Path(os.environ.get("ARGOSY_BIN_DIR") or build_directory() / "debug") / name
     check(path.exists(), f"{path} does not exist; build it, or set ARGOSY_BIN_DIR")
     return str(path)
-
-
-@contextlib.contextmanager
-def own_copies():
-    """Without ARGOSY_BIN_DIR: copies of the programs until the end, as a test that builds replaces those of `cargo build`."""
-    if os.environ.get("ARGOSY_BIN_DIR"):
-        yield
-        return
-    with tempfile.TemporaryDirectory(prefix="argosy-programs-") as directory:
-        for name in PROGRAMS:
-            shutil.copy(binary(name), directory)
-        os.environ["ARGOSY_BIN_DIR"] = directory
-        yield
 
 
 def wait_for(condition, what, seconds):

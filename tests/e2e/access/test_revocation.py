@@ -10,6 +10,7 @@ from harness.logins import add_robot, add_user, basic, bearer, caller, ping, set
 from harness.network import Network
 from harness.probes import admin, attempt
 from harness.registry import OCI_MANIFEST, expect
+from harness.releases import binaries
 from harness.secret import VARIABLES, write
 from harness.shell import run
 from sick import roles
@@ -137,7 +138,7 @@ def test_authentication_waits_for_the_last_old_node(tmp_path):
     with Cluster(start=False) as cluster:
         new, configured, old = cluster.nodes
         # The only release without logins.
-        old.program = run(__file__.rsplit("/", 3)[0] + "/previous", "8d152b1")
+        old.program = binaries("0.1.0") / "argosy"
         cluster.start()
         refused = attempt(new, "auth", "enable")
         assert refused.returncode == 1

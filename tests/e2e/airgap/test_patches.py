@@ -13,6 +13,7 @@ from harness.cluster import wait_for
 from harness.http_raw import Broken
 from harness.images import root_file_system, tar_of
 from harness.registry import expect, sha256
+from harness.releases import binaries
 from harness.shell import environment, run
 from harness.sites import site
 
@@ -192,7 +193,7 @@ def test_a_signed_rebuild_crosses_as_a_patch_and_docker_runs_it(key, name):
 
 @pytest.mark.full
 def test_the_last_release_imports_what_is_made_for_it(source, key, export, name, monkeypatch):
-    previous = Path(run(Path(__file__).parents[2] / "previous", seconds=1500)).parent
+    previous = binaries("0.2.0")
     (old, new), app = releases(), f"{name}/app"
     gone = source.registry.image(app, "v1", [old])
     export("1.tar")

@@ -11,7 +11,7 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, docker_pull, docker_push, now, refused
 from harness.probes import admin, attempt, leader_of, wait_for_level
 from harness.registry import encode
-from harness.shell import run
+from harness.releases import binaries
 from harness.signatures import cosign
 
 
@@ -145,9 +145,8 @@ def test_the_audit_log_names_who_removed_a_node():
 
 
 @pytest.mark.full
-@pytest.mark.timeout(1800)
 def test_the_last_release_gets_no_robot_of_a_team(monkeypatch):
-    previous = Path(run(Path(__file__).parents[2] / "previous", seconds=1500)).parent
+    previous = binaries("0.2.0")
     with monkeypatch.context() as patch:
         patch.setenv("ARGOSY_BIN_DIR", str(previous))
         with Cluster(1) as old:

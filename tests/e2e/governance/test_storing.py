@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_push, refused
@@ -101,6 +103,7 @@ def test_retention_explains_itself_and_can_be_undone(cluster, name):
     assert [digest_of(registry, app, one) for one in ("b1", *children)] == [index["digest"], *children]
 
 
+@pytest.mark.full
 def test_rules_hold_and_retention_runs_after_a_change_of_leader():
     with Cluster(settings="[retention]\ninterval_ms = 200\npull_interval_ms = 100\n") as cluster:
         leader = leader_of(cluster.nodes)

@@ -60,7 +60,7 @@ def test_lint(values):
 
 
 def test_the_chart_names_this_version():
-    version = tomllib.loads((CHART.parents[3] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    version = tomllib.loads((CHART.parents[2] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert f"appVersion: {version}" in run("helm", "show", "chart", CHART).splitlines()
 
 

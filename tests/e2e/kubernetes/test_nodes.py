@@ -12,7 +12,7 @@ import pytest
 
 from e2e.kubernetes.kubelet import ROOT, machine
 from e2e.kubernetes.release import CHART, IMAGE, Release
-from harness import pki, secret
+from harness import pki, releases, secret
 from harness.cluster import FORBIDDEN, binary, wait_for
 from harness.logins import AuthorizedClient, basic
 from harness.registry import Registry, Unexpected, expect, sha256
@@ -89,7 +89,7 @@ class Running(Release):
 
 @pytest.fixture(scope="module")
 def kubernetes():
-    previous = Path(run(ROOT / "tests/previous", seconds=1500)).parent
+    previous = releases.binaries("0.2.0")
     images = {"registry.example.com/argosy:new": Path(binary()).parent, "registry.example.com/argosy:old": previous}
     for name, binaries in images.items():
         run(ROOT / "tests/gate/image", binaries, name)

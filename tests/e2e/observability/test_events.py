@@ -32,6 +32,7 @@ def tags_of(posts):
     return [json.loads(post.body)["events"][0]["target"]["tag"] for post in posts]
 
 
+@pytest.mark.full
 def test_no_event_is_lost_when_the_leader_dies(tmp_path):
     with Cluster() as cluster, receiver() as endpoint, (tmp_path / "followed").open("w") as followed:
         leader = leader_of(cluster.nodes)

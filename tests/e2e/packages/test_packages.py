@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.cluster import wait_for
+from harness.cluster import build_directory, wait_for
 from harness.images import layout_digest, tar_of, write_layout
 from harness.shell import run
 from service import Booted
@@ -33,7 +33,7 @@ IMAGE = "docker://127.0.0.1:5000/team/app:v1"
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     directory = tmp_path_factory.mktemp("dist")
-    run(BUILD / "dist", directory)
+    run(BUILD / "dist", "--binaries", build_directory() / "static/bin", directory)
     return directory
 
 

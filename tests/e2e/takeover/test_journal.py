@@ -68,6 +68,7 @@ def test_an_empty_node_takes_over_once_the_owner_has_stopped(store, conditional)
             says(second, "the cluster is healthy")
 
 
+@pytest.mark.full
 def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
     with Cluster(1, store.settings() + BEAT + EAGER) as cluster:
         (node,), registry = cluster.nodes, cluster.registry()

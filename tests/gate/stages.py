@@ -1,0 +1,151 @@
+"""The stages of tests/run, in order, for each tier."""
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Stage:
+    name: str
+    about: str
+    # Bash, run from the repository's root with tests/gate/builds.sh. Tests write their results to the file $JUNIT.
+    command: str
+    # The builds that it tests. They come earlier in the tier.
+    needs: tuple[str, ...] = ()
+    environment: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def has_tests(self) -> bool:
+        return "$JUNIT" in self.command
+
+
+def nextest(arguments: str = "") -> str:
+    # nextest takes the path only from a file.
+    return (
+        """printf '[profile.default.junit]\\npath = "%s"\\n' "$JUNIT" >"$JUNIT.toml"; """
+        'cargo nextest run "${workspace[@]}" --locked --tool-config-file "argosy:$JUNIT.toml" --status-level slow '
+        + arguments
+    )
+
+
+def pytest(paths: str, marks: str, workers: int = 0, dist: str = "loadfile") -> str:
+    return f'pytest --quiet --junitxml "$JUNIT" {paths} -m "{marks}" --numprocesses {workers} --dist {dist}'
+
+
+E2E = "tests/e2e tests/compat tests/gate"
+TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
+RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
+RELEASES = ("8d152b1", "f5bf4e7", "c304a02")
+
+FIRST = (
+    Stage("format", "cargo fmt", "cargo fmt --all --check"),
+    Stage("lint", "ruff, mypy and shellcheck", "tests/lint"),
+    Stage("build", "unoptimised binaries with failpoints, and the Rust tests", "build_for_tests unoptimised --tests"),
+)
+RUST = Stage("rust", "Rust tests", nextest(), ("build",))
+CLIPPY = Stage(
+    "clippy", "Rust lints", 'cargo clippy "${workspace[@]}" --all-targets --locked --quiet -- --deny warnings'
+)
+BEHAVIOURS = Stage(
+    "behaviours", "HTTP behaviours on one node and on three", pytest("tests/behaviours", "", 2, "loadgroup"), ("build",)
+)
+
+QUICK = (
+    *FIRST,
+    RUST,
+    CLIPPY,
+    Stage(
+        "smoke",
+        "behaviours on one node, links and four scenarios",
+        pytest("tests", "smoke", 4, "loadgroup"),
+        ("build",),
+    ),
+)
+
+GATE = (
+    *FIRST,
+    RUST,
+    CLIPPY,
+    BEHAVIOURS,
+    Stage("image", "an image of the test binaries", 'tests/gate/image "$ARGOSY_BIN_DIR" argosy:test', ("build",)),
+    Stage(
+        "containers",
+        "a cluster of containers",
+        nextest("--run-ignored only --filterset 'package(container-tests)'"),
+        ("build", "image"),
+        TEST_IMAGE,
+    ),
+    Stage("scenarios", "one scenario for each feature", pytest("tests/clients", "not full", 3, "load"), ("build",)),
+    Stage(
+        "e2e",
+        "features with real clients, what releases stored, and three failpoints",
+        pytest(E2E, "not full", 3),
+        ("build", "image"),
+        TEST_IMAGE,
+    ),
+)
+
+
+def full(marks: str) -> tuple[Stage, ...]:
+    """`marks` selects among the tests that the gate leaves out."""
+    builds = ("release-image", "releases", "local", "optimised")
+    loaded = {**RELEASE_IMAGE, "ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
+
+    def under_load(name: str, about: str, command: str, needs: tuple[str, ...] = builds) -> Stage:
+        return Stage(name, about, command, needs, loaded)
+
+    return (
+        *FIRST,
+        CLIPPY,
+        Stage(
+            "clippy-plain",
+            "Rust lints without failpoints",
+            "cargo clippy --workspace --all-targets --locked --quiet -- --deny warnings",
+        ),
+        BEHAVIOURS,
+        Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),
+        Stage(
+            "image-size",
+            "the release image is below 65 MB",
+            'size=$(docker image inspect --format "{{.Size}}" argosy:latest); echo "$size bytes"; ((size < 65000000))',
+            ("release-image",),
+        ),
+        Stage(
+            "rust",
+            "Rust tests, with the large models and containers",
+            nextest("--run-ignored all"),
+            ("build", "release-image"),
+            RELEASE_IMAGE,
+        ),
+        Stage("doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)),
+        Stage("releases", "binaries of the earlier releases", "; ".join(f"tests/previous {one}" for one in RELEASES)),
+        Stage("local", "the binaries of deploy/local/up", "deploy/build/unoptimised"),
+        Stage(
+            "optimised",
+            "binaries that carry enough load to meet races",
+            'ARGOSY_QUICK_BUILD="" source deploy/build/prepare; build_for_tests optimised "${optimised[@]}"',
+        ),
+        under_load(
+            "e2e", "features with real clients, packages and Kubernetes", pytest(E2E, f"{marks} and not faults", 4)
+        ),
+        under_load(
+            "scenarios", "scenarios, four at a time", pytest("tests/clients", f"{marks} and not alone", 4, "load")
+        ),
+        under_load("alone", "scenarios that need the whole machine", pytest("tests/clients", f"{marks} and alone")),
+        under_load(
+            "faults",
+            "chaos, sabotage, soak and failpoints",
+            pytest(E2E, f"{marks} and faults", 2, "loadgroup"),
+            ("optimised",),
+        ),
+    )
+
+
+FUZZ = Stage("fuzz", "every fuzz target", "timeout --verbose --kill-after 60 40m tests/fuzz/run")
+TIERS = {"quick": QUICK, "gate": GATE, "full": full("not thorough"), "thorough": (*full("(full or not full)"), FUZZ)}
+# What only later tiers run.
+LEFT_OUT = {
+    "quick": "behaviours on three nodes, containers, most scenarios, e2e tests (the gate)",
+    "gate": "tests marked full, the release build, large models, doctests, chaos, soak (--full)",
+    "full": "tests marked thorough, fuzzing (--thorough)",
+    "thorough": "benchmarks (tests/bench)",
+}
