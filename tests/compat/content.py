@@ -86,3 +86,17 @@ def records(node: Node) -> dict[str, object]:
         "history": [entry["digest"] for entry in admin(node, "tag", "history", "team/app", "latest")],
         "deleted": [[entry["digest"], entry["tags"]] for entry in admin(node, "manifest", "list-deleted", "team/app")],
     }
+
+
+def assert_contains(now: Any, recorded: Any, path: str) -> None:
+    """Equal, except that objects may have gained keys."""
+    if isinstance(recorded, dict):
+        for key, value in recorded.items():
+            assert key in now, f"{path}.{key}"
+            assert_contains(now[key], value, f"{path}.{key}")
+    elif isinstance(recorded, list):
+        assert len(now) == len(recorded), path
+        for one, other in zip(now, recorded, strict=True):
+            assert_contains(one, other, f"{path}[]")
+    else:
+        assert now == recorded, path

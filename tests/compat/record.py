@@ -1,4 +1,4 @@
-"""Records what a release stores and offers, in releases/COMMIT. See node/docs/testing.md."""
+"""Records what a release stores and offers, in releases/COMMIT. See node/docs/release-tests.md."""
 
 import argparse
 import json
@@ -8,11 +8,13 @@ import tarfile
 import tempfile
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
-from compat import content, governed, surface
+from compat import content, governed, initialized, surface
 from compat.peer import peer
 from harness import repeatable, secret
 from harness.cluster import wait_for
+from harness.fleet import Fleet
 from harness.logins import caller
 from harness.registry import expect, sha256, sha512
 from harness.remotes import BUCKET, object_store
@@ -97,6 +99,16 @@ def record_bucket(release: Path, home: Path) -> dict[str, str]:
     return responses
 
 
+def record_initialized(release: Path, home: Path) -> dict[str, Any]:
+    home.mkdir()
+    with peer(), Fleet(home, initialized.PORTS) as fleet, patch.dict(os.environ, initialized.ENVIRONMENT):
+        facts = initialized.populate(fleet)
+        machines = [path for node in fleet.nodes for path in node.directory.iterdir() if path != node.log]
+        paths = [*machines, fleet.ca, home / "backups", home / "snapshots"]
+        pack(release / "initialized.tar.gz", {str(path.relative_to(home)): path for path in paths})
+    return facts
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
@@ -115,6 +127,7 @@ def main() -> None:
         secret_file = secret.write(home / "secret")
         os.environ.update(dict.fromkeys(secret.VARIABLES, str(secret_file)))
         expected = {"secret": secret_file.read_text(), **record_data(draft), "bucket": record_bucket(draft, home)}
+        expected["initialized"] = record_initialized(draft, home / "machines")
         (draft / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
         # A name that depends on timing would make the gate flaky.
         names = set.intersection(*(surface.collect() for _ in range(TOURS)))

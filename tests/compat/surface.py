@@ -129,6 +129,7 @@ class Tour:
             self.call("gc explain", digest)
         self.call("placement explain", registry.push_blob("team/app"))
         self.call("placement explain", "team/app")
+        self.call("edge warm", "team/app:latest")
         self.call("placement set", self.node.directory / "rules.toml")
         self.call("tag history", "team/app", "latest")
         self.call("member token", 9)
@@ -137,6 +138,7 @@ class Tour:
             *("gc dry-run", "gc run", "gc pause", "gc status", "gc resume"),
             *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
             *("health", "bucket status", "rebalance start", "rebalance status", "rebalance stop"),
+            *("job list", "edge list", "autopilot status", "backup schedule status", "skipped list"),
         ):
             self.call(command)
         self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
@@ -224,6 +226,21 @@ class Tour:
                 "auth rotate-key": "",
                 "repo show": "air/app",
                 "tag list": "air/app",
+                "manifest list": "air/app",
+                "repo describe": "air/app text",
+                "sync verify": "base",
+                "release rewind": "air/* --to 1ms --dry-run",
+                "auth password-policy": "--min-length 9",
+                "webhook allow": "ci.example.com",
+                "webhook disallow": "ci.example.com",
+                "user disable": "bob",
+                "user enable": "bob",
+                "robot disable": "ci",
+                "robot enable": "ci",
+                "autopilot enable": "",
+                "autopilot disable": "",
+                "backup schedule set": f"--to {home}/scheduled --every 24h --keep 7",
+                "backup schedule remove": "",
                 "scan show": "scanned/app:bad",
                 "scan find": governed.CVE,
                 "signature verify": "signed/app:good",

@@ -1,6 +1,7 @@
 """What a release stored still opens and acts, and the names it offered still exist."""
 
 import json
+import shutil
 import tomllib
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from standardwebhooks import Webhook
 
 from backups import fresh
 from compat import content, governed, peer, surface
-from compat.content import admin
+from compat.content import admin, assert_contains
 from faults import whole
 from harness import secret
 from harness.cluster import Cluster, binary, wait_for
@@ -23,6 +24,8 @@ from operating import clusterctl
 RELEASES = sorted(Path(__file__).with_name("releases").iterdir())
 # It has no logins, rules, secrets, snapshots, bucket or REST API.
 FIRST = "8d152b1"
+# Its bucket holds no metadata.
+SECOND = "f5bf4e7"
 every_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 later_releases = pytest.mark.parametrize(
     "release", [release for release in RELEASES if release.name != FIRST], ids=lambda release: release.name
@@ -66,20 +69,6 @@ def unpack(archive, cluster):
         run(binary(), "accept-copy", "--data", directory)
     # Before the start, after which repair would hide a copy that cannot be read.
     run(binary(), "fsck", "--data", *directories)
-
-
-def assert_contains(now, recorded, path):
-    """Equal, except that objects may have gained keys."""
-    if isinstance(recorded, dict):
-        for key, value in recorded.items():
-            assert key in now, f"{path}.{key}"
-            assert_contains(now[key], value, f"{path}.{key}")
-    elif isinstance(recorded, list):
-        assert len(now) == len(recorded), path
-        for pair in zip(now, recorded, strict=True):
-            assert_contains(*pair, f"{path}[]")
-    else:
-        assert now == recorded, path
 
 
 def assert_intact_and_writable(nodes, expected):
@@ -227,11 +216,17 @@ def test_snapshots_verify_and_import(expected, snapshots):
                     assert sha256(registry.blob(repository, blob["digest"]).body) == blob["digest"]
 
 
-@later_releases
-def test_bucket_opens(release, expected, tmp_path):
+BUCKETS = [pytest.param(one, True, id=one.name) for one in RELEASES if one.name != FIRST]
+BUCKETS += [pytest.param(one, False, id=f"{one.name}-alone") for one in RELEASES if one.name not in (FIRST, SECOND)]
+
+
+@pytest.mark.parametrize(("release", "has_disk"), BUCKETS)
+def test_bucket_opens(release, has_disk, expected, tmp_path):
     with object_store(tmp_path, "moto") as store, content.bucket_cluster(store) as cluster:
         (node,) = cluster.nodes
         unpack(release / "bucket.tar.gz", cluster)
+        if not has_disk:
+            shutil.rmtree(node.directory / "data")
         objects = cluster.directory / "objects"
         for path in objects.rglob("*"):
             if path.is_file():
@@ -241,7 +236,8 @@ def test_bucket_opens(release, expected, tmp_path):
         wait_for(lambda: admin(node, "bucket", "status")["is_in_use"], "the bucket is in use", 30)
         assert content.responses(node.registry(), expected["bucket"]) == expected["bucket"]
         whole(node.registry(), "team/new", node.registry().image("team/new", "v1"), "v1")
-        assert recorded < set(store.names())
+        # A checkpoint replaces the recorded metadata.
+        assert {name for name in recorded if "/metadata/" not in name} < set(store.names())
         clusterctl(node, "check")
 
 

@@ -1,16 +1,19 @@
 """Nodes on loopback that `argosy init` and `argosy join` have set up."""
 
 import json
+import os
 import re
 import shutil
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness.cluster import Node, binary, wait_for
-from harness.images import layout_digest, tar_of, write_layout
-from harness.ports import free_ports
-from harness.shell import run
+from . import secret
+from .cluster import Node, binary, wait_for
+from .images import layout_digest, tar_of, write_layout
+from .ports import free_ports
+from .shell import run
 
 
 class Member(Node):
@@ -22,12 +25,12 @@ class Member(Node):
         places = ["--config", self.config, "--data", self.directory / "data", "--http", self.host, "--grpc", self.grpc]
         return run(binary(), *words, *places, **options)
 
-    def attempt(self, *words: object) -> Any:
+    def attempt(self, *words: object, stdin: str | None = None) -> Any:
         access = ["--secret-file", self.config.with_suffix(".secret"), "--endpoints", self.grpc]
-        return run(binary("clusterctl"), *access, *words, check=False)
+        return run(binary("clusterctl"), *access, *words, check=False, stdin=stdin)
 
-    def admin(self, *words: object) -> Any:
-        done = self.attempt("--output=json", *words)
+    def admin(self, *words: object, stdin: str | None = None) -> Any:
+        done = self.attempt("--output=json", *words, stdin=stdin)
         assert done.returncode == 0, done.stdout + done.stderr
         return json.loads(done.stdout)
 
@@ -55,16 +58,32 @@ class Member(Node):
 
 
 class Fleet:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, ports: Sequence[int] = ()) -> None:
+        """The first machines take two of `ports` each, and the others free ones."""
+        self.ports = ports
         self.directory, self.token, self.password = directory, "", ""
         self.nodes: list[Member] = []
         self.digests: list[str] = []
         self.ca = directory / "trust/ca.crt"
         self.ca.parent.mkdir()
 
+    def __enter__(self) -> "Fleet":
+        # These nodes have a secret of their own.
+        self.hidden = {name: os.environ.pop(name) for name in secret.VARIABLES}
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        os.environ.update(self.hidden)
+        for node in self.nodes:
+            node.kill()
+            if node.log.exists():
+                print(f"machine {node.id}:\n{node.tail()}")
+        assert not [line for node in self.nodes for line in node.forbidden_lines()]
+
     def machine(self) -> Member:
         number = len(self.nodes) + 1
-        self.nodes.append(Member(number, self.directory / f"machine {number}", *free_ports(2)))
+        ports = self.ports[2 * number - 2 : 2 * number] or free_ports(2)
+        self.nodes.append(Member(number, self.directory / f"machine {number}", *ports))
         return self.nodes[-1]
 
     def init(self, *flags: object) -> Member:
@@ -111,5 +130,8 @@ class Fleet:
         return bool(self.digests)
 
     def anonymous(self, node: Member, path: str = "/v2/") -> int:
-        curl = ["curl", "-sS", "-o", "/dev/null", "-w", "%{http_code}", "--cacert", self.ca]
+        return self.status(node, path)
+
+    def status(self, node: Member, path: str, *options: str) -> int:
+        curl = ["curl", "-sS", "-o", "/dev/null", "-w", "%{http_code}", "--cacert", self.ca, *options]
         return int(run(*curl, "--connect-to", f"::{node.host}", f"https://registry.test{path}"))

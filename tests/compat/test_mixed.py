@@ -1,0 +1,61 @@
+"""A cluster that mixes the last release with this build. They run different versions of openraft."""
+
+import pytest
+
+from compat.content import admin, stopped_cluster
+from faults import whole
+from harness.cluster import wait_for
+from harness.releases import binaries
+from operating import clusterctl
+
+# Raft snapshots are taken every 100 entries.
+TAGS = 130
+
+
+def lead(node):
+    wait_for(lambda: admin(node, "leader", "transfer", node.id), f"node {node.id} leads", 20)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("old", [{1}, {2, 3}], ids=["one-old", "one-new"])
+def test_each_version_follows_the_other(old):
+    with stopped_cluster() as cluster:
+        odd, second, third = cluster.nodes
+        for node in cluster.nodes:
+            node.program = binaries("0.3.0") / "argosy" if node.id in old else None
+        cluster.start()
+        assert "version 0.3.0 on node" in clusterctl(odd, "status")
+
+        # A successor wins its first election only if the voters accept that the leader hands over.
+        lead(odd)
+        for successor in (second, odd, third, odd):
+            term = admin(odd, "status")["term"]
+            admin(odd, "leader", "transfer", successor.id)
+            status = admin(successor, "status")
+            assert (status["leader"], status["term"]) == (successor.id, term + 1)
+
+        for leader, behind in ((odd, second), (second, odd)):
+            lead(leader)
+            behind.stop()
+            name, installed = f"for/node{behind.id}", behind.log.read_text().count("installed a snapshot")
+            image = leader.registry().image(name)
+            for number in range(TAGS):
+                leader.registry().push_manifest(name, f"v{number}", image.body)
+            behind.start()
+            behind.wait_ready()
+            whole(behind.registry(), name, image, f"v{TAGS - 1}")
+            assert behind.log.read_text().count("installed a snapshot") > installed
+
+        # The survivors run different versions. The one with the longer log must win, with the other's vote.
+        for winner, voter in ((odd, third), (third, odd)):
+            lead(second)
+            voter.stop()
+            image = winner.registry().image("elected", f"node{winner.id}")
+            second.kill()
+            voter.start()
+            voter.wait_ready()
+            assert admin(voter, "status")["leader"] == winner.id
+            whole(voter.registry(), "elected", image, f"node{winner.id}")
+            second.start()
+            second.wait_ready()
+        clusterctl(odd, "check")
