@@ -43,28 +43,48 @@ impl RaftNode {
     ) -> Result<NodeId, MembershipError> {
         let me = self.options.node;
         let mut metrics = self.cluster.raft.metrics();
-        let chosen = self.choose(&metrics.borrow_and_update(), to)?;
+        let began = Instant::now();
+        let mut chosen = self.choose(&metrics.borrow_and_update(), to, began)?;
         if chosen == me {
             return Ok(me);
         }
-        // It may be refused (a follower whose log is not flushed yet): it is asked for again meanwhile.
-        let mut asked: Option<Instant> = None;
+        let timeout = self.options.election_timeout_min;
+        if to.is_none() {
+            // A voter that has just died still counts as answering, until the others have answered again.
+            let renewed = self.quorum.renew_lease(&self.cluster.raft);
+            let _ = tokio::time::timeout_at(deadline.min(began + timeout).into(), renewed).await;
+        }
+        // The term and the time of the last request, and when a successor was last in sight.
+        let (mut asked, mut seen): (Option<(u64, Instant)>, _) = (None, Instant::now());
         while Instant::now() < deadline {
-            let now = metrics.borrow_and_update().current_leader;
-            if let Some(leader) = now.map(NodeId).filter(|leader| *leader != me) {
+            let now = metrics.borrow_and_update().clone();
+            if let Some(leader) = now
+                .current_leader
+                .map(NodeId)
+                .filter(|leader| *leader != me)
+            {
                 return Ok(leader);
             }
-            let is_time = asked.is_none_or(|at| at.elapsed() > self.options.election_timeout_min);
-            if self.cluster.is_leader() {
-                self.choose(&metrics.borrow_and_update(), to)?;
-                if is_time {
-                    asked = Some(Instant::now());
-                    let raft = self.cluster.raft.trigger();
-                    let fatal = |error: openraft::errors::Fatal<_>| {
-                        MembershipError::Fatal(error.to_string())
-                    };
-                    raft.transfer_leader(chosen.0).await.map_err(fatal)?;
+            match self.choose(&now, to, began) {
+                Ok(best) => {
+                    seen = Instant::now();
+                    // After a transfer has expired this node is elected again, and tries another voter.
+                    asked = asked.filter(|(term, _)| *term == now.current_term);
+                    if asked.is_none() {
+                        chosen = best;
+                    }
+                    // A follower refuses while its log is not flushed.
+                    if asked.is_none_or(|(_, at)| at.elapsed() > timeout) {
+                        asked = Some((now.current_term, seen));
+                        let raft = self.cluster.raft.trigger();
+                        let sent = raft.transfer_leader(chosen.0).await;
+                        sent.map_err(|error| MembershipError::Fatal(error.to_string()))?;
+                    }
                 }
+                Err(MembershipError::NotLeader { .. }) => seen = Instant::now(),
+                // A leader that was just elected has heard nobody yet.
+                Err(_) if seen.elapsed() < timeout => {}
+                Err(error) => return Err(error),
             }
             let until = deadline.min(Instant::now() + LOOK_INTERVAL);
             if let Ok(Err(_)) = tokio::time::timeout_at(until.into(), metrics.changed()).await {
@@ -74,8 +94,13 @@ impl RaftNode {
         Err(MembershipError::NotTakenOver { node: chosen })
     }
 
-    /// Who shall lead, seen from the leader.
-    fn choose(&self, metrics: &Metrics, to: Option<NodeId>) -> Result<NodeId, MembershipError> {
+    /// Who shall lead, seen from the leader. Voters that have answered `since` come first.
+    fn choose(
+        &self,
+        metrics: &Metrics,
+        to: Option<NodeId>,
+        since: Instant,
+    ) -> Result<NodeId, MembershipError> {
         if !metrics.state.is_leader() {
             let leader = self.leader();
             return Err(MembershipError::NotLeader { leader });
@@ -93,7 +118,7 @@ impl RaftNode {
                 Ok(node)
             }
             Some(node) => Err(MembershipError::SilentSuccessor { node }),
-            None => successor(metrics, silence).ok_or(MembershipError::NoSuccessor),
+            None => successor(metrics, silence, since).ok_or(MembershipError::NoSuccessor),
         }
     }
 }
@@ -104,8 +129,14 @@ pub(crate) fn answers(metrics: &Metrics, node: u64, silence: Duration) -> bool {
     answered.is_some_and(|answered| answered.elapsed() < silence)
 }
 
-fn successor(metrics: &Metrics, silence: Duration) -> Option<NodeId> {
+fn successor(metrics: &Metrics, silence: Duration, since: Instant) -> Option<NodeId> {
     let voters = metrics.membership_config.voter_ids();
     let others = voters.filter(|voter| *voter != metrics.id && answers(metrics, *voter, silence));
-    others.min_by_key(|voter| lag(metrics, *voter)).map(NodeId)
+    let rank = |voter: &u64| {
+        (
+            !answers(metrics, *voter, since.elapsed()),
+            lag(metrics, *voter),
+        )
+    };
+    others.min_by_key(rank).map(NodeId)
 }

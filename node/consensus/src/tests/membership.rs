@@ -81,6 +81,23 @@ async fn leadership_goes_where_it_is_sent_and_nowhere_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_passes_over_a_voter_that_has_just_died() {
+    let cluster = TestCluster::formed(3).await;
+    cluster.lead(3).await;
+    let leader = cluster.node(3);
+    eventually("both followers have every entry", || {
+        let metrics = leader.cluster.raft.metrics().borrow_watched().clone();
+        [1, 2].map(|node| crate::membership::lag(&metrics, node)) == [Some(0); 2]
+    })
+    .await;
+    cluster.set_isolated(1, true);
+    // Node 2 must get it from the transfer, not from an election of its own.
+    cluster.hold_leader(3);
+    let successor = leader.transfer_leadership(None, soon()).await;
+    assert_eq!(successor.unwrap(), NodeId(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_is_taken_and_given_back() {
     let cluster = TestCluster::formed(4).await;
     let first = cluster.leader().await;
