@@ -106,7 +106,11 @@ class Tier:
         tree = source_tree(self.root)
         for stage in self.stages:
             result = self.result(stage)
-            note = "" if result is None else f" [{describe(result)}{'' if result.tree == tree else ', outdated'}]"
+            note = (
+                " [not run]"
+                if result is None
+                else f" [{describe(result)}{'' if result.tree == tree else ', outdated'}]"
+            )
             print(f"{stage.name:14} {stage.about}{note}")
 
 
@@ -158,7 +162,7 @@ def parser() -> argparse.ArgumentParser:
     actions.add_argument(
         "--failed",
         action="store_true",
-        help="run the stages that failed or did not run, by default in the last whole run",
+        help="run the stages that failed or did not run; without a tier, those of the last whole run",
     )
     made.add_argument("--print-tier", action="store_true", help=argparse.SUPPRESS)
     return made
