@@ -94,7 +94,8 @@ def minority(alone, images, blob):
     for data in (images[0].config, images[0].layers[0]):
         alone.holds("team/app", sha256(data), data)
     unavailable(alone, "PUT", "/v2/team/app/manifests/new", images[0].body)
-    unavailable(alone, "DELETE", "/v2/team/app/manifests/v0")
+    # Not v0, which is read afterwards: a paused leader may still apply what was forwarded to it.
+    unavailable(alone, "DELETE", "/v2/team/app/manifests/v1")
     unavailable(alone, "DELETE", f"/v2/team/app/blobs/{blob}")
     # What the others delete meanwhile would be here for ever.
     for target in (f"manifests/{images[0].digest}", "manifests/v0", "tags/list"):
