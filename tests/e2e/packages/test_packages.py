@@ -12,6 +12,8 @@ from harness.shell import run
 from service import Booted
 
 BUILD = Path(__file__).resolve().parents[3] / "deploy/build"
+# Of the binaries that the stage release-image has built.
+DIST = (BUILD / "dist", "--binaries", build_directory() / "static/bin")
 pytestmark = pytest.mark.full
 
 # The machine borrows this one's /usr read-only; the overlay takes what is installed.
@@ -33,7 +35,7 @@ IMAGE = "docker://127.0.0.1:5000/team/app:v1"
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     directory = tmp_path_factory.mktemp("dist")
-    run(BUILD / "dist", "--binaries", build_directory() / "static/bin", directory)
+    run(*DIST, directory)
     return directory
 
 
@@ -95,5 +97,5 @@ def test_tarball_installs(machine):
 
 
 def test_checksums_hold_for_a_second_build(dist, tmp_path):
-    run(BUILD / "dist", tmp_path)
+    run(*DIST, tmp_path)
     assert run("sha256sum", "--check", dist / "SHA256SUMS", cwd=tmp_path).count(": OK") == 2
