@@ -37,3 +37,10 @@ def pytest_runtest_logreport(report):
     # pytest explains failures only at its end, which a run that is stopped never reaches.
     if report.failed:
         print(f"\nFAILED {report.nodeid}", *report.longreprtext.splitlines()[-20:], sep="\n", flush=True)
+
+
+@pytest.fixture
+def fleet_settings(monkeypatch):
+    """Quick repairs, and no disk reserve for each of many machines."""
+    monkeypatch.setenv("ARGOSY__REPAIR__INTERVAL_MS", "500")
+    monkeypatch.setenv("ARGOSY__STORAGE__RESERVE_BYTES", "0")

@@ -1,7 +1,7 @@
 //! Reaching a node.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+mod endpoints;
+
 use std::time::Duration;
 
 use proto::admin::access_client::AccessClient;
@@ -20,25 +20,18 @@ use proto::error_code;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tonic::transport::Channel;
-use trust::{ANY_NODE, Credentials, Dialer};
 
-use crate::invocation::Invocation;
+pub(crate) use self::endpoints::Endpoints;
 
-/// Time to connect to one node. A busy one may miss the first attempts: the system makes others after one and three seconds.
-const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// Time to say how a node is, which needs no other. It waits up to ten seconds for a disk that hangs.
 const STATUS_TIME: Duration = Duration::from_secs(15);
 /// Time for other answers. A node waits up to ten seconds for a quorum, for some of them twice, and then says what is missing.
 const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// How long an election is waited for by commands that have no time of their own.
 pub(crate) const ELECTION_TIME: Duration = Duration::from_secs(60);
-/// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Between two attempts at a change.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Streams that wait for their turn must leave most of the connection's window to the one that is read.
-const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// The largest manifest with a batch of others.
 const REPLY_MAX_BYTES: usize = 16 << 20;
 
@@ -121,126 +114,6 @@ impl From<tonic::Status> for CommandError {
 impl From<archive::ArchiveError> for CommandError {
     fn from(error: archive::ArchiveError) -> CommandError {
         CommandError::Refused(error.to_string())
-    }
-}
-
-/// Where nodes are, and how they are told who asks.
-#[derive(Clone, Debug)]
-pub(crate) struct Endpoints {
-    addresses: Vec<String>,
-    /// Which one is asked first: the one that answered last, or the one behind it when that did not help.
-    first: Arc<AtomicUsize>,
-    credentials: Credentials,
-    dialer: Dialer,
-    /// The name that their certificates must have.
-    name: String,
-    invocation: Invocation,
-}
-
-impl Endpoints {
-    /// `addresses` are `host:port`.
-    pub(crate) fn new(
-        addresses: Vec<String>,
-        credentials: Credentials,
-        invocation: Invocation,
-    ) -> Endpoints {
-        Endpoints {
-            addresses,
-            first: Arc::default(),
-            dialer: Dialer::new(&credentials),
-            name: ANY_NODE.to_owned(),
-            credentials,
-            invocation,
-        }
-    }
-
-    /// A command for the same cluster, to be typed as it is printed.
-    pub(crate) fn command(&self, words: &str) -> String {
-        self.invocation.command(words)
-    }
-
-    /// Who asks.
-    pub(crate) fn credentials(&self) -> &Credentials {
-        &self.credentials
-    }
-
-    /// One node of the same cluster.
-    pub(crate) fn at(&self, address: &str) -> Endpoints {
-        let mut one = self.clone();
-        one.addresses = vec![address.to_owned()];
-        one.first = Arc::default();
-        one.invocation.has_default_endpoints = false;
-        one
-    }
-
-    /// That member only, not a successor at its address.
-    pub(crate) fn of(&self, member: &proto::admin::Member) -> Endpoints {
-        Endpoints {
-            name: trust::Bearer::Node(member.id).name(),
-            ..self.at(&member.grpc_address)
-        }
-    }
-
-    /// These nodes, and after them the other members.
-    pub(crate) async fn with_members(&self) -> Result<Endpoints, CommandError> {
-        let mut all = self.clone();
-        let members = status(self)
-            .await?
-            .members
-            .into_iter()
-            .map(|member| member.grpc_address);
-        all.addresses
-            .extend(members.filter(|address| !self.addresses.contains(address)));
-        Ok(all)
-    }
-
-    /// The same nodes, asked by somebody else.
-    pub(crate) fn with(&self, credentials: &Credentials) -> Endpoints {
-        let mut others = self.clone();
-        others.dialer = Dialer::new(credentials);
-        others.credentials = credentials.clone();
-        others
-    }
-
-    /// Another one is asked next: a node that takes connections may be cut off from the others, or hang.
-    pub(crate) fn pass_over(&self) {
-        self.first.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Connects to the first that answers.
-    pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
-        let mut failures = Vec::new();
-        let in_turn = self.addresses.iter().enumerate().cycle();
-        let in_turn = in_turn.skip(self.first.load(Ordering::Relaxed));
-        for (number, address) in in_turn.take(self.addresses.len()) {
-            match self.channel_to(address).await {
-                Ok(channel) => {
-                    self.first.store(number, Ordering::Relaxed);
-                    return Ok(channel);
-                }
-                Err(CommandError::Unreachable(reason)) => failures.push(reason),
-                Err(other) => return Err(other),
-            }
-        }
-        if self.invocation.has_default_endpoints {
-            failures.push("set node addresses with --endpoints or CLUSTERCTL_ENDPOINTS".to_owned());
-        }
-        Err(CommandError::Unreachable(failures.join("; ")))
-    }
-
-    async fn channel_to(&self, address: &str) -> Result<Channel, CommandError> {
-        let endpoint = self
-            .dialer
-            .endpoint(address, &self.name)
-            .map_err(|error| {
-                CommandError::Usage(format!("{address:?} is not host:port ({error})"))
-            })?
-            .connect_timeout(CONNECT_TIME)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(ALIVE_INTERVAL);
-        endpoint.connect().await.map_err(|error| {
-            CommandError::Unreachable(format!("{address}: {}", trust::no_connection(&error)))
-        })
     }
 }
 
@@ -340,6 +213,9 @@ pub(crate) async fn heal_of_all(
             Err(error) => eprintln!("clusterctl: node {}: {error}", member.id),
         }
     }
+    if clients.is_empty() {
+        return Err(CommandError::Unreachable("no member responds".to_owned()));
+    }
     Ok(clients)
 }
 
@@ -421,9 +297,10 @@ pub(crate) fn parse_member(text: &str) -> Result<(u64, String), String> {
 
 #[cfg(test)]
 mod tests {
-    use trust::{Bearer, ClusterSecret};
+    use trust::{Bearer, ClusterSecret, Credentials};
 
     use super::*;
+    use crate::invocation::Invocation;
 
     fn endpoints(addresses: &[&str], invocation: Invocation) -> Endpoints {
         let operator = Credentials::issue(&ClusterSecret::generate(), Bearer::Operator).unwrap();

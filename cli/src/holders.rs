@@ -35,6 +35,8 @@ pub(crate) struct Located {
 pub(crate) struct Holders {
     endpoints: Endpoints,
     client: BackupClient<Channel>,
+    /// The node ID at each address that was located.
+    ids: Mutex<BTreeMap<String, u64>>,
     nodes: Mutex<BTreeMap<String, BlobServiceClient<Channel>>>,
 }
 
@@ -69,6 +71,7 @@ impl Holders {
         Holders {
             endpoints: endpoints.clone(),
             client,
+            ids: Mutex::default(),
             nodes: Mutex::default(),
         }
     }
@@ -89,6 +92,10 @@ impl Holders {
         let nodes = reply.nodes.into_iter();
         let addresses: BTreeMap<u64, String> =
             nodes.map(|node| (node.id, node.grpc_address)).collect();
+        self.ids
+            .lock()
+            .await
+            .extend(addresses.iter().map(|(id, address)| (address.clone(), *id)));
         let located = reply.blobs.into_iter().map(|blob| Located {
             is_known: blob.known,
             addresses: blob
@@ -164,7 +171,12 @@ impl Holders {
         if let Some(node) = nodes.get(address) {
             return Ok(node.clone());
         }
-        let connected = client::blobs(&self.endpoints.at(address)).await;
+        let id = self.ids.lock().await.get(address).copied();
+        let node = id.map_or_else(
+            || self.endpoints.at(address),
+            |id| self.endpoints.of_node(id, address),
+        );
+        let connected = client::blobs(&node).await;
         let node = connected.map_err(|error| Failure::Node(error.to_string()))?;
         nodes.insert(address.to_owned(), node.clone());
         Ok(node)

@@ -37,7 +37,7 @@ use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
     audit, autopilot, backup, bucket, certs, check, edge, events, gc, health, help, init, leader,
     manifest, member, placement, policy, rebalance, recover, repair, repo, scrub, skipped,
-    snapshot, status, sync, tag, upstream, webhook,
+    snapshot, status, sync, tag, upgrade, upstream, webhook,
 };
 use output::Format;
 
@@ -82,6 +82,9 @@ enum Command {
     /// Show background jobs.
     #[command(subcommand)]
     Job(health::JobCommand),
+    /// Collect what is needed to investigate a problem.
+    #[command(subcommand)]
+    Debug(commands::debug::Command),
     /// Verify the replicated state on every node and compare it across nodes. Reads the entire state.
     Check,
     /// List, add, replace and remove cluster members.
@@ -99,6 +102,9 @@ enum Command {
     /// Plan recovery from a lost quorum: the node to recover from, the data loss and the command to run. Changes
     /// nothing.
     Recover,
+    /// Hold an upgrade so that it can be rolled back, or finalize it.
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Turn authentication on or off, and explain permissions.
     #[command(subcommand)]
     Auth(auth::Command),
@@ -211,12 +217,14 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Status(status) => status::run(&nodes()?, output, status).await,
         Command::Health => health::run(&nodes()?, output).await,
         Command::Job(health::JobCommand::List) => health::list_jobs(&nodes()?, output).await,
+        Command::Debug(command) => commands::debug::run(&nodes()?, output, command).await,
         Command::Check => check::run(&nodes()?, output).await,
         Command::Member(command) => member::run(&nodes()?, output, command).await,
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,
         Command::Autopilot(command) => autopilot::run(&nodes()?, output, command).await,
         Command::Edge(command) => edge::run(&nodes()?, output, command).await,
         Command::Recover => recover::run(&nodes()?, output).await,
+        Command::Upgrade(command) => upgrade::run(&nodes()?, output, command).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,
         Command::User(command) => user::run(&nodes()?, output, command).await,
         Command::Group(command) => group::run(&nodes()?, output, command).await,

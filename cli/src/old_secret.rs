@@ -2,47 +2,58 @@
 
 use std::path::PathBuf;
 
-use proto::admin::AdoptSecretsRequest;
+use proto::admin::enrollment_client::EnrollmentClient;
+use proto::admin::{AdoptSecretsRequest, AuthorityRequest};
 use trust::ClusterSecret;
 
 use crate::client::{self, CommandError, Endpoints};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OldSecret {
-    /// The old cluster's secret or encryption key, to keep the passwords of upstreams, sync rules and webhooks.
+    /// The old cluster's secret or encryption key, to keep the CA that clients trust, and the passwords of upstreams, sync rules and webhooks.
     #[arg(long, value_name = "FILE")]
     old_secret_file: Option<PathBuf>,
+    /// For `argosy init --restore`, which takes over the secrets itself.
+    #[arg(long, hide = true)]
+    skip_secrets: bool,
 }
 
 impl OldSecret {
     /// Before anything is restored.
-    pub(crate) fn read(&self) -> Result<AdoptSecretsRequest, CommandError> {
+    pub(crate) fn read(&self) -> Result<Option<AdoptSecretsRequest>, CommandError> {
         let secret = self
             .old_secret_file
             .as_deref()
             .map(ClusterSecret::load)
             .transpose();
         let secret = secret.map_err(|error| CommandError::Usage(error.to_string()))?;
-        Ok(AdoptSecretsRequest {
+        Ok((!self.skip_secrets).then(|| AdoptSecretsRequest {
             old_secret: secret.map(|secret| secret.to_text()).unwrap_or_default(),
-        })
+        }))
     }
 }
 
 /// Names the secrets that stay unreadable, and fails if the old secret should have opened them.
 pub(crate) async fn adopt(
     endpoints: &Endpoints,
-    request: AdoptSecretsRequest,
+    request: Option<AdoptSecretsRequest>,
 ) -> Result<(), CommandError> {
+    let Some(request) = request else {
+        return Ok(());
+    };
     let is_given = !request.old_secret.is_empty();
-    let names = match client::backup(endpoints)
+    let reply = match client::backup(endpoints)
         .await?
         .adopt_secrets(client::request(request))
         .await
     {
         Err(status) if status.code() == tonic::Code::Unimplemented && !is_given => return Ok(()),
-        reply => reply?.into_inner().unreadable.join(", "),
+        reply => reply?.into_inner(),
     };
+    if reply.lost_authority {
+        replace_authority(endpoints).await?;
+    }
+    let names = reply.unreadable.join(", ");
     if !names.is_empty() && is_given {
         return Err(CommandError::Refused(format!(
             "--old-secret-file does not decrypt the stored secrets {names}"
@@ -50,6 +61,28 @@ pub(crate) async fn adopt(
     } else if !names.is_empty() {
         eprintln!(
             "clusterctl: the stored secrets {names} cannot be decrypted; repeat this command with --old-secret-file, or set them again"
+        );
+    }
+    Ok(())
+}
+
+/// A node that issues its own certificate serves nobody without a CA. The old one stays stored.
+async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
+    eprintln!(
+        "clusterctl: warning: the CA that clients trust cannot be decrypted; repeat this command with the \
+         --old-secret-file of that time to get it back"
+    );
+    if !client::status(endpoints).await?.tls_hosts().is_empty() {
+        let request = client::request(AuthorityRequest {
+            rotate: true,
+            overlap_ms: 0,
+        });
+        EnrollmentClient::new(endpoints.channel().await?)
+            .authority(request)
+            .await?;
+        eprintln!(
+            "clusterctl: until then a new CA is used, which `{}` prints",
+            endpoints.command("certs ca")
         );
     }
     Ok(())

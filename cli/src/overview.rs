@@ -16,6 +16,8 @@ pub(crate) struct Row {
     pub(crate) member: Member,
     /// `None`: the node did not answer.
     pub(crate) reply: Option<StatusReply>,
+    /// Why it is of no use although it responds.
+    pub(crate) refusal: Option<String>,
 }
 
 /// Asks one node who belongs to the cluster, then each of them how it is.
@@ -30,14 +32,17 @@ pub(crate) async fn look(endpoints: &Endpoints) -> Result<(StatusReply, Vec<Row>
 
 async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row {
     let reply = if member.id == first.node_id {
-        Some(first.clone())
+        Ok(first.clone())
     } else {
-        let asked = client::status(&endpoints.of(member)).await;
-        asked.ok()
+        client::status(&endpoints.of(member)).await
     };
     Row {
         member: member.clone(),
-        reply,
+        refusal: match &reply {
+            Err(CommandError::Refused(why) | CommandError::Denied(why)) => Some(why.clone()),
+            _ => None,
+        },
+        reply: reply.ok(),
     }
 }
 
@@ -63,7 +68,10 @@ pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     let reason = |row: &Row| {
         let id = row.member.id;
         match &row.reply {
-            None => Some(format!("node {id} is unreachable")),
+            None => Some(row.refusal.as_ref().map_or_else(
+                || format!("node {id} is unreachable"),
+                |why| format!("node {id} does not take part: {why}"),
+            )),
             Some(reply) if !reply.ready => {
                 Some(format!("node {id} is not ready: {}", reply.reason))
             }
@@ -108,7 +116,7 @@ pub(crate) async fn broken_images(
             .as_ref()
             .is_some_and(|reply| reply.damaged_blobs > 0);
         if is_damaged || (has_loss && row.member.id == newest.node_id) {
-            let added = match client::heal(&endpoints.at(&row.member.grpc_address)).await {
+            let added = match client::heal(&endpoints.of(&row.member)).await {
                 Ok(mut client) => broken.add(&mut client, 1).await.is_ok(),
                 Err(_) => false,
             };
@@ -130,4 +138,15 @@ pub(crate) fn broken_lines(endpoints: &Endpoints, broken: &BrokenImages) -> Vec<
         ));
     }
     lines
+}
+
+/// That any region can be lost, or what would not survive. Nothing for one region.
+pub(crate) fn survival_lines(survival: Option<&proto::admin::Survival>) -> Vec<String> {
+    match survival {
+        Some(survival) if survival.can_lose_any_region => {
+            vec!["any one region can be lost".to_owned()]
+        }
+        Some(survival) => survival.risks.clone(),
+        None => Vec::new(),
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use consensus::{Formation, Member, RaftNode, RaftOptions, StartError};
+use consensus::{Formation, Member, RaftNode, RaftOptions};
 use metadata::ids::NodeId;
 use metadata::log::{self, LogError};
 use metadata::profile::NodeProfile;
@@ -13,14 +13,14 @@ use metadata::query;
 use registry::Registry;
 use runtime::{Clients, Shutdown};
 use storage::blob::{BlobOptions, BlobStore, DirectoryBlobs};
-use storage::error::{BlobError, StorageError};
-use storage::layout::DataDir;
+use storage::error::StorageError;
+use storage::layout::{DataDir, assigned};
 use storage::reserve::Reserve;
 use storage::rocks::{RocksLog, RocksState, StorageOptions};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use trust::{Dialer, TrustError};
+use trust::Dialer;
 
 use crate::certificates::Keeper;
 use crate::config::{BlobDuty, Config};
@@ -29,6 +29,7 @@ use crate::journal::restore::Restorer;
 use crate::local_socket::LocalSocket;
 use crate::membership::Membership;
 use crate::security::Security;
+pub use crate::startup_error::StartupError;
 use crate::{credentials, descriptors, floors, fronts, otlp, probes};
 
 /// Time for tasks, consensus and the gRPC front to end, each.
@@ -42,107 +43,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the reserve of the Raft directory is looked at.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a node does not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum StartupError {
-    /// The disk.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The blobs.
-    #[error(transparent)]
-    Blobs(#[from] BlobError),
-    /// Consensus.
-    #[error(transparent)]
-    Consensus(#[from] StartError),
-    /// The secret of the cluster, or a certificate.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
-    /// The certificate for clients.
-    #[error("TLS: {0}")]
-    Tls(#[from] tls::TlsError),
-    /// A login source.
-    #[error(transparent)]
-    Logins(#[from] access::SourceError),
-    /// A setting.
-    #[error(transparent)]
-    Config(#[from] crate::config::ConfigError),
-    /// The bucket's settings.
-    #[error("[bucket]: {0}")]
-    Bucket(#[from] bucket::BucketError),
-    /// The storage that is to be imported.
-    #[error("storage.import_from: {0}")]
-    Import(#[from] mirror::MirrorError),
-    /// There is no secret.
-    #[error(
-        "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \
-         new --out FILE` and copy it to every node"
-    )]
-    NoSecret,
-    /// A certificate is somebody else's.
-    #[error("grpc.certificate_file was issued to {0}, not to this node")]
-    NotOurs(trust::Bearer),
-    /// The cluster does not take the join token.
-    #[error("failed to join the cluster: {0}")]
-    Join(String),
-    /// Autopilot has removed this node. The next start empties its data directory, and enrolls it again.
-    #[error("autopilot has removed this node; it rejoins as a new one at its next start")]
-    Retired,
-    /// An address cannot be listened on.
-    #[error("{key} = {address:?}: {source}")]
-    Listen {
-        /// Where the configuration names it.
-        key: &'static str,
-        /// The address.
-        address: String,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The node stopped by itself, because going on could lose data.
-    #[error("stopped: {0}")]
-    Failed(LogError),
-    /// A thread of the runtime broke.
-    #[error("opening the stores was interrupted")]
-    Interrupted,
-    /// Signals cannot be waited for.
-    #[error("failed to install signal handlers: {0}")]
-    Signals(std::io::Error),
-}
-
-impl StartupError {
-    /// Whether the data directory is to blame, so that looking at it helps.
-    pub fn is_about_data(&self) -> bool {
-        match self {
-            StartupError::Storage(_) | StartupError::Blobs(_) | StartupError::Failed(_) => true,
-            StartupError::Consensus(error) => match error {
-                StartError::DiskReplaced { .. }
-                | StartError::DiskWentBack { .. }
-                | StartError::StateTooOld { .. }
-                | StartError::LogLost { .. }
-                | StartError::Storage(_)
-                | StartError::View(_)
-                | StartError::Raft(_) => true,
-                StartError::Options(_)
-                | StartError::Removed { .. }
-                | StartError::TooOld { .. }
-                | StartError::MembersDiffer { .. } => false,
-            },
-            StartupError::Trust(_)
-            | StartupError::Tls(_)
-            | StartupError::Logins(_)
-            | StartupError::Config(_)
-            | StartupError::Bucket(_)
-            | StartupError::Import(_)
-            | StartupError::NoSecret
-            | StartupError::Retired
-            | StartupError::NotOurs(_)
-            | StartupError::Join(_)
-            | StartupError::Listen { .. }
-            | StartupError::Interrupted
-            | StartupError::Signals(_) => false,
-        }
-    }
-}
-
 /// What is open on disk.
 pub(crate) struct Stores {
     pub(crate) directory: DataDir,
@@ -154,11 +54,12 @@ pub(crate) struct Stores {
 
 /// A running node.
 pub struct Node {
-    raft: Arc<RaftNode>,
+    pub(crate) raft: Arc<RaftNode>,
+    pub(crate) security: Security,
     state: Arc<RocksState>,
     blobs: Arc<DirectoryBlobs>,
     registry: Arc<Registry>,
-    membership: Membership,
+    pub(crate) membership: Membership,
     bucket: Option<Arc<Restorer>>,
     stopping: Arc<AtomicBool>,
     work: Shutdown,
@@ -261,6 +162,11 @@ fn snapshot_directory(data: &Path) -> std::path::PathBuf {
 pub(crate) async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
     TcpListener::bind(&*crate::preflight::reachable(address))
         .await
+        .and_then(|listener| {
+            // The default of 128 drops a crowd's connections. The kernel caps this at `net.core.somaxconn`.
+            rustix::net::listen(&listener, i32::MAX)?;
+            Ok(listener)
+        })
         .map_err(|source| {
             let address = address.to_owned();
             StartupError::Listen {
@@ -291,9 +197,7 @@ impl Node {
     /// The disk is damaged, in use or another node's; an address is taken.
     pub async fn start(config: &Config) -> Result<Node, StartupError> {
         let raw = &config.raw;
-        let opening = config.clone();
-        let stores = tokio::task::spawn_blocking(move || open_stores(&opening));
-        let stores = stores.await.map_err(|_| StartupError::Interrupted)??;
+        let stores = open_for_serving(config.clone()).await?;
         let listeners = http_listeners(config).await?;
         let grpc_listener = listen("grpc.listen", &raw.grpc.listen).await?;
         let socket = LocalSocket::open(config)?;
@@ -302,6 +206,11 @@ impl Node {
         let mut options = raft_options(config, &stores.directory, &dialer);
         tell_capacity(&mut options.profile, stores.blobs.as_ref()).await;
         let raft = RaftNode::open(options, stores.log, stores.state.clone()).await?;
+        stores
+            .directory
+            .cluster_id()
+            .iter()
+            .for_each(|id| credentials.set_cluster(id));
         let work = Shutdown::new();
         tend_reserve(stores.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
@@ -317,9 +226,9 @@ impl Node {
         let bucket = upper.bucket.map(|(_, bucket)| bucket);
         let grpc_stop = CancellationToken::new();
         let stopping = Arc::new(AtomicBool::new(false));
-        let membership = Membership::start(config, &raft, &credentials, &work);
+        let membership = Membership::start(config, &raft, &upper.registry, &credentials, &work);
         let parts = fronts::Parts {
-            autopilot: &membership.autopilot,
+            membership: &membership,
             security: &security,
             config,
             raft: &raft,
@@ -332,13 +241,14 @@ impl Node {
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
         probes::announce(&parts, &probes, &work);
-        let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, work.token());
+        let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = web.stop.clone();
         let http = fronts::serve_http(&parts, listeners, probes, web, clients);
         say_started(config);
         Ok(Node {
             raft,
+            security,
             state: stores.state,
             blobs: stores.blobs.clone(),
             registry: upper.registry,
@@ -365,12 +275,20 @@ impl Node {
         self.raft.join().await?;
         tracing::info!("joined");
         tokio::select! {
+            biased;
+            index = self.raft.diverged() => Err(self.fence(crate::fenced::diverged(index))),
+            reason = self.membership.superseded() => Err(self.fence(reason)),
             refused = self.bind_to_cluster() => Err(refused),
             retired = self.membership.retired() => Err(retired.map_or_else(Into::into, |()| StartupError::Retired)),
             failed = self.raft.failed() => Err(StartupError::Failed(failed)),
             damage = self.state.damaged() => Err(damage.into()),
             damage = self.blobs.damaged() => Err(damage.into()),
         }
+    }
+
+    fn fence(&self, reason: String) -> StartupError {
+        let marked = storage::layout::fence::set(self.directory.path(), &reason);
+        marked.map_or_else(Into::into, |()| StartupError::Fenced(reason))
     }
 
     /// Writes the name of the cluster into the data directory as soon as it is known, so that the directory can never
@@ -381,7 +299,13 @@ impl Node {
             let directory = self.directory.clone();
             let bound = tokio::task::spawn_blocking(move || bind(raft.as_ref(), &directory)).await;
             match bound {
-                Ok(Ok(true)) => return std::future::pending().await,
+                Ok(Ok(true)) => {
+                    self.directory
+                        .cluster_id()
+                        .iter()
+                        .for_each(|id| self.membership.set_cluster(id));
+                    return std::future::pending().await;
+                }
                 Ok(Ok(false)) => tokio::time::sleep(BIND_INTERVAL).await,
                 // A full or failing disk of the blobs: the node serves what it can, and notes the name when it can.
                 Ok(Err(StartupError::Storage(error @ StorageError::Io { .. }))) => {
@@ -424,6 +348,16 @@ impl Node {
         drop(self.state);
         tracing::info!("node stopped");
     }
+}
+
+async fn open_for_serving(config: Config) -> Result<Stores, StartupError> {
+    let stores = tokio::task::spawn_blocking(move || open_stores(&config));
+    let stores = stores.await.map_err(|_| StartupError::Interrupted)??;
+    if assigned::has_returned(stores.directory.path()) {
+        stores.blobs.save_awaits_offer(true).await?;
+        assigned::forget_return(stores.directory.path())?;
+    }
+    Ok(stores)
 }
 
 fn say_started(config: &Config) {

@@ -22,8 +22,16 @@ struct Clusterctl {
     identity: PathBuf,
 }
 
-pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredentials) {
+/// The one beside this binary, or else on the path.
+pub(crate) fn clusterctl() -> PathBuf {
     let beside = std::env::current_exe().map(|own| own.with_file_name("clusterctl"));
+    beside
+        .ok()
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| "clusterctl".into())
+}
+
+pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredentials) {
     let any = config
         .raw
         .grpc
@@ -32,10 +40,7 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
         .ok()
         .filter(|address| address.ip().is_unspecified());
     let runner = Clusterctl {
-        program: beside
-            .ok()
-            .filter(|path| path.exists())
-            .unwrap_or_else(|| "clusterctl".into()),
+        program: clusterctl(),
         endpoint: any.map_or_else(
             || config.raw.grpc.listen.clone(),
             |any| format!("{}:{}", Ipv4Addr::LOCALHOST, any.port()),

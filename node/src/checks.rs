@@ -1,26 +1,50 @@
 //! Collects what keeps this node from serving or from taking pushes, for its status.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use access::{Access, Mode};
 use admin::Admin;
 use metadata::ids::NodeId;
-use proto::admin::Findings;
+use metadata::log::MetadataLog as _;
+use proto::admin::{Findings, Survival};
 use registry::Registry;
-use storage::blob::BlobHealth;
 use tls::Tls;
 
 use crate::takeover::Pending;
 
+pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
+    secret back, or replace the CA with `clusterctl certs ca --rotate`";
+
+const SKEW_WARNING_MS: u64 = 5_000;
+/// From here on, nodes may reject each other's tokens, which live for minutes.
+const SKEW_PROBLEM_MS: u64 = 60_000;
+
+fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
+    let lines = match skew_ms.unsigned_abs() {
+        0..SKEW_WARNING_MS => return,
+        SKEW_WARNING_MS..SKEW_PROBLEM_MS => &mut findings.warnings,
+        _ => &mut findings.problems,
+    };
+    let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
+    lines.push(format!(
+        "clock skew: node {node} is {} s {direction} the leader; check NTP on both",
+        skew_ms.unsigned_abs() / 1000
+    ));
+}
+
 #[derive(Clone)]
 pub(crate) struct Checks {
-    pub(crate) node: NodeId,
+    pub(crate) raft: Arc<consensus::RaftNode>,
     pub(crate) admin: Admin,
     pub(crate) autopilot: Arc<autopilot::Autopilot>,
+    pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::search::Finding>>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) pending: Pending,
+    /// For [`proto::admin::StatusReply`].
+    pub(crate) raft_timeouts: String,
 }
 
 impl Checks {
@@ -28,38 +52,66 @@ impl Checks {
     pub(crate) fn not_ready(&self, below: Option<String>) -> Option<String> {
         let awaits_logins = matches!(self.access.mode(), Ok(Mode::Pending));
         let pending = self.pending.borrow().clone();
+        let found = below.as_ref().and(
+            self.finding
+                .borrow()
+                .as_ref()
+                .map(crate::search::Finding::describe),
+        );
         // A node that waits for its bucket has no quorum for that reason.
-        [pending, below]
+        [pending, found, below]
             .into_iter()
             .flatten()
             .reduce(|cause, effect| format!("{cause}; {effect}"))
             .or_else(|| self.registry.alarm())
+            .or_else(|| self.access.token_obstacle())
             .or_else(|| awaits_logins.then(|| crate::http::PENDING.to_owned()))
     }
 
+    fn note_authority(&self, findings: &mut Findings) {
+        if self.tls_hosts().is_empty() {
+            return;
+        }
+        let authority = tls::Authority(self.access.vault().clone());
+        if matches!(authority.is_lost(), Ok(true)) {
+            let node = self.raft.node_id();
+            findings
+                .problems
+                .push(format!("node {node}: {LOST_AUTHORITY}"));
+        } else if let Ok(Some(end_ms)) = authority.overlap_end_ms(self.access.clock().unix_ms()) {
+            let end = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end_ms));
+            findings.cluster_warnings.push(format!(
+                "the CA was rotated; clients must trust the one of `clusterctl certs ca` by {end}"
+            ));
+        }
+    }
+
+    pub(crate) fn tls_hosts(&self) -> String {
+        let mut hosts = self
+            .tls
+            .as_ref()
+            .map_or_else(Vec::new, |tls| tls.hosts().to_vec());
+        hosts.sort();
+        hosts.join(",")
+    }
+
+    /// A state that cannot be read shows in the findings.
+    pub(crate) async fn survival(&self) -> Option<Survival> {
+        let voters = self.raft.status().voter_sets.pop()?;
+        self.admin.survival(&self.registry, &voters).await.ok()?
+    }
+
     pub(crate) async fn findings(&self) -> Findings {
-        let node = self.node;
-        let (findings, repair) = tokio::join!(
-            self.admin.findings(&self.registry),
-            self.registry.repair_status()
-        );
+        let node = self.raft.node_id();
+        let findings = self.admin.findings(&self.registry).await;
         let mut findings = findings.unwrap_or_else(|error| Findings {
             problems: vec![format!("node {node} failed to check itself: {error}")],
             ..Findings::default()
         });
         findings.problems.extend(self.autopilot.lost_majority());
-        findings.warnings = self.autopilot.warnings();
-        // A cache makes room when a push needs it.
-        if repair.is_ok_and(|repair| repair.health == BlobHealth::Full)
-            && self
-                .registry
-                .cache_status()
-                .is_none_or(|cache| cache.blobs == 0)
-        {
-            findings
-                .problems
-                .push(format!("node {node} takes no pushes: its disk is full"));
-        }
+        findings.warnings.extend(self.autopilot.warnings());
+        note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
+        self.note_authority(&mut findings);
         let is_unusable = |tls: &Arc<Tls>| {
             tls.certificate()
                 .is_none_or(|leaf| leaf.not_after_ms < self.access.clock().unix_ms())
@@ -70,5 +122,24 @@ impl Checks {
             ));
         }
         findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skew_warns_from_five_seconds_and_fails_from_a_minute() {
+        for (skew_ms, expected) in [
+            (-4_999, (0, 0)),
+            (5_000, (1, 0)),
+            (-60_000, (0, 1)),
+            (i64::MIN, (0, 1)),
+        ] {
+            let mut findings = Findings::default();
+            note_skew(&mut findings, NodeId(2), skew_ms);
+            assert_eq!((findings.warnings.len(), findings.problems.len()), expected);
+        }
     }
 }

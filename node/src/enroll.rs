@@ -18,7 +18,7 @@ use trust::{Bearer, ClusterSecret, Credentials, Invitation, LiveCredentials};
 
 use crate::assemble::{StartupError, listen};
 use crate::config::Config;
-use crate::grpc::lobby;
+use crate::grpc::lobby::{self, Lobby};
 use crate::local_socket::LocalSocket;
 use crate::{credentials, fronts, seeds};
 
@@ -26,6 +26,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// In the certificate of a node that has no ID yet.
 const NO_ID: u64 = u64::MAX - 1;
+const NO_CLUSTER: &str = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/recovery.md)";
 
 /// Takes the node ID from the data directory. False if that is empty, and the node has to enroll first.
 pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
@@ -49,57 +50,85 @@ pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
 /// [`identify`], after enrolling if necessary. That waits for a cluster with a quorum, however long it takes.
 pub async fn run(config: &mut Config) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
+    crate::fenced::wait(config).await?;
     if config.raw.cluster.enroll {
         assigned::finish_discarding(&root)?;
     }
-    if identify(config)? {
-        return Ok(());
+    if !(config.raw.cluster.enroll && assigned::is_removed(&root)) {
+        if identify(config)? {
+            return Ok(());
+        }
+        assigned::require_empty(&root)?;
     }
-    assigned::require_empty(&root)?;
     let work = Shutdown::new();
-    let probes = Router::new()
-        .route("/healthz", get(async || "ok\n"))
-        .fallback(async || {
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this node waits to join its cluster; see its log\n",
-            )
-        });
-    let listener = listen("http.listen", &config.raw.http.listen).await?;
-    drop(work.spawn(
-        "serve probes",
-        crate::http::serve(
-            listener,
-            probes,
-            fronts::serve_options(config),
-            work.token(),
-        ),
-    ));
+    let waits = "this node waits to join its cluster; see its log\n";
+    serve_probes(config, &work, waits.to_owned()).await?;
     let reason = watch::Sender::new("starting".to_owned());
     let secret = await_secret(config, &reason).await?;
     let own = LiveCredentials::new(Credentials::issue(&secret, Bearer::Node(NO_ID))?)?;
     let listener = listen("grpc.listen", &config.raw.grpc.listen).await?;
     let server = work.spawn(
         "serve the lobby",
-        lobby::serve(listener, own.clone(), reason.subscribe(), work.token()),
+        lobby::serve(
+            listener,
+            own.clone(),
+            Lobby::Empty(reason.subscribe()),
+            work.token(),
+        ),
     );
     let (endpoints, current) = watch::channel(vec![config.grpc_advertise.clone()]);
     if let Some(socket) = LocalSocket::open(config)? {
         socket.serve_with(move || current.borrow().clone(), own, &work);
     }
-    let (node, is_founder) = loop {
-        match ask(config, &secret, &endpoints).await {
-            Ok(outcome) => break outcome,
+    // The data appears when its volume is mounted.
+    while assigned::is_removed(&root) || assigned::owner(&root)?.is_none() {
+        let asked = match seeds::missing_volume(config) {
+            Some(why) => Err(why),
+            None => ask(config, &secret, &endpoints).await,
+        };
+        match asked {
+            Ok((node, false)) if assigned::is_removed(&root) => {
+                assigned::renew(&root, node)?;
+                tracing::info!(node_id = node.0, "got a new node ID, and kept the blobs");
+            }
+            Ok(_) if assigned::is_removed(&root) => wait(&reason, NO_CLUSTER.to_owned()).await,
+            Ok((node, is_founder)) => {
+                assigned::require_empty(&root)?;
+                assigned::create(&root, node, is_founder)?;
+                tracing::info!(node_id = node.0, is_founder, "got a node ID");
+            }
             Err(why) => wait(&reason, why).await,
         }
-    };
-    assigned::create(&root, node, is_founder)?;
-    tracing::info!(node_id = node.0, is_founder, "got a node ID");
-    if work.close_and_wait(CLOSE_TIMEOUT).await.is_err() {
-        server.abort();
-        drop(server.await);
     }
+    close(&work, server).await;
+    crate::fenced::wait(config).await?;
     Ok(identify(config).map(drop)?)
+}
+
+/// Responds to everything but `/healthz` with 503 and `reason`, in plain HTTP.
+pub(crate) async fn serve_probes(
+    config: &Config,
+    work: &Shutdown,
+    reason: String,
+) -> Result<(), StartupError> {
+    let probes = Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, reason.clone())));
+    let listener = listen("http.listen", &config.raw.http.listen).await?;
+    let options = fronts::serve_options(config);
+    drop(work.spawn(
+        "serve probes",
+        crate::http::serve(listener, probes, options, work.token()),
+    ));
+    Ok(())
+}
+
+/// Frees the ports for the node.
+pub(crate) async fn close(work: &Shutdown, lobby: tokio::task::JoinHandle<()>) {
+    if work.close_and_wait(CLOSE_TIMEOUT).await.is_err() {
+        lobby.abort();
+        drop(lobby.await);
+    }
 }
 
 async fn wait(reason: &watch::Sender<String>, why: String) {
@@ -221,7 +250,6 @@ async fn ask(
     if !failures.is_empty() {
         return Err(failures.join("; "));
     }
-    let lost = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/autopilot.md)";
     // The file proves that there was a cluster, whose successor would be empty and perhaps open.
     preferred
         .filter(|_| {
@@ -233,5 +261,5 @@ async fn ask(
                 .is_ok_and(|file| file.len() > 0)
         })
         .map(|node| (NodeId(node), true))
-        .ok_or_else(|| lost.to_owned())
+        .ok_or_else(|| NO_CLUSTER.to_owned())
 }

@@ -143,13 +143,8 @@ fn blob_server(
 
 fn replication_options(config: &Config) -> ReplicationOptions {
     let raw = &config.raw;
-    let is_edge = raw.node.blobs == config::BlobDuty::Cache;
     ReplicationOptions {
-        cache_max_bytes: if is_edge || !raw.bucket.url.is_empty() {
-            raw.storage.cache_max_bytes
-        } else {
-            0
-        },
+        cache_max_bytes: raw.storage.cache_max_bytes,
         copies_timeout: Duration::from_millis(raw.replication.copies_timeout_ms),
         repair_bytes_per_second: raw.repair.bytes_per_second,
         repair_busy_bytes_per_second: raw.repair.busy_bytes_per_second,

@@ -22,6 +22,7 @@ use crate::certificates::Keeper;
 use crate::checks::Checks;
 use crate::config::Config;
 use crate::descriptors;
+use crate::grpc::diagnostics::Reporter;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
@@ -46,17 +47,23 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<DirectoryBlobs>,
     pub(crate) security: &'a Security,
-    pub(crate) autopilot: &'a Arc<autopilot::Autopilot>,
+    pub(crate) membership: &'a crate::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
 }
 
 impl Parts<'_> {
     fn checks(&self) -> Checks {
+        let raft = &self.config.raw.raft;
         Checks {
-            node: NodeId(self.config.raw.node.id),
+            raft_timeouts: format!(
+                "heartbeat_ms {}, election_min_ms {}, election_max_ms {}",
+                raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms
+            ),
+            raft: self.raft.clone(),
             admin: self.security.admin.clone(),
-            autopilot: self.autopilot.clone(),
+            autopilot: self.membership.autopilot.clone(),
+            finding: self.membership.finding.clone(),
             access: self.security.access.clone(),
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
@@ -76,12 +83,12 @@ impl Parts<'_> {
     }
 }
 
-/// All services of this node, for gRPC and for the web. `stop` ends long reads.
+/// All services of this node, for gRPC and for the web. Long reads end when `work` closes.
 pub(crate) fn services(
     parts: &Parts<'_>,
     blob_server: BlobServer,
     keeper: &Keeper,
-    stop: CancellationToken,
+    work: &Shutdown,
 ) -> (Services, WebServices) {
     let (config, raft, registry) = (parts.config, parts.raft, parts.registry);
     let dialer = Dialer::live(keeper.credentials());
@@ -97,9 +104,13 @@ pub(crate) fn services(
         http_address: config.http_advertise.clone(),
         grpc_address: config.grpc_advertise.clone(),
         checks: parts.checks(),
-        autopilot: parts.autopilot.clone(),
+        autopilot: parts.membership.autopilot.clone(),
         shared_settings: crate::config::shared::encode(&config.raw),
-        stop,
+        reporter: Reporter {
+            settings: config.raw.redacted(),
+            collector: parts.collector(keeper.credentials(), work),
+        },
+        stop: work.token(),
     };
     let admin = &parts.security.admin;
     let web = WebServices {

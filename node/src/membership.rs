@@ -5,19 +5,23 @@ use std::time::{Duration, Instant};
 
 use autopilot::{Autopilot, AutopilotError, Platform};
 use consensus::{Member, RaftNode};
+use metadata::connectivity::Connectivity;
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
 use metadata::query;
 use proto::admin::heal_client::HealClient;
 use proto::admin::{AdmitRequest, RebalanceRequest};
+use registry::Registry;
 use runtime::{Job, Shutdown};
 use storage::error::StorageError;
 use storage::layout::assigned;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
 use crate::config::Config;
 use crate::kubernetes::StatefulSet;
+use crate::search::Finding;
 use crate::seeds;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -29,8 +33,10 @@ const SCALE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Membership {
     pub(crate) autopilot: Arc<Autopilot>,
+    pub(crate) finding: watch::Receiver<Option<Finding>>,
     config: Arc<Config>,
     raft: Arc<RaftNode>,
+    registry: Arc<Registry>,
     credentials: LiveCredentials,
     stateful_set: Option<Arc<StatefulSet>>,
     retired: CancellationToken,
@@ -40,13 +46,16 @@ impl Membership {
     pub(crate) fn start(
         config: &Config,
         raft: &Arc<RaftNode>,
+        registry: &Arc<Registry>,
         credentials: &LiveCredentials,
         work: &Shutdown,
     ) -> Membership {
         let membership = Membership {
             autopilot: Autopilot::new(raft.clone(), work.clone()),
+            finding: crate::search::start(config, raft, credentials, work),
             config: Arc::new(config.clone()),
             raft: raft.clone(),
+            registry: registry.clone(),
             credentials: credentials.clone(),
             stateful_set: StatefulSet::of(config).map(Arc::new),
             retired: CancellationToken::new(),
@@ -73,7 +82,24 @@ impl Membership {
     /// Completes when this node may start over, after marking its data directory for that.
     pub(crate) async fn retired(&self) -> Result<(), StorageError> {
         self.retired.cancelled().await;
-        assigned::mark_discarded(&self.config.raw.node.data_dir)
+        assigned::mark_removed(&self.config.raw.node.data_dir)
+    }
+
+    /// Completes with the reason when another cluster has taken over from that of this node.
+    pub(crate) async fn superseded(&self) -> String {
+        let mut finding = self.finding.clone();
+        let found = finding
+            .wait_for(|found| matches!(found, Some(Finding::Successor(_))))
+            .await;
+        match found.ok().and_then(|found| found.clone()) {
+            Some(successor) => successor.describe(),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Once, when the node knows its cluster.
+    pub(crate) fn set_cluster(&self, cluster_id: &str) {
+        self.credentials.set_cluster(cluster_id);
     }
 
     async fn stay_enrolled(
@@ -104,8 +130,10 @@ impl Membership {
         }
         let path = &self.config.raw.cluster.peers_file;
         if is_member && !path.as_os_str().is_empty() && recorded.as_ref() != Some(&peers) {
-            tokio::task::block_in_place(|| seeds::write(path, &peers))
-                .map_err(|error| format!("{}: {error}", path.display()))?;
+            tokio::task::block_in_place(|| {
+                seeds::write(path, &peers, &self.config.raw.node.data_dir)
+            })
+            .map_err(|error| format!("{}: {error}", path.display()))?;
             *recorded = Some(peers);
         }
         Ok(())
@@ -198,6 +226,10 @@ impl Membership {
 
 #[async_trait::async_trait]
 impl Platform for Membership {
+    fn connectivity(&self) -> Connectivity {
+        self.registry.connectivity()
+    }
+
     async fn leaving(&self, members: &[Member]) -> autopilot::Result<Vec<NodeId>> {
         let Some(set) = &self.stateful_set else {
             return Ok(Vec::new());

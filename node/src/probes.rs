@@ -56,20 +56,34 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose)
         parts.registry.clone(),
     );
     let (stopping, tls) = (stopping.clone(), parts.security.tls.clone());
+    let (finding, access) = (
+        parts.membership.finding.clone(),
+        parts.security.access.clone(),
+    );
     Arc::new(move || {
+        let found = finding
+            .borrow()
+            .as_ref()
+            .map(|found| format!("{}; ", found.describe()));
         let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
         let lacks_certificate = tls.as_ref().is_some_and(|tls| tls.awaits_authority());
+        let token_obstacle = access.token_obstacle();
         let is_stopping = stopping.load(Ordering::Relaxed);
         Box::pin(async move {
             if is_stopping {
                 return Err("stopping".to_owned());
             }
             let reason = match purpose {
-                Purpose::All => readiness::reason(&raft, &blobs).await,
+                Purpose::All => match readiness::reason(&raft, &blobs).await {
+                    None => readiness::full_disk(&registry, &blobs).await,
+                    reason => reason,
+                },
                 Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),
             };
             reason
+                .map(|reason| found.unwrap_or_default() + &reason)
                 .or_else(|| registry.alarm())
+                .or(token_obstacle)
                 .or_else(|| lacks_certificate.then(|| "no TLS certificate yet".to_owned()))
                 .map_or(Ok(()), Err)
         })

@@ -1,20 +1,29 @@
 //! Whether this node can serve.
 
 use consensus::RaftNode;
-use metadata::log::{self, MetadataLog as _};
+use metadata::log::{self, Behind, MetadataLog as _};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use registry::Registry;
-use storage::blob::DirectoryBlobs;
+use storage::blob::{BlobHealth, BlobStore as _, DirectoryBlobs};
+
+const AWAITS_VOTE: &str = "the former node at this address still has its vote";
 
 /// Why the node cannot serve; `None` when it can.
 ///
 /// A node whose blob directory takes no writes still answers reads, but pushes should go to the others.
 pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
-    match of_raft(raft) {
+    match of_raft(raft).or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned())) {
         None => blobs.trouble().await,
         reason => reason,
     }
+}
+
+/// Why a load balancer should send pushes elsewhere. A cache makes room when a push needs it.
+pub(crate) async fn full_disk(registry: &Registry, blobs: &DirectoryBlobs) -> Option<String> {
+    let is_full = matches!(blobs.health().await, Ok(BlobHealth::Full))
+        && registry.cache_status().is_none_or(|cache| cache.blobs == 0);
+    is_full.then(|| "this node takes no pushes: its disk is full".to_owned())
 }
 
 /// Why the node cannot serve pulls at its configured read level; `None` when it can. A blob directory that takes no writes
@@ -23,13 +32,13 @@ pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<S
     if is_drained(raft) {
         return Some("this node is drained".to_owned());
     } else if awaits_vote(raft) {
-        return Some("the former node at this address still has its vote".to_owned());
+        return Some(AWAITS_VOTE.to_owned());
     }
     // A rollout must not take a restarted node for ready, and stop the next one, before the leader has found it.
     of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
 }
 
-/// A disruption budget would otherwise count it as a voter.
+/// A rolling restart or a disruption budget would otherwise count it as a voter.
 fn awaits_vote(raft: &RaftNode) -> bool {
     let status = raft.status();
     let own = status
@@ -66,7 +75,7 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
     if raft.is_removed() {
         return Some("this node was removed from the cluster".to_owned());
     }
-    if raft.is_ready() {
+    if raft.can_serve() {
         // A node that the state does not know yet cannot hold tickets or copies.
         return match log::read(raft, |view| query::node(view, status.node)) {
             Ok(Some(_)) => match raft.duty_obstacle() {
@@ -85,9 +94,14 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
                 "no quorum: leader {leader} is unreachable, or cannot reach a majority of the voters"
             )
         }
+        Some(_) if let Some(Behind::Stalled(lag)) = raft.behind() => format!(
+            "this node lags: a read has waited {} s for the entry after {} to be applied",
+            lag.as_secs(),
+            status.applied
+        ),
         Some(_) => match status.committed.filter(|index| *index > status.applied) {
             Some(committed) => format!("this node lags: applied {} of {committed}", status.applied),
-            None => "waiting for the leader to commit an entry".to_owned(),
+            None => "this node is catching up with the leader".to_owned(),
         },
     })
 }

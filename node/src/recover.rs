@@ -12,6 +12,7 @@ use metadata::record::BlobGroupRecord;
 use metadata::resource;
 use metadata::view::ViewError;
 use mirror::sync::{Progress, Rules};
+use storage::state::StateStore as _;
 use trust::Dialer;
 
 use crate::assemble::{self, StartupError};
@@ -67,6 +68,8 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
     // It asks nobody.
     options.members = Vec::new();
     options.formation = Formation::Manual;
+    // Later entries of its log may never have been committed.
+    let fork = stores.state.applied().map_err(StartupError::from)?.index;
     let address = (me, options.grpc_address.as_str());
     consensus::take_over(stores.log.clone(), stores.state.clone(), address, lost)
         .await
@@ -77,12 +80,16 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
         .map_err(StartupError::from)?;
     raft.join().await.map_err(StartupError::from)?;
     let paused_rules = pause_sync_rules(&raft).await?;
-    let cluster_id = raft.rename_cluster(Instant::now() + RECOVERY_TIME).await?;
+    let cluster_id = raft
+        .succeed_cluster(fork, Instant::now() + RECOVERY_TIME)
+        .await?;
     // At once: a node whose directory has the old name does not start.
     stores
         .directory
         .rebind_cluster(&cluster_id)
         .map_err(StartupError::from)?;
+    // The operator has chosen this history.
+    storage::layout::fence::lift(&config.raw.node.data_dir).map_err(StartupError::from)?;
     let (elsewhere, nodes) = log::read(raft.as_ref(), |view| {
         Ok((query::blobs_elsewhere(view, me)?, query::nodes(view)?))
     })?;

@@ -72,6 +72,19 @@ pub fn salvage(config: &Config) -> String {
     )
 }
 
+/// How a node whose data the cluster cannot take gets back in.
+pub(crate) fn rejoin(config: &Config) -> String {
+    let data = quoted(&config.raw.node.data_dir);
+    let last = if config.raw.cluster.enroll {
+        "start it"
+    } else {
+        "add it under a new node ID"
+    };
+    format!(
+        "To rejoin: stop it, run `argosy salvage` if the cluster lacks blobs, move {data} away, and {last} (deploy/docs/recovery.md, Fenced nodes)"
+    )
+}
+
 /// What the system calls a full disk.
 const NO_SPACE: &str = "No space left on device";
 

@@ -11,24 +11,52 @@ use tonic::transport::Channel;
 use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
 
 use crate::config::Config;
+use crate::volume;
 
 const FILE_MAX_BYTES: u64 = 64 << 10;
 const PEERS_MAX: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
+/// A comment for version 0.3.0.
+const VOLUME: &str = "# volume: ";
+
+fn load(config: &Config) -> Result<Vec<u8>, String> {
     let (path, mut bytes) = (&config.raw.cluster.peers_file, Vec::new());
     match File::open(path).and_then(|file| file.take(FILE_MAX_BYTES).read_to_end(&mut bytes)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("{}: {error}", path.display()))
         }
-        _ => Ok(parse(&bytes)
-            .into_iter()
-            .chain(config.seeds.clone())
-            .filter(|address| *address != config.grpc_advertise)
-            .collect()),
+        _ => Ok(bytes),
     }
+}
+
+pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
+    Ok(parse(&load(config)?)
+        .into_iter()
+        .chain(config.seeds.clone())
+        .filter(|address| *address != config.grpc_advertise)
+        .collect())
+}
+
+/// Why an empty data directory must not be used: the file remembers a volume that is not mounted.
+pub(crate) fn missing_volume(config: &Config) -> Option<String> {
+    let bytes = load(config).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let volume = text
+        .split(['\r', '\n'])
+        .find_map(|line| line.strip_prefix(VOLUME))?
+        .trim();
+    // A directory that has since been configured on another volume is meant to be there.
+    let is_elsewhere = volume::of(&config.raw.node.data_dir)
+        .is_some_and(|now| !Path::new(volume).starts_with(now));
+    (volume::is_missing(volume) && !is_elsewhere).then(|| {
+        format!(
+            "its volume is not mounted at {volume}; mount it, or delete the line `{}` from {} to rejoin without it",
+            VOLUME.trim(),
+            config.raw.cluster.peers_file.display()
+        )
+    })
 }
 
 fn parse(bytes: &[u8]) -> Vec<String> {
@@ -52,14 +80,15 @@ pub(crate) fn text(addresses: &[String]) -> String {
 }
 
 /// In place, because the service may not write the directory.
-pub(crate) fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
+pub(crate) fn write(path: &Path, addresses: &[String], data: &Path) -> io::Result<()> {
     let (mut file, text) = (
         OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
             .open(path)?,
-        text(addresses),
+        text(addresses)
+            + &String::from_iter(volume::of(data).map(|volume| format!("{VOLUME}{volume}\n"))),
     );
     file.write_all(text.as_bytes())?;
     file.set_len(text.len() as u64)?;

@@ -18,6 +18,12 @@ const EXIT_TIME: Duration = Duration::from_secs(30);
 struct Signals(Signal, Signal);
 
 impl Signals {
+    async fn has_come(&mut self) -> bool {
+        self.interrupt(tokio::time::sleep(Duration::from_millis(10)))
+            .await
+            .is_none()
+    }
+
     /// `None` if a signal comes first.
     async fn interrupt<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -45,7 +51,7 @@ pub(crate) fn serve(
         Ok(runtime) => runtime,
         Err(code) => return code,
     };
-    let signals = match runtime.block_on(enroll(&mut config)) {
+    let mut signals = match runtime.block_on(enroll(&mut config)) {
         Ok(Some(signals)) => signals,
         Ok(None) => return ExitCode::SUCCESS,
         Err(error) => return fail(&error, &config),
@@ -55,21 +61,33 @@ pub(crate) fn serve(
         Ok(exporters) => exporters,
         Err(error) => return refuse(&error),
     };
-    let code = match runtime.block_on(run(&config, signals)) {
+    let code = match runtime.block_on(run(&config, &mut signals)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(StartupError::Retired) => start_over(),
+        // A restart would swallow a signal that came while the stores closed.
+        Err(StartupError::Retired | StartupError::Fenced(_))
+            if runtime.block_on(signals.has_come()) =>
+        {
+            ExitCode::SUCCESS
+        }
+        Err(StartupError::Retired) => {
+            tracing::warn!(
+                "autopilot removed this node while it was away; rejoining under a new node ID, with its blobs"
+            );
+            restart()
+        }
+        Err(StartupError::Fenced(_)) => restart(),
         Err(error) => fail(&error, &config),
     };
     exporters.stop();
     // A thread that a disk holds for ever must not keep whoever watches the process from starting it again.
     runtime.shutdown_timeout(EXIT_TIME);
+    node::telemetry::flush();
     code
 }
 
-fn start_over() -> ExitCode {
-    tracing::warn!(
-        "autopilot removed this node while it was away; discarding its data to rejoin as a new node"
-    );
+/// Ends every task and connection at once.
+fn restart() -> ExitCode {
+    node::telemetry::flush();
     let mut words = std::env::args_os();
     let error = Command::new(words.next().unwrap_or_default())
         .args(words)
@@ -112,7 +130,7 @@ async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
     Ok(Some(signals))
 }
 
-async fn run(config: &Config, mut signals: Signals) -> Result<(), StartupError> {
+async fn run(config: &Config, signals: &mut Signals) -> Result<(), StartupError> {
     // A start may wait for other nodes. One that is cut off is finished by the next.
     let Some(node) = signals
         .interrupt(Box::pin(Node::start(config)))

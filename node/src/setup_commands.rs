@@ -1,24 +1,27 @@
 //! The commands of `argosy` that prepare a new node: `init`, `join` and `kubernetes-secrets`.
 
-use std::io::{self, Read as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use node::config::Config;
 use node::kubernetes::{ApiError, ensure_secret};
 use node::remedy::quoted;
-use node::setup::{self, Founded, Identity, Joining, Machine, SetupError};
+use node::setup::{self, Founded, Identity, Joining, Machine, Restored, SetupError, Source};
+use tokio::signal::unix::{SignalKind, signal};
 
 const TOKEN_MAX_BYTES: u64 = 32 << 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a cluster on this machine, with TLS, an administrator and autopilot. Overwrites nothing.
+    /// Create a cluster on this machine, with TLS, an administrator and autopilot, or restore one. Overwrites nothing.
     Init {
         #[command(flatten)]
         identity: Identity,
         #[command(flatten)]
         machine: Machine,
+        #[command(flatten)]
+        source: Source,
     },
     /// Configure this machine to join a cluster when its node starts. Overwrites nothing.
     Join {
@@ -53,14 +56,41 @@ pub(crate) async fn run(mut command: Command) -> ExitCode {
     // Dropping the command removes what it has written.
     tokio::select! {
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => ExitCode::FAILURE,
+        Ok(()) = interrupted() => {
+            // The terminal may be gone.
+            drop(io::Write::write_all(&mut io::stderr(), b"argosy: interrupted; nothing was set up\n"));
+            ExitCode::FAILURE
+        }
         code = Box::pin(complete(command)) => code,
+    }
+}
+
+async fn interrupted() -> io::Result<()> {
+    let (mut terminate, mut hangup) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::hangup())?,
+    );
+    // `nohup` asks to ignore the end of the terminal, and redirects the output.
+    let has_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
+    tokio::select! {
+        outcome = tokio::signal::ctrl_c() => outcome,
+        _ = terminate.recv() => Ok(()),
+        _ = hangup.recv(), if has_terminal => Ok(()),
     }
 }
 
 async fn complete(command: Command) -> ExitCode {
     let outcome = match command {
-        Command::Init { identity, machine } => setup::init(&machine, &identity)
+        Command::Init {
+            identity,
+            machine,
+            source,
+        } if source.restore.is_some() => setup::restore(&machine, &identity, &source)
+            .await
+            .map(|restored| report_restore(&machine, &restored)),
+        Command::Init {
+            identity, machine, ..
+        } => setup::init(&machine, &identity)
             .await
             .map(|founded| report_init(&machine, &identity, &founded)),
         Command::Join {
@@ -118,6 +148,27 @@ fn next_steps(machine: &Machine, config: &Config) -> String {
     )
 }
 
+fn first_steps(machine: &Machine, config: &Config, token: &str) -> String {
+    format!(
+        "{}\nOn each other machine, within an hour (the token grants full access):\n\n    argosy join {token}\n\n\
+         Keep a copy of {} off this machine. A restore needs it.\n",
+        next_steps(machine, config),
+        quoted(&config.raw.cluster.secret_file)
+    )
+}
+
+fn report_restore(machine: &Machine, restored: &Restored) -> String {
+    let ca = restored
+        .ca_file
+        .iter()
+        .map(|file| format!("The CA certificate is in {}.", quoted(file)));
+    let notes = Vec::from_iter(restored.notes.iter().cloned().chain(ca)).join("\n");
+    format!(
+        "{notes}\n\n{}",
+        first_steps(machine, &restored.config, &restored.token)
+    )
+}
+
 fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> String {
     let Founded {
         config,
@@ -135,10 +186,7 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
         Some(port) if port != "443" => format!("{host}:{port}"),
         _ => host,
     };
-    let mut report = next_steps(machine, config);
-    report += &format!(
-        "\nOn each other machine, within an hour (the token grants full access):\n\n    argosy join {token}\n"
-    );
+    let mut report = first_steps(machine, config, token);
     if let Some(file) = ca_file {
         report += &format!(
             "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n",

@@ -1,11 +1,14 @@
 //! Log lines: for people or as JSON.
 
-use std::io::{IsTerminal, Write};
+use std::collections::VecDeque;
+use std::io::{BufWriter, IsTerminal, Write};
+use std::sync::{Mutex, PoisonError};
 
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
-use tracing_subscriber::fmt::{self, FormatFields};
+use tracing_subscriber::fmt::{self, FormatFields, MakeWriter};
 use tracing_subscriber::prelude::*;
 
 use crate::config::{LogFormat, TelemetrySection, log_filter};
@@ -48,7 +51,7 @@ impl<'w> FormatFields<'w> for EscapedFields {
     }
 }
 
-/// JSON escapes only ASCII's control characters. Each write is one whole line.
+/// JSON escapes only ASCII's control characters. Each write is whole lines.
 struct EscapedJson;
 
 impl Write for EscapedJson {
@@ -63,6 +66,65 @@ impl Write for EscapedJson {
     }
 }
 
+/// The target of the lines for requests.
+pub(crate) const ACCESS_LOG: &str = "access_log";
+/// With more, requests wait for standard error: a line that is dropped would hide a pull.
+const QUEUED_LINES: usize = 4096;
+static QUEUE: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// The access log goes through a thread of its own. Other lines are written at once, so that a crash keeps them.
+fn queueing_access_log<W: Write + Send + 'static>(
+    output: fn() -> W,
+) -> impl for<'w> MakeWriter<'w> + Send + Sync {
+    let builder = NonBlockingBuilder::default()
+        .lossy(false)
+        .buffered_lines_limit(QUEUED_LINES);
+    let (queue, guard) = builder
+        .thread_name("access-log")
+        .finish(BufWriter::new(output()));
+    *QUEUE.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
+    queue
+        .with_filter(|line| line.target() == ACCESS_LOG)
+        .or_else(output)
+}
+
+/// Writes what is queued of the access log, and ends it. Call it before the process exits.
+pub fn flush() {
+    drop(QUEUE.lock().unwrap_or_else(PoisonError::into_inner).take());
+}
+
+const WARNINGS_KEPT: usize = 200;
+static WARNINGS: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
+
+/// Keeps the last lines for debug bundles. Each write is one whole line.
+struct KeptWarnings;
+
+impl Write for KeptWarnings {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let mut kept = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+        if kept.len() == WARNINGS_KEPT {
+            kept.pop_front();
+        }
+        kept.push_back(format!(
+            "{:.2000}",
+            String::from_utf8_lossy(line).trim_end()
+        ));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(crate) fn recent_warnings() -> Vec<String> {
+    WARNINGS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone()
+        .into()
+}
+
 /// Sends log lines to standard error from now on. Call once.
 ///
 /// # Errors
@@ -70,20 +132,26 @@ impl Write for EscapedJson {
 pub fn start(section: &TelemetrySection) -> Result<(), FilterError> {
     let filter = filter(&section.level)?;
     let is_terminal = std::io::stderr().is_terminal();
-    let lines = fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(is_terminal);
+    let lines = fmt::layer().with_ansi(is_terminal);
     let lines = match section.format {
-        LogFormat::Human => lines.fmt_fields(EscapedFields).boxed(),
+        LogFormat::Human => lines
+            .fmt_fields(EscapedFields)
+            .with_writer(queueing_access_log(std::io::stderr))
+            .boxed(),
         LogFormat::Json => lines
             .json()
             .flatten_event(true)
-            .with_writer(|| EscapedJson)
+            .with_writer(queueing_access_log(|| EscapedJson))
             .boxed(),
     };
+    let warnings = fmt::layer()
+        .with_writer((|| KeptWarnings).with_max_level(tracing::Level::WARN))
+        .with_ansi(false)
+        .fmt_fields(EscapedFields);
     // Only fails when a subscriber is set already, which tests of this process may have done.
     let _ = tracing_subscriber::registry()
         .with(lines)
+        .with(warnings)
         .with(filter)
         .try_init();
     Ok(())

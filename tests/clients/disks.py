@@ -248,14 +248,14 @@ def busy():
 
 
 def served(cluster):
-    """Starts the nodes that ended, as their service manager does, and says whether all are ready."""
+    """Starts the nodes that ended, as their service manager does, and says whether all serve pulls."""
     for node in cluster.nodes:
         if node.process.poll() is not None:
             said = node.tail(12)
             check("No space left on device" in said and "to repair it" not in said, f"node {node.id} ended: {said}")
             node.kill()
             node.start()
-    return all(node.registry(5).request("GET", "/readyz").status == 200 for node in cluster.nodes)
+    return all(node.registry(5).request("GET", "/readyz?for=pull").status == 200 for node in cluster.nodes)
 
 
 def files_holding(node, data):

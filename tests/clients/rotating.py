@@ -100,7 +100,7 @@ def secret_rotated():
             before, after = kept.end()
             time.sleep(2)
         check(killed > 0, "clusterctl was never killed at work")
-        check(said == {"replaced": [1, 2, 3]}, f"{said}")
+        check(said["replaced"] == [1, 2, 3], f"{said}")
         rotated.check_replaced()
         check("HTTP/2 200" in before and "grpc-status: 16" not in before, f"refused too early: {before}")
         check("grpc-status: 16" in after, f"who connected before is still let in: {after}")

@@ -8,8 +8,8 @@ from harness.cluster import wait_for
 from harness.releases import binaries
 from operating import clusterctl
 
-# Raft snapshots are taken every 100 entries.
-TAGS = 130
+# Raft snapshots are taken every 100 entries. With two of them, the log is purged before the last push ends.
+TAGS = 230
 
 
 def lead(node):

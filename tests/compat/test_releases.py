@@ -1,6 +1,7 @@
 """What a release stored still opens and acts, and the names it offered still exist."""
 
 import json
+import re
 import shutil
 import tomllib
 from pathlib import Path
@@ -256,3 +257,11 @@ def test_names_still_exist(release, kind):
 @later_releases
 def test_routes_still_exist(release):
     assert_names_exist(release, "rest")
+
+
+def test_metrics_reference_lists_every_metric_with_its_type():
+    """Here, because a file's tests run in one process and share the tour that collects the names."""
+    page = (Path(__file__).resolve().parents[2] / "deploy/docs/metrics.md").read_text()
+    documented = re.findall(r"^\| `((?:argosy|process)_\w+)` \| (\w+)", page, re.M)
+    served = {name for name in surface.names() if name.startswith("metric ") and "{" not in name}
+    assert {f"metric {name} {kind}" for name, kind in documented} == served

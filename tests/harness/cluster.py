@@ -20,6 +20,8 @@ secret.provide()
 PATIENCE = 5
 READY_SECONDS = 60
 STOP_SECONDS = 40 * PATIENCE
+# Settings with which every disk counts as full. Such a node is never ready for pushes.
+FULL_DISK = f"[storage]\nmin_free_bytes = {1 << 60}\n"
 PROGRAMS = ("argosy", "clusterctl")
 # What a healthy node never prints, whatever happens to its peers.
 FORBIDDEN = ("panicked at", "fatal runtime error", "pthread lock: Invalid argument")
@@ -37,7 +39,7 @@ def binary(name="argosy"):
     return str(path)
 
 
-def wait_for(condition, what, seconds):
+def wait_for(condition, what, seconds, pause=0.05):
     """Asks until true; the last error is part of the complaint. `seconds` are those of a usual machine."""
     seconds *= PATIENCE
     deadline, last = time.monotonic() + seconds, ""
@@ -47,7 +49,7 @@ def wait_for(condition, what, seconds):
                 return
         except (Broken, OSError, AssertionError) as error:
             last = f" ({error})"
-        time.sleep(0.05)
+        time.sleep(pause)
     raise AssertionError(f"{what}: not after {seconds} s{last}")
 
 
@@ -64,6 +66,7 @@ class Node:
         # Another program than the one under test.
         self.program = None
         self.environment = {}
+        self.probe = "/readyz"
 
     @property
     def log(self):
@@ -79,7 +82,7 @@ class Node:
     def ready(self):
         if self.process.poll() is not None:
             raise RuntimeError(f"node {self.id} exited with {self.process.returncode}:\n{self.tail()}")
-        return Client([self.url], timeout=5).request("GET", "/readyz").status == 200
+        return Client([self.url], timeout=5).request("GET", self.probe).status == 200
 
     def wait_ready(self, seconds=READY_SECONDS):
         wait_for(self.ready, f"node {self.id} ready", seconds)
@@ -152,6 +155,8 @@ class Cluster:
                       for number in range(nodes)]
         for node in self.nodes:
             (node.directory / "data").mkdir(parents=True)
+            if FULL_DISK in settings:
+                node.probe = "/readyz?for=pull"
             (node.directory / "config.toml").write_text(self.configuration(node, settings))
 
     def configuration(self, node, settings):

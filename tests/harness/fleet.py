@@ -7,7 +7,7 @@ import shutil
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from . import secret
 from .cluster import Node, binary, wait_for
@@ -17,13 +17,22 @@ from .shell import run
 
 
 class Member(Node):
+    def __init__(self, number: int, directory: Path, http_port: int, grpc_port: int) -> None:
+        super().__init__(number, directory, http_port, grpc_port)
+        # Peers may reach it at another address.
+        self.listen = self.grpc
+
     @property
     def config(self) -> Path:
         return Path(self.directory) / "config.toml"
 
     def set_up(self, *words: object, **options: Any) -> Any:
-        places = ["--config", self.config, "--data", self.directory / "data", "--http", self.host, "--grpc", self.grpc]
+        places = ["--config", self.config, "--data", self.directory / "data", "--http", self.host]
+        places += ["--grpc", self.listen, *(["--advertise", self.grpc] if self.grpc != self.listen else [])]
         return run(binary(), *words, *places, **options)
+
+    def argosy(self, *words: object) -> Any:
+        return run(binary(), *words, "--config", self.config)
 
     def attempt(self, *words: object, stdin: str | None = None) -> Any:
         access = ["--secret-file", self.config.with_suffix(".secret"), "--endpoints", self.grpc]
@@ -67,7 +76,7 @@ class Fleet:
         self.ca = directory / "trust/ca.crt"
         self.ca.parent.mkdir()
 
-    def __enter__(self) -> "Fleet":
+    def __enter__(self) -> Self:
         # These nodes have a secret of their own.
         self.hidden = {name: os.environ.pop(name) for name in secret.VARIABLES}
         return self

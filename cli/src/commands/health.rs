@@ -49,15 +49,21 @@ async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, Com
         problems,
         warnings,
         jobs: Vec::new(),
+        survival: None,
     })
+}
+
+/// From a node of any version.
+pub(super) async fn any_verdict(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
+    match verdict(endpoints).await? {
+        Some(verdict) => Ok(verdict),
+        None => verdict_from_status(endpoints).await,
+    }
 }
 
 /// Prints what is wrong with the cluster, and fails if anything is.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let verdict = match verdict(endpoints).await? {
-        Some(verdict) => verdict,
-        None => verdict_from_status(endpoints).await?,
-    };
+    let verdict = any_verdict(endpoints).await?;
     if format == Format::Json {
         println!("{:#}", json!(verdict));
     } else {
@@ -69,6 +75,13 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
             .warnings
             .iter()
             .for_each(|line| println!("warning: {}", printable(line)));
+        let survival = overview::survival_lines(verdict.survival.as_ref());
+        for line in survival
+            .iter()
+            .filter(|line| !verdict.warnings.contains(line))
+        {
+            println!("{}", printable(line));
+        }
         if verdict.healthy {
             println!("the cluster is healthy");
         }

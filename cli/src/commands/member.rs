@@ -92,8 +92,12 @@ pub(crate) async fn run(
     match command {
         Command::Token { node, valid } => token(endpoints, format, node, valid).await,
         Command::List => status::list_members(endpoints, format).await,
-        Command::Drain(drain) => removal::drain(endpoints, format, drain).await,
-        Command::Remove(remove) => removal::remove(endpoints, format, remove).await,
+        Command::Drain(drain) => {
+            removal::warn_of_risks(endpoints, removal::drain(endpoints, format, drain)).await
+        }
+        Command::Remove(remove) => {
+            removal::warn_of_risks(endpoints, removal::remove(endpoints, format, remove)).await
+        }
         Command::Add {
             member,
             timeout,
@@ -215,7 +219,7 @@ async fn add(
 ) -> Result<AddMemberReply, CommandError> {
     let mut node = NewNode {
         id,
-        itself: endpoints.at(&address),
+        itself: endpoints.of_node(id, &address),
         address,
         learner,
         seen: Seen::Nothing,

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::{
-    BlobPlacement, ExplainPlacementRequest, PlacedCopy, PlacementRule, PlacementStatusReply,
-    PlacementStatusRequest, RepositoryPlacement, SetPlacementRulesRequest,
+    BlobPlacement, ExplainPlacementRequest, GoalRequest, PlacedCopy, PlacementRule,
+    PlacementStatusReply, PlacementStatusRequest, RepositoryPlacement, SetPlacementRulesRequest,
 };
 use serde_json::{Value, json};
 use tonic::transport::Channel;
@@ -36,6 +36,12 @@ pub(crate) enum Command {
     },
     /// Show missing and misplaced copies per rule, and the blobs stored in only one region or zone.
     Status,
+    /// Show or set the survival goal: whether votes and copies survive the loss of a zone, or of a region.
+    Goal {
+        /// With region, pushes wait for a second region.
+        #[arg(value_parser = ["zone", "region"], ignore_case = true)]
+        goal: Option<String>,
+    },
     /// Show a blob's copies and the rules that allow them, or a repository's copies outside its regions.
     Explain {
         /// Blob digest or repository name.
@@ -65,6 +71,7 @@ pub(crate) async fn run(
             }
             Ok(())
         }
+        Command::Goal { goal: wanted } => goal(&mut client, wanted, format).await,
         Command::Explain { what } => explain(&mut client, what, format).await,
     }
 }
@@ -75,6 +82,29 @@ pub(super) async fn status(
 ) -> Result<PlacementStatusReply, CommandError> {
     let reply = client.status(client::request(PlacementStatusRequest {}));
     Ok(reply.await?.into_inner())
+}
+
+async fn goal(
+    client: &mut PlacementClient<Channel>,
+    wanted: Option<String>,
+    format: Format,
+) -> Result<(), CommandError> {
+    let goal = wanted.unwrap_or_default().to_lowercase();
+    let goal = client
+        .goal(client::request(GoalRequest { goal }))
+        .await?
+        .into_inner()
+        .goal;
+    match format {
+        Format::Json => println!("{:#}", json!({ "goal": goal })),
+        Format::Table if goal.is_empty() => {
+            println!("no survival goal is chosen; the cluster behaves as with zone")
+        }
+        Format::Table => {
+            println!("the survival goal is {goal}; `clusterctl health` says whether it is met")
+        }
+    }
+    Ok(())
 }
 
 async fn rules(client: &mut PlacementClient<Channel>, format: Format) -> Result<(), CommandError> {

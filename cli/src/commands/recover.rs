@@ -51,6 +51,11 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         plan.last_log_index
     );
     println!("{} blobs have no copy on that node.", plan.blobs_elsewhere);
+    if plan.without.len() == 1 {
+        println!(
+            "If the lost node was the only voter, its last pushes may have had no second copy yet."
+        );
+    }
     if let Some(blobs) = plan.blobs_on_no_survivor {
         println!(
             "{blobs} blobs have none on any reachable node; an edge's cache, a readable disk or a backup may have them."
@@ -85,7 +90,9 @@ fn print_salvage(plan: &Plan) {
 
 async fn count_outside(endpoints: &Endpoints, plan: &Plan) -> Option<u64> {
     let nodes = [&plan.survivors[..], &[plan.node]].concat();
-    let mut client = client::heal(&endpoints.at(&plan.grpc_address)).await.ok()?;
+    let mut client = client::heal(&endpoints.of_node(plan.node, &plan.grpc_address))
+        .await
+        .ok()?;
     let counted = client.count_outside(client::request(CountOutsideRequest { nodes }));
     Some(counted.await.ok()?.into_inner().blobs)
 }
@@ -95,7 +102,7 @@ async fn ask_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError
     let first = client::status(endpoints).await?;
     let cluster_id = first.cluster_id.clone();
     let ask = async |member: &Member| {
-        let reply = client::status(&endpoints.at(&member.grpc_address)).await;
+        let reply = client::status(&endpoints.of(member)).await;
         // Something else may run at its address, such as a node with an empty disk.
         reply
             .ok()
@@ -128,12 +135,24 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     };
     let best = replies
         .iter()
-        .filter(|reply| voters(reply).contains(&reply.node_id))
+        .filter(|reply| {
+            // A spare has all metadata too. An edge never votes.
+            let may_vote = |own: &Member| own.voter || matches!(&*own.duty, "hold" | "none");
+            reply
+                .members
+                .iter()
+                .any(|member| member.id == reply.node_id && may_vote(member))
+        })
         .max_by_key(|reply| {
             let leader = (reply.last_log_term, reply.last_log_leader);
-            (leader, reply.last_log_index, reply.local_blobs)
+            (
+                leader,
+                reply.last_log_index,
+                voters(reply).contains(&reply.node_id),
+                reply.local_blobs,
+            )
         })
-        .ok_or("no voter is reachable; start one, or restore a backup")?;
+        .ok_or("no voter or spare is reachable; start one, or restore a backup")?;
     let all = voters(best);
     let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
     let (answering, silent): (Vec<u64>, Vec<u64>) = all.iter().copied().partition(answers);
@@ -198,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_term_beats_a_longer_log_and_learners_do_not_go_on() {
+    fn a_later_term_beats_a_longer_log_and_edges_do_not_go_on() {
         let wanted = Plan {
             node: 2,
             last_log_index: 50,
@@ -218,6 +237,14 @@ mod tests {
             ..reply(2, 1, 50)
         };
         assert_eq!(plan(&[successor, reply(1, 1, 90)]).unwrap().node, 2);
+    }
+
+    #[test]
+    fn a_spare_goes_on_without_all_voters() {
+        let mut spare = reply(6, 2, 60);
+        spare.members[5].duty = "hold".to_owned();
+        let plan = plan(&[spare, reply(1, 2, 50)]).unwrap();
+        assert_eq!((plan.node, plan.without), (6, vec![1, 2, 3, 4, 5]));
     }
 
     #[test]

@@ -48,6 +48,30 @@ pub(crate) struct RemoveArguments {
     allow_few: bool,
 }
 
+/// Runs `change`, and says so if the cluster could lose any region before it and cannot now.
+pub(super) async fn warn_of_risks(
+    endpoints: &Endpoints,
+    change: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let survival = async || client::status(endpoints).await.ok()?.survival;
+    let before = survival().await.unwrap_or_default();
+    for region in &before.lost_regions {
+        eprintln!(
+            "clusterctl: region {} is lost; drains and removals wait until its holders are back, marked down or all draining",
+            crate::output::printable(region)
+        );
+    }
+    Box::pin(change).await?;
+    if before.can_lose_any_region
+        && let Some(now) = survival().await
+    {
+        for risk in &now.risks {
+            eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
+        }
+    }
+    Ok(())
+}
+
 /// Lets a node drain, or takes that back.
 pub(crate) async fn drain(
     endpoints: &Endpoints,

@@ -76,6 +76,12 @@ pub(crate) async fn run(
     }
 }
 
+/// The members, and what `status` prints as JSON.
+pub(super) async fn document(endpoints: &Endpoints) -> Result<(Vec<Member>, Value), CommandError> {
+    let (first, rows, broken) = look_with_loss(endpoints).await?;
+    Ok((first.members.clone(), as_json(&first, &rows, &broken)))
+}
+
 async fn look_with_loss(
     endpoints: &Endpoints,
 ) -> Result<(StatusReply, Vec<Row>, BrokenImages), CommandError> {
@@ -132,6 +138,7 @@ pub(crate) async fn list_members(
 
 fn readiness(row: &Row) -> &'static str {
     match &row.reply {
+        None if row.refusal.is_some() => "refuses",
         None => "unreachable",
         Some(reply) if reply.ready => "ready",
         Some(_) => "not ready",
@@ -199,10 +206,12 @@ fn as_json(first: &StatusReply, rows: &[Row], broken: &BrokenImages) -> Value {
     let totals = first.totals.unwrap_or_default();
     let voters = voter_ids(rows).len();
     json!({
+        "registry_id": first.registry_id,
         "cluster_id": first.cluster_id, "leader": overview::leader(first, rows), "term": first.term,
         "has_quorum": overview::with_quorum(first, rows).is_some(),
         "lost_blobs": totals.lost_blobs, "unavailable_blobs": totals.unavailable_blobs, "broken": broken.as_json(),
         "replication_differs": !overview::differing_settings(rows).is_empty(),
+        "survival": first.survival,
         "voters": voters, "even_voters": voters > 0 && voters.is_multiple_of(2),
         "copies": first.copies, "write_copies": first.write_copies,
         "feature_level": first.feature_level, "held_back_by": held_back_by(first).1,
@@ -218,6 +227,7 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
     let mut node = json!({
         "id": member.id, "grpc_address": member.grpc_address, "voter": member.voter,
         "reachable": row.reply.is_some(), "state": state(member, rows),
+        "refusal": row.refusal,
         "needed_blobs": member.needed_blobs, "needed_bytes": member.needed_bytes,
         "duty": member.duty, "region": member.region, "zone": member.zone,
     });
@@ -273,7 +283,8 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
             );
         }
     }
-    let settings = overview::differing_settings(rows);
+    let mut settings = overview::differing_settings(rows);
+    settings.extend(overview::survival_lines(first.survival.as_ref()));
     for line in overview::broken_lines(endpoints, broken)
         .iter()
         .chain(&settings)
@@ -402,6 +413,7 @@ mod tests {
             .map(|(id, state)| Row {
                 member: member(id, state),
                 reply: None,
+                refusal: None,
             })
             .collect();
         rows[0].reply = Some(reply);
@@ -422,6 +434,7 @@ mod tests {
     fn each_binary_is_named_with_its_nodes() {
         let row = |node_id, version: &str, commit: &str| Row {
             member: Member::default(),
+            refusal: None,
             reply: Some(StatusReply {
                 node_id,
                 version: version.to_owned(),

@@ -217,12 +217,18 @@ impl Import<'_> {
             "importing",
             needed.iter().map(|(_, blob)| blob.size_bytes).sum(),
         );
-        let mut clients = BTreeMap::new();
+        let (mut clients, members) = (
+            BTreeMap::new(),
+            client::status(&self.endpoints).await?.members,
+        );
         for address in BTreeSet::from_iter(needed.iter().map(|(_, blob)| &blob.grpc_address)) {
-            let node = if address.is_empty() {
-                self.endpoints.clone()
-            } else {
-                self.endpoints.at(address)
+            let node = match members
+                .iter()
+                .find(|member| member.grpc_address == *address)
+            {
+                Some(member) => self.endpoints.of(member),
+                None if address.is_empty() => self.endpoints.clone(),
+                None => self.endpoints.at(address),
             };
             clients.insert(address.clone(), client::snapshot(&node).await?);
         }

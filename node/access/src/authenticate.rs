@@ -21,7 +21,7 @@ use crate::scope::Scope;
 use crate::session::{Identity, Session};
 use crate::sources::Sources;
 use crate::subject::{Name, Subject};
-use crate::throttle::{self, FailedLogins, Limiter, Pool};
+use crate::throttle::{self, EqualLogins, FailedLogins, Limiter, Pool};
 use crate::vault::Vault;
 use crate::{jwt, password};
 
@@ -119,6 +119,7 @@ pub struct Access {
     /// Passwords that were right the last time. They are not throttled: behind a proxy, an attacker has their address.
     pub(crate) accepted: Cache<[u8; 32], ()>,
     salt: [u8; 32],
+    pub(crate) equal_logins: EqualLogins,
     pub(crate) hashers: Pool,
     pub(crate) ldap_connections: Pool,
     pub(crate) failed_logins: FailedLogins,
@@ -149,6 +150,7 @@ impl Access {
             permissions: cache::of_bytes(PERMISSIONS_BYTES),
             accepted: Cache::new(ACCEPTED_MAX),
             salt: rand::random(),
+            equal_logins: EqualLogins::default(),
             // Half the cores, so that a flood of logins leaves the rest to pulls.
             hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
             ldap_connections: Pool::new(LDAP_CONNECTIONS),

@@ -41,7 +41,19 @@ impl Access {
         if password.len() > password::MAX_BYTES {
             return Err(AccessError::bad("the password is too long"));
         }
-        self.password(key, sources, client, name, password).await
+        // A result that is not remembered is not worth waiting for.
+        let mut _turn = None;
+        if sources
+            .ldap
+            .as_ref()
+            .is_none_or(|ldap| !ldap.options.cache_time.is_zero())
+        {
+            _turn = Some(self.equal_logins.turn(key).await?);
+        }
+        match self.cached(&key, sources)? {
+            Some(session) => Ok(session),
+            None => self.password(key, sources, client, name, password).await,
+        }
     }
 
     fn personal_token(&self, id: &str, token: &str) -> Result<Login, AccessError> {
@@ -107,7 +119,7 @@ impl Access {
             self.failed_logins.check(client, &name)?;
         }
         let permit = pool.enter().await?;
-        // A client's parallel requests wait for the first one's result.
+        // Without a turn, an equal login may have ended meanwhile.
         if let Some(session) = self.cached(&key, sources)? {
             return Ok(session);
         }

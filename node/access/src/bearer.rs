@@ -10,7 +10,7 @@ use prost::Message as _;
 use proto::resource::TokenKeys;
 use serde::{Deserialize, Serialize};
 
-use crate::authenticate::Access;
+use crate::authenticate::{Access, Mode};
 use crate::error::AccessError;
 use crate::kinds::Grants;
 use crate::login::{Login, Proof};
@@ -192,6 +192,13 @@ impl Access {
             .value
             .and_then(|value| TokenKeys::decode(value.as_slice()).ok());
         Ok((slot.revision, keys))
+    }
+
+    /// Why this node can neither issue nor verify tokens, as after a restore until the leader has replaced the keys.
+    pub fn token_obstacle(&self) -> Option<String> {
+        let is_needed = matches!(self.mode(), Ok(Mode::Enforced));
+        let error = is_needed.then(|| self.token_keys().err()).flatten()?;
+        Some(format!("logins fail: {error}"))
     }
 
     /// Creates the signing keys if this node cannot read any, and rotates them when they are due.

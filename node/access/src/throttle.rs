@@ -1,8 +1,9 @@
 //! Rate limits, and bounded pools for expensive logins.
 
+use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quick_cache::unsync::Cache;
@@ -125,13 +126,38 @@ impl Pool {
     }
 
     pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, AccessError> {
-        let busy = || AccessError::Throttled {
-            reason: "too many logins at once",
-            retry_after: Duration::from_secs(1),
-        };
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
         let entered = tokio::time::timeout(WAIT_MAX, self.working.clone().acquire_owned());
         entered.await.ok().and_then(Result::ok).ok_or_else(busy)
+    }
+}
+
+fn busy() -> AccessError {
+    AccessError::Throttled {
+        reason: "too many logins at once",
+        retry_after: Duration::from_secs(1),
+    }
+}
+
+/// Lets one of the logins with the same credentials go on at a time. The others take no place in a [`Pool`] meanwhile, and
+/// find its result.
+#[derive(Default)]
+pub(crate) struct EqualLogins(Mutex<HashMap<[u8; 32], Weak<Semaphore>>>);
+
+impl EqualLogins {
+    pub(crate) async fn turn(&self, key: [u8; 32]) -> Result<OwnedSemaphorePermit, AccessError> {
+        let entered = tokio::time::timeout(2 * WAIT_MAX, self.queue(key).acquire_owned());
+        entered.await.ok().and_then(Result::ok).ok_or_else(busy)
+    }
+
+    fn queue(&self, key: [u8; 32]) -> Arc<Semaphore> {
+        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::new(Semaphore::new(1));
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            queues.insert(key, Arc::downgrade(&queue));
+            queue
+        })
     }
 }
 

@@ -104,6 +104,18 @@ impl Vault {
         Ok(closed.map(|stored| stored.name).collect())
     }
 
+    /// Whether there are secrets under `prefix`, and none of this node's keys opens any of them.
+    pub fn has_lost(&self, prefix: &str) -> Result<bool, ViewError> {
+        let keys = self.keys().unwrap_or_default();
+        let all = log::read(&*self.log, |view| {
+            resource::list::<Secrets>(view, prefix, None, usize::MAX)
+        })?;
+        Ok(!all.is_empty()
+            && all
+                .iter()
+                .all(|stored| open(&keys, &stored.name, &stored.body).is_none()))
+    }
+
     /// Encrypts a secret of another cluster under this one's secret, if `old` opens it.
     pub async fn adopt(
         &self,

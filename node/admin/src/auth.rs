@@ -76,15 +76,19 @@ impl Admin {
         })
     }
 
+    pub(crate) async fn ensure_token_keys(&self) -> Result<()> {
+        match self.access.maintain_token_keys().await {
+            // Another node has just made them.
+            Ok(()) | Err(VaultError::Conflict(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Makes every node check every request. Refused while any node is too old to do so.
     pub async fn enable_auth(&self, principal: &Principal) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
         self.log.require_level(RESOURCES_LEVEL, deadline()).await?;
-        match self.access.maintain_token_keys().await {
-            // Another node has just made them.
-            Ok(()) | Err(VaultError::Conflict(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+        self.ensure_token_keys().await?;
         self.change(principal, |view| {
             let mut plan = Plan::default();
             if !resource::is_login_required(view)? {

@@ -22,7 +22,7 @@ pub struct Change {
     pub revision: LogIndex,
     /// Resources written or deleted.
     pub changed: usize,
-    /// Nodes that did not confirm it. They apply it when they reconnect.
+    /// Nodes that did not confirm it. They apply it when they catch up.
     pub unconfirmed: Vec<NodeId>,
     /// What the operator should know.
     pub warnings: Vec<String>,

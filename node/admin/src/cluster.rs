@@ -149,6 +149,11 @@ impl Cluster {
         };
         if principal.authorize().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
+            // They name placement rules.
+            map.health
+                .survival
+                .iter_mut()
+                .for_each(|survival| survival.risks.clear());
             for report in map.nodes.iter_mut().flat_map(|node| &mut node.report) {
                 (report.reason, report.http_address) = Default::default();
             }

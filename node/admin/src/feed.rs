@@ -5,17 +5,30 @@ use std::time::{Duration, Instant};
 
 use access::Role;
 use metadata::event::{self, Event};
+use metadata::lineage::{self, Lineage};
 use metadata::pattern::RepositoryPattern;
-use metadata::query;
 use metadata::resource::Invalid;
 use oci::{Algorithm, Digest};
-use proto::admin::EventFeed;
+use proto::admin::{EventFeed, Predecessor};
 
 use crate::{Admin, AdminError, EventFilter, Principal, Result};
 
 /// Below the idle timeout of common proxies.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const PAGE_MAX: usize = 1000;
+/// A follower that has missed more restarts of its source pauses.
+const PREDECESSORS_MAX: usize = 32;
+
+fn predecessors(lineage: &Lineage) -> Vec<Predecessor> {
+    let newest_first = lineage.ancestors.iter().rev().take(PREDECESSORS_MAX);
+    let lossless = newest_first.map_while(|ancestor| {
+        Some(Predecessor {
+            last_event: ancestor.last_event?,
+            cluster_id: ancestor.cluster_id.clone(),
+        })
+    });
+    lossless.collect()
+}
 
 fn scope(patterns: &[RepositoryPattern]) -> String {
     let sorted = BTreeSet::from_iter(patterns.iter().map(RepositoryPattern::as_str));
@@ -85,15 +98,15 @@ impl Admin {
                     event.principal.clear();
                 }
             }
+            let lineage = lineage::of(view)?.unwrap_or_default();
             Ok(EventFeed {
                 events: selected.events,
                 next: selected.cursor,
                 omits_tags: selected.omits_tags,
                 latest: chain.last,
                 scope,
-                cluster_id: query::cluster(view)?
-                    .map(|cluster| cluster.cluster_id)
-                    .unwrap_or_default(),
+                predecessors: predecessors(&lineage),
+                cluster_id: lineage.cluster_id,
             })
         })
         .await

@@ -26,6 +26,7 @@ mod principal;
 mod releases;
 mod remotes;
 mod removal;
+mod retention_pause;
 mod secrets;
 mod self_service;
 mod skipped;
@@ -34,6 +35,7 @@ mod teams;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod upgrade;
 mod webhooks;
 
 use std::sync::Arc;

@@ -18,7 +18,12 @@ impl Admin {
         Ok(names)
     }
 
-    /// Takes over those that the old cluster's secret opens, and returns the rest.
+    /// Whether the state holds a CA for clients, and this node can decrypt none.
+    pub fn has_lost_authority(&self) -> Result<bool> {
+        Ok(self.access.vault().has_lost(access::vault::AUTHORITIES)?)
+    }
+
+    /// Takes over those that the old cluster's secret opens, replaces the token keys, and returns the rest.
     pub async fn adopt_secrets(
         &self,
         principal: &Principal,
@@ -26,15 +31,21 @@ impl Admin {
     ) -> Result<Vec<String>> {
         self.read(principal, |_| Ok(())).await?;
         if let Some(old) = old {
-            // Clients trust the old CA, so it is better than the one that the leader has made meanwhile.
+            // Clients trust the old CA, so it is better than one that was made meanwhile.
+            // A new ACME order could hit the CA's rate limits.
             let mut names = self.access.vault().unreadable()?;
-            names.retain(|name| name.starts_with(access::vault::AUTHORITIES));
+            names.retain(|name| {
+                name.starts_with(access::vault::AUTHORITIES) || name.starts_with("acme-")
+            });
             for name in names.into_iter().chain(self.unreadable_secrets()?) {
                 self.access
                     .vault()
                     .adopt(&name, old, principal.name())
                     .await?;
             }
+        }
+        if self.access.token_obstacle().is_some() {
+            self.ensure_token_keys().await?;
         }
         self.unreadable_secrets()
     }

@@ -8,6 +8,8 @@ use crate::{Admin, Principal, Result};
 
 /// Each logout clears more than it adds.
 const LOGOUTS_CLEARED: usize = 8;
+/// No session lives longer. A logout stays that long in log time too, or a clock that is ahead would bring its session back.
+const SESSION_MAX_MS: u64 = 86_400_000;
 
 impl Admin {
     /// Ends the principal's browser session on every node.
@@ -18,12 +20,17 @@ impl Admin {
         let now_ms = self.now_ms();
         let ended = self.change_unchecked(principal, |view| {
             let oldest = resource::list::<Logouts>(view, "", None, LOGOUTS_CLEARED)?.into_iter();
-            let obsolete = oldest.filter(|logout| Logouts::is_obsolete(&logout.name, now_ms));
+            let log_time_ms = metadata::query::time(view)?.0.0;
+            let obsolete = oldest.filter(|logout| {
+                Logouts::is_obsolete(&logout.name, now_ms)
+                    && log_time_ms.saturating_sub(logout.body.log_time_ms) > SESSION_MAX_MS
+            });
             let deletes = obsolete.map(|logout| resource::delete::<Logouts>(&logout.name, None));
             let put = resource::put::<Logouts>(
                 id,
                 Logout {
                     subject: principal.name().to_owned(),
+                    log_time_ms,
                 },
                 None,
             )?;

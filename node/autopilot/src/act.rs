@@ -76,16 +76,14 @@ impl Autopilot {
                 })
                 .await?;
             }
-            Action::Remove(node) => self
-                .raft
-                .remove_as(
-                    crate::PRINCIPAL,
-                    node,
-                    RemoveOptions::default(),
-                    Instant::now() + REMOVE_TIMEOUT,
-                )
-                .await
-                .map(drop)?,
+            Action::Remove(node) => {
+                self.update(node, |managed| managed.removed_by_autopilot = Some(true))
+                    .await?;
+                let deadline = Instant::now() + REMOVE_TIMEOUT;
+                self.raft
+                    .remove_as(crate::PRINCIPAL, node, RemoveOptions::default(), deadline)
+                    .await?;
+            }
             Action::Rebalance(node) => {
                 platform.rebalance(node).await?;
                 self.update(node, |managed| managed.is_rebalanced = true)
@@ -134,7 +132,11 @@ impl Pilot {
     }
 
     fn plan(&mut self) -> Result<Option<(Cluster, Action)>> {
-        let cluster = self.autopilot.observe(&mut self.history, &self.leaving.1)?;
+        let cluster = self.autopilot.observe(
+            &mut self.history,
+            &self.leaving.1,
+            &self.platform.connectivity(),
+        )?;
         let plan = cluster.plan();
         *lock(&self.autopilot.latest) = (
             self.autopilot.raft.status().term,

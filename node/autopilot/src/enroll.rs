@@ -23,8 +23,14 @@ const ADD_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum Admission {
     /// It is a member.
     Member,
-    /// Autopilot has removed it, and nothing on its disk is needed. It may discard that, and enroll again.
+    /// Autopilot has removed it, and nothing on its disk is needed. It may enroll again under a new ID.
     StartOver,
+}
+
+fn unreachable(Member { node, grpc_address }: &Member) -> AutopilotError {
+    AutopilotError::Refused(format!(
+        "the leader cannot reach node {node} at {grpc_address}; check grpc.advertise and the firewall"
+    ))
 }
 
 impl Autopilot {
@@ -102,24 +108,23 @@ impl Autopilot {
                 managed(view, node)?,
             ))
         })?;
+        let members = self.raft.status().members;
         if !cluster_id.is_empty() && cluster.is_none_or(|cluster| cluster.cluster_id != cluster_id)
         {
             return refuse(format!(
                 "node {node} has the data of another cluster; salvage it, then empty its data directory"
             ));
-        } else if is_removed && !known.is_retired {
+        } else if is_removed && !known.removed_by_autopilot.unwrap_or(known.is_retired) {
             return refuse(format!(
                 "an operator removed node {node}; stop it, or empty its data directory to join again"
             ));
         } else if is_removed {
+            // It would give up its state, and then wait without one.
+            if !self.raft.responds(&member).await {
+                return Err(unreachable(&member));
+            }
             return self.require_every_blob(node).map(|()| Admission::StartOver);
-        } else if self
-            .raft
-            .status()
-            .members
-            .iter()
-            .any(|known| known.node == node)
-        {
+        } else if members.iter().any(|known| known.node == node) {
             return Ok(Admission::Member);
         } else if known.assigned_to.is_empty() {
             return refuse(format!(
@@ -134,9 +139,7 @@ impl Autopilot {
                 .add_learner(&member, Instant::now() + ADD_TIMEOUT)
                 .await
             {
-                Err(MembershipError::Silent { .. }) => Err(AutopilotError::Refused(format!(
-                    "the leader cannot reach node {node} at {address}; check grpc.advertise and the firewall"
-                ))),
+                Err(MembershipError::Silent { .. }) => Err(unreachable(&member)),
                 Err(error) => Err(error.into()),
                 Ok(()) => {
                     autopilot
@@ -152,6 +155,16 @@ impl Autopilot {
         self.tracked(Box::pin(add))
             .await
             .map(|()| Admission::Member)
+    }
+
+    /// Before an operator removes `node`: it stays out, also if autopilot had begun to retire it.
+    pub async fn note_removal_by_operator(&self, node: NodeId) -> Result<()> {
+        let (known, _) = log::read(&*self.raft, |view| managed(view, node))?;
+        if !known.removed_by_autopilot.unwrap_or(known.is_retired) {
+            return Ok(());
+        }
+        self.update(node, |managed| managed.removed_by_autopilot = Some(false))
+            .await
     }
 
     /// A removed node's disk may have become the last copy of something since.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use consensus::{Member, MembershipError, RaftNode};
 use metadata::command::{Command, RecordEvent};
+use metadata::connectivity::Connectivity;
 use metadata::ids::NodeId;
 use metadata::log::{LogError, MetadataLog as _};
 use metadata::resource::Invalid;
@@ -64,6 +65,11 @@ pub trait Platform: Send + Sync + 'static {
 
     /// Starts a rebalancing pass on that node.
     async fn rebalance(&self, node: NodeId) -> Result<()>;
+
+    /// The links among the voters and spares, as this node has heard.
+    fn connectivity(&self) -> Connectivity {
+        Connectivity::default()
+    }
 }
 
 /// One node's autopilot.

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use consensus::{MemberStatus, Status};
+use metadata::connectivity::Connectivity;
 use metadata::ids::NodeId;
 use metadata::log;
-use metadata::placement::Topology;
+use metadata::placement::{Goal, Topology};
+use metadata::profile::BlobDuty;
 use metadata::query::{self, BlobGroup};
 use metadata::record::NodeRecord;
 
-use crate::plan::{Cluster, Health, Node};
+use crate::plan::{Cluster, Health, Node, Reach};
 use crate::settings::managed;
 use crate::{Autopilot, Result};
 
@@ -35,6 +37,10 @@ pub(crate) struct History {
     watched: Duration,
     contacts: BTreeMap<NodeId, (Contact, Duration)>,
     voters: (Vec<Vec<NodeId>>, Duration),
+    /// When anybody last had contact with each node.
+    heard: BTreeMap<NodeId, Duration>,
+    /// Since when a node reaches more voters and spares than the leader.
+    ahead: BTreeMap<NodeId, Duration>,
 }
 
 impl History {
@@ -77,6 +83,43 @@ impl History {
         }
     }
 
+    /// Fills in what the others report of the nodes.
+    fn note_links(
+        &mut self,
+        nodes: &mut [Node],
+        leader: NodeId,
+        links: &Connectivity,
+        replace_after: Duration,
+    ) {
+        self.heard
+            .retain(|id, _| nodes.iter().any(|node| node.id == *id));
+        let mut ahead = BTreeMap::new();
+        for node in nodes {
+            if links.is_alive(node.id) {
+                self.heard.insert(node.id, self.watched);
+            }
+            node.is_heard = self
+                .heard
+                .get(&node.id)
+                .is_some_and(|at| self.watched - *at < replace_after);
+            let Some((own, theirs)) = links.0.get(&leader).zip(links.0.get(&node.id)) else {
+                continue;
+            };
+            if theirs.unreached.len() > own.unreached.len() {
+                node.reach = Reach::Fewer;
+            } else if theirs.reached.len() > own.reached.len()
+                && node.profile.blobs == BlobDuty::Hold
+            {
+                let since = *self.ahead.get(&node.id).unwrap_or(&self.watched);
+                ahead.insert(node.id, since);
+                if self.watched - since >= STABLE_AFTER {
+                    node.reach = Reach::More;
+                }
+            }
+        }
+        self.ahead = ahead;
+    }
+
     fn is_changing(&mut self, status: &Status, replace_after: Duration) -> bool {
         if self.voters.0 != status.voter_sets {
             self.voters = (status.voter_sets.clone(), self.watched);
@@ -94,7 +137,12 @@ impl Autopilot {
         }
     }
 
-    pub(crate) fn observe(&self, history: &mut History, leaving: &[NodeId]) -> Result<Cluster> {
+    pub(crate) fn observe(
+        &self,
+        history: &mut History,
+        leaving: &[NodeId],
+        links: &Connectivity,
+    ) -> Result<Cluster> {
         let (status, (settings, _)) = (self.raft.status(), self.settings()?);
         let replace_after = Duration::from_millis(settings.replace_after_ms);
         let (records, (now, _), topology, groups) = log::read(&*self.raft, |view| {
@@ -106,13 +154,8 @@ impl Autopilot {
             ))
         })?;
         // After a recovery, the lost nodes are registered but no members.
-        let ids = BTreeSet::from_iter(
-            status
-                .members
-                .iter()
-                .map(|member| member.node)
-                .chain(records.iter().map(|record| record.node)),
-        );
+        let members = status.members.iter().map(|member| member.node);
+        let ids = BTreeSet::from_iter(members.chain(records.iter().map(|record| record.node)));
         history.advance(status.term, Instant::now());
         history.contacts.retain(|node, _| ids.contains(node));
         let mut nodes = Vec::new();
@@ -127,15 +170,13 @@ impl Autopilot {
             let (managed, _) = log::read(&*self.raft, |view| managed(view, id))?;
             nodes.push(Node {
                 id,
-                address: record
-                    .map(|record| &record.grpc_address)
-                    .or(member.map(|member| &member.grpc_address))
-                    .cloned()
-                    .unwrap_or_default(),
+                address: address_of(record, member),
                 profile: record
                     .map(|record| record.profile.clone())
                     .unwrap_or_default(),
                 health: history.health(id, contact, down_for, replace_after),
+                reach: Reach::Same,
+                is_heard: false,
                 is_voter: member.is_some_and(|member| member.is_voter),
                 is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),
                 is_down: record.is_none() || down.is_some(),
@@ -148,12 +189,12 @@ impl Autopilot {
             });
         }
         mark_replaced(&mut nodes, &records);
+        history.note_links(&mut nodes, status.node, links, replace_after);
         let missing_copies = groups
             .iter()
-            .map(|group| {
-                u64::from(topology.missing(&group.rules, &group.holders)) * group.held.blobs
-            })
+            .map(|group| group.missing_copies(&topology))
             .sum();
+        let spreads_votes = topology.goal == Some(Goal::Region);
         count_needed(&mut nodes, topology, &groups);
         Ok(Cluster {
             is_changing: history.is_changing(&status, replace_after),
@@ -161,8 +202,17 @@ impl Autopilot {
             settings,
             nodes,
             missing_copies,
+            spreads_votes,
         })
     }
+}
+
+fn address_of(record: Option<&NodeRecord>, member: Option<&MemberStatus>) -> String {
+    let registered = record.map(|record| &record.grpc_address);
+    registered
+        .or(member.map(|member| &member.grpc_address))
+        .cloned()
+        .unwrap_or_default()
 }
 
 fn mark_replaced(nodes: &mut [Node], records: &[NodeRecord]) {
@@ -243,6 +293,34 @@ mod tests {
         assert_eq!(
             [910, 915, 920].map(|at| look(2, at, Contact::Current)),
             ["stabilizing", "stabilizing", "stable"]
+        );
+    }
+
+    #[test]
+    fn a_peer_that_reaches_a_node_keeps_it_heard_and_gets_ahead_after_ten_seconds() {
+        let contacts = |reached: &[u64], unreached: &[u64]| metadata::connectivity::Contacts {
+            reached: reached.iter().copied().map(NodeId).collect(),
+            unreached: unreached.iter().copied().map(NodeId).collect(),
+        };
+        let links =
+            |second| Connectivity([(NodeId(1), contacts(&[2], &[3])), (NodeId(2), second)].into());
+        let (cut, dead) = (links(contacts(&[1, 3], &[])), links(contacts(&[1], &[3])));
+        let (mut history, start) = (History::default(), Instant::now());
+        let mut look = |seconds, leader, links: &Connectivity| {
+            let mut nodes = cluster("V V V!").nodes;
+            history.advance(1, start + Duration::from_secs(seconds));
+            history.note_links(&mut nodes, NodeId(leader), links, Duration::from_secs(10));
+            (nodes[0].reach, nodes[1].reach, nodes[2].is_heard)
+        };
+        let (same, more) = (
+            (Reach::Same, Reach::Same, true),
+            (Reach::Same, Reach::More, true),
+        );
+        assert_eq!([0, 5, 10].map(|at| look(at, 1, &cut)), [same, same, more]);
+        assert_eq!(look(10, 2, &cut), (Reach::Fewer, Reach::Same, true));
+        assert_eq!(
+            [15, 20].map(|at| look(at, 1, &dead)),
+            [same, (Reach::Same, Reach::Same, false)]
         );
     }
 

@@ -52,12 +52,25 @@ impl Health {
     }
 }
 
+/// How many voters and spares a node reaches, compared with the leader. The better one is less.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    /// For long enough to rely on.
+    More,
+    #[default]
+    Same,
+    Fewer,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: String,
     pub(crate) profile: NodeProfile,
     pub(crate) health: Health,
+    pub(crate) reach: Reach,
+    /// The leader, or a voter or spare that it reaches, has had contact with it within `replace_after`.
+    pub(crate) is_heard: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,
     /// Its copies no longer count.
@@ -83,6 +96,8 @@ pub(crate) struct Cluster {
     /// The voters changed a moment ago, perhaps in the middle of an operator's command.
     pub(crate) is_changing: bool,
     pub(crate) missing_copies: u64,
+    /// The survival goal is a region.
+    pub(crate) spreads_votes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +189,11 @@ impl Cluster {
                 .then_some(Action::Reinstate(id));
         } else if node.health.is_gone() && !node.is_down {
             return Some(Action::MarkDown(id));
+        } else if node.health == Health::Dead && node.is_heard && !node.is_leaving {
+            waiting.push(format!(
+                "node {id} is cut off from the leader, and stays because other nodes reach it"
+            ));
+            return None;
         } else if node.is_voter {
             return None;
         }
@@ -195,11 +215,12 @@ impl Cluster {
     }
 
     /// Lower is better.
-    fn leader_rank(&self, node: &Node) -> (bool, bool, bool) {
+    fn leader_rank(&self, node: &Node) -> (bool, bool, Reach, bool) {
         let region = &self.settings.leader_region;
         (
             node.is_leaving || node.is_draining,
             node.profile.blobs != BlobDuty::Hold,
+            node.reach,
             !region.is_empty() && node.profile.region != *region,
         )
     }
@@ -211,15 +232,16 @@ impl Cluster {
             .into_iter()
             .filter(|node| node.health == Health::Stable);
         let best = stable.min_by_key(|node| self.leader_rank(node))?;
-        let rank @ (_, _, is_elsewhere) = self.leader_rank(leader);
+        let rank @ (.., is_elsewhere) = self.leader_rank(leader);
         if self.leader_rank(best) < rank {
-            // An election without a voter to spare could stall the cluster, and the voters may be about to change.
-            return (!self.is_changing && tolerance(&self.voters()) > Some(0))
-                .then_some(Action::Transfer(best.id));
+            // An election without a voter to spare could stall the cluster, unless it brings the missing voter back. And the voters
+            // may be about to change.
+            let is_safe = tolerance(&self.voters()) > Some(0) || best.reach == Reach::More;
+            return (!self.is_changing && is_safe).then_some(Action::Transfer(best.id));
         }
         waiting.extend(is_elsewhere.then(|| {
             format!(
-                "no stable voter in region {} can lead",
+                "no stable voter in region {} can lead and reaches as many nodes as the leader",
                 self.settings.leader_region
             )
         }));

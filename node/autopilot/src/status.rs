@@ -33,6 +33,7 @@ pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
         action: plan.action.iter().map(ToString::to_string).collect(),
         waiting: plan.waiting.clone(),
         nodes: cluster.nodes.iter().map(node).collect(),
+        survival: None,
     }
 }
 

@@ -158,6 +158,11 @@ impl Store {
         .await
     }
 
+    /// Whether a cluster keeps, or kept, its blobs under this prefix.
+    pub async fn has_owner(&self) -> Result<bool> {
+        Ok(self.owner().await?.is_some())
+    }
+
     pub(crate) async fn owner(&self) -> Result<Option<Read>> {
         let object = match promptly(self.objects.get(&self.path(OWNER))).await {
             Err(BucketError::Store(Error::NotFound { .. })) => return Ok(None),

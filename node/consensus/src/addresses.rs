@@ -25,6 +25,11 @@ use crate::options::Member;
 const REVIEW: Duration = Duration::from_secs(1);
 
 impl RaftNode {
+    /// The gRPC address at which this node reaches a member.
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        self.cluster.address_of_member(node)
+    }
+
     pub(crate) async fn follow_members_until_closed(&self) {
         let closed = self.tasks.token();
         let mut is_open = true;
@@ -86,7 +91,7 @@ impl RaftNode {
     }
 
     /// Reaches a member at another address from now on, if it answers there.
-    async fn look_for(&self, member: Member) {
+    pub async fn look_for(&self, member: Member) {
         if self.is_elsewhere(&member) && self.probe(&member).await.is_some() {
             self.found(&member);
         }

@@ -135,8 +135,12 @@ impl RaftNode {
             .map(LogIndex)
             .zip(entries)
             .filter(|(index, entry)| *index > applied.index && !entry.is_empty());
-        let (changes, _) =
-            apply_commands(state, self.options.profile.feature_level, new.collect())?;
+        let (changes, ..) = apply_commands(
+            state,
+            self.options.profile.feature_level,
+            new.collect(),
+            &Default::default(),
+        )?;
         state
             .commit(changes, Applied { index, ..applied })
             .map_err(io::Error::other)
@@ -149,6 +153,14 @@ impl RaftNode {
         keep: Keep,
     ) -> Result<(), RestoreError> {
         let mut incoming = self.receive_state()?;
+        state.read(&mut |view| {
+            let last_event = metadata::event::chain(view)?.last;
+            incoming.fork = Some((
+                view.applied(),
+                (keep == Keep::BucketAndProgress).then_some(last_event),
+            ));
+            Ok(())
+        })?;
         let checkpoint = crate::log_store::blocking(move || {
             let applied = state.applied()?;
             state.commit(

@@ -8,6 +8,7 @@
 //! call before it forms a cluster of its own, and acknowledges nothing more when one comes later.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -60,6 +61,8 @@ impl RaftNode {
             self.cluster.peers.set_cluster(&cluster.cluster_id);
         }
         if self.is_empty()? {
+            let bootstraps = self.options.formation == Formation::Static;
+            self.bootstraps.store(bootstraps, Ordering::Release);
             let step = tokio::select! {
                 step = self.agree_with_members() => step?,
                 () = self.disk_was_refused() => return Err(self.disk_replaced()),

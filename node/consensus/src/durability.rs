@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use metadata::command::{Command, SetReplication};
-use metadata::log::MetadataLog as _;
+use metadata::log::{self, MetadataLog as _};
+use metadata::placement::{Standing, Topology};
 use metadata::profile::BlobDuty;
 use metadata::record::ClusterRecord;
 use metadata::view::ViewError;
@@ -22,6 +23,23 @@ use crate::options::Member;
 struct Voters {
     all: u32,
     holders: u32,
+    /// The default R is no less, whoever votes.
+    least_copies: u32,
+}
+
+/// What the members justify, with or without a vote.
+fn least_copies(topology: &Topology) -> u32 {
+    let count = |is_counted: fn(&&Standing) -> bool| {
+        u32::try_from(topology.nodes.values().filter(is_counted).count()).unwrap_or(u32::MAX)
+    };
+    if topology.spans_regions() {
+        // Spreading the votes may take fewer voters, or a witness in place of a holder. R stays what their votes made it.
+        let justified = count(|node| node.profile.blobs != BlobDuty::Cache).div_ceil(2);
+        count(|node| node.holds()).min(topology.copies.min(justified).max(3))
+    } else {
+        // With one voter and a spare, each has every blob.
+        count(|node| node.holds() && !node.state.is_draining).min(2)
+    }
 }
 
 impl Voters {
@@ -37,7 +55,7 @@ impl Voters {
             configured => configured.max((self.losses() + 1).min(self.holders)),
         };
         let copies = match settings.copies {
-            0 => self.holders.min(write_copies.max(3)),
+            0 => self.holders.min(write_copies.max(3)).max(self.least_copies),
             configured => configured.max(write_copies),
         };
         (copies, write_copies)
@@ -83,14 +101,18 @@ impl RaftNode {
 
     fn count_voters(&self) -> Result<Voters, ViewError> {
         let voters: Vec<u64> = self.cluster.raft.voter_ids().collect();
-        let witnesses = facts::nodes(&*self.state)?
-            .into_iter()
-            .filter(|known| known.profile.blobs != BlobDuty::Hold && voters.contains(&known.node.0))
+        let mut topology = log::read(self, Topology::load)?;
+        topology.nodes.retain(|node, _| self.is_member(*node));
+        let witnesses = topology
+            .nodes
+            .iter()
+            .filter(|(id, node)| !node.holds() && voters.contains(&id.0))
             .count();
         let count = |nodes: usize| u32::try_from(nodes.max(1)).unwrap_or(u32::MAX);
         Ok(Voters {
             all: count(voters.len()),
             holders: count(voters.len() - witnesses),
+            least_copies: least_copies(&topology),
         })
     }
 
@@ -151,7 +173,11 @@ impl RaftNode {
 mod tests {
     use super::*;
 
-    const THREE: Voters = Voters { all: 3, holders: 3 };
+    const THREE: Voters = Voters {
+        all: 3,
+        holders: 3,
+        least_copies: 2,
+    };
     const DEFAULT: Option<ReplicationSettings> = settings(0);
 
     const fn settings(copies: u32) -> Option<ReplicationSettings> {
@@ -174,6 +200,42 @@ mod tests {
         ] {
             assert_eq!(THREE.agreed((3, 2), (1, 1), &others), expected);
         }
+    }
+
+    /// The defaults for members in these regions, of which `?` is a witness, when R was `copies`.
+    fn wanted(regions: &str, copies: u32, (all, holders): (u32, u32)) -> (u32, u32) {
+        let mut topology = Topology::default();
+        (topology.copies, topology.goal) = (copies, Some(metadata::placement::Goal::Region));
+        for (id, region) in (1..).zip(regions.split(' ')) {
+            let mut node = Standing::default();
+            node.profile.region = region.to_owned();
+            node.profile.blobs = if region == "?" {
+                BlobDuty::None
+            } else {
+                BlobDuty::Hold
+            };
+            topology.nodes.insert(metadata::ids::NodeId(id), node);
+        }
+        Voters {
+            all,
+            holders,
+            least_copies: least_copies(&topology),
+        }
+        .wanted(ReplicationSettings::default())
+    }
+
+    #[test]
+    fn moving_votes_across_regions_keeps_the_copies() {
+        assert_eq!(wanted("eu eu us ?", 3, (3, 2)), (3, 2));
+        assert_eq!(wanted("eu eu eu eu eu us asia", 4, (3, 3)), (4, 2));
+        assert_eq!(wanted("eu eu eu eu eu us asia", 3, (3, 3)), (3, 2));
+        assert_eq!(wanted("eu us ?", 2, (3, 2)), (2, 2));
+    }
+
+    #[test]
+    fn a_spare_gets_a_second_copy_that_no_push_waits_for() {
+        let wanted = ["a", "a a", "a a a"].map(|regions| wanted(regions, 1, (1, 1)));
+        assert_eq!(wanted, [(1, 1), (2, 1), (2, 1)]);
     }
 
     #[test]

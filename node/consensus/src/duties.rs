@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::command::{Command, InitializeCluster, RegisterNode, Tick};
+use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{LogError, MetadataLog};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::view::ViewError;
@@ -45,12 +46,21 @@ impl RaftNode {
             async move { node.settle_until_closed().await },
         );
         let node = self.clone();
+        self.tasks.background(
+            "raft catch-up",
+            async move { node.catch_up_forever().await },
+        );
+        let node = self.clone();
         self.tasks.spawn("raft addresses", async move {
             node.follow_members_until_closed().await
         });
         let node = self.clone();
         self.tasks.spawn("raft disk watch", async move {
             node.watch_disk_until_closed().await
+        });
+        let node = self.clone();
+        self.tasks.background("raft apply watch", async move {
+            node.watch_apply_forever().await
         });
         let node = self.clone();
         self.tasks.spawn("raft log size", async move {
@@ -95,7 +105,7 @@ impl RaftNode {
         let closed = self.tasks.token();
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
         loop {
-            let changed = self.cluster.roles_changed();
+            let (changed, registered) = (self.cluster.roles_changed(), self.member_registered());
             let pause = match self.settle().await {
                 Ok(true) => {
                     backoff.reset();
@@ -110,8 +120,32 @@ impl RaftNode {
             tokio::select! {
                 () = closed.cancelled() => return,
                 is_running = changed => if !is_running { return },
+                () = registered => {}
                 () = tokio::time::sleep(pause) => {}
             }
+        }
+    }
+
+    pub(crate) fn has_record(&self, node: NodeId) -> bool {
+        matches!(facts::registered(&*self.state, node), Ok(Some(_)))
+    }
+
+    /// Completes when a member that has no record at this call gets one. It counts for the copies only from then on.
+    pub(crate) fn member_registered(&self) -> impl Future<Output = ()> + '_ {
+        let members = self.status().members.into_iter().map(|member| member.node);
+        let awaited = Vec::from_iter(members.filter(|node| !self.has_record(*node)));
+        async move {
+            while !awaited.is_empty() {
+                let next = LogIndex(self.applied().0 + 1);
+                if awaited.iter().any(|node| self.has_record(*node)) {
+                    return;
+                }
+                let waited = self.wait_applied(next, Instant::now() + REVIEW).await;
+                if waited.is_err_and(|error| !matches!(error, LogError::Lagging)) {
+                    break;
+                }
+            }
+            std::future::pending().await
         }
     }
 

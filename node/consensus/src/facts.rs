@@ -49,6 +49,18 @@ pub(crate) fn tick_sequence(state: &dyn StateStore) -> Result<u64, ViewError> {
     Ok(sequence)
 }
 
+/// The checksum of the applied history.
+pub(crate) fn checksum(
+    state: &dyn StateStore,
+) -> Result<Option<metadata::history::Checksum>, ViewError> {
+    let mut found = None;
+    state.read(&mut |view| {
+        found = metadata::history::checksum(view)?;
+        Ok(())
+    })?;
+    Ok(found)
+}
+
 /// Everything that is registered.
 pub(crate) fn nodes(state: &dyn StateStore) -> Result<Vec<NodeRecord>, ViewError> {
     let mut found = Vec::new();

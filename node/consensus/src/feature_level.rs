@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use metadata::command::{Command, RaiseFeatureLevel};
-use metadata::feature_level::{FIRST_LEVEL, knows};
-use metadata::log::LogError;
+use metadata::feature_level::{FIRST_LEVEL, is_held_below, knows};
+use metadata::log::{self, LogError};
 use metadata::view::ViewError;
 
 use crate::error::{MembershipError, StartError};
@@ -23,7 +23,7 @@ impl RaftNode {
     /// Returns when `needed` is in force.
     ///
     /// # Errors
-    /// [`LogError::NotInForce`]: at once when a node is too old, else at `deadline`.
+    /// [`LogError::NotInForce`]: at once when a node is too old or the upgrade is held, else at `deadline`.
     pub(crate) async fn wait_in_force(
         &self,
         needed: u32,
@@ -40,7 +40,8 @@ impl RaftNode {
                 return Ok(());
             }
             let nodes = facts::nodes(&*self.state).map_err(unreadable)?;
-            let is_held_back = nodes.iter().any(|known| !known.profile.knows(needed));
+            let is_held_back = nodes.iter().any(|known| !known.profile.knows(needed))
+                || self.is_held_below(needed).map_err(unreadable)?;
             // Else the cluster is new, or its last old node was just upgraded: the leader is about to raise the level.
             let changed = tokio::time::timeout_at(deadline.into(), applied.changed());
             if is_held_back || !matches!(changed.await, Ok(Ok(()))) {
@@ -58,7 +59,7 @@ impl RaftNode {
         let Some(level) = self.common_level()? else {
             return Ok(false);
         };
-        if level <= self.level_in_force()? {
+        if level <= self.level_in_force()? || self.is_held_below(level)? {
             return Ok(true);
         }
         let _turn = self.take_turn().await?;
@@ -71,12 +72,18 @@ impl RaftNode {
         let Some(level) = self.common_level()? else {
             return Ok(false);
         };
-        if level > self.level_in_force()? {
+        if level > self.level_in_force()? && !self.is_held_below(level)? {
             let raise = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
             self.decided(raise, deadline).await?;
-            tracing::info!(level, "activated a feature level that all nodes support");
+            if self.level_in_force()? >= level {
+                tracing::info!(level, "activated a feature level that all nodes support");
+            }
         }
         Ok(true)
+    }
+
+    fn is_held_below(&self, level: u32) -> Result<bool, ViewError> {
+        log::read(self, |view| is_held_below(view, level))
     }
 
     /// The level in force, as far as this node has applied the log.

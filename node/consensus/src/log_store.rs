@@ -3,9 +3,9 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::{self, Stream};
@@ -32,6 +32,9 @@ const QUEUED_COMMAND_BYTES: usize = 16 << 10;
 /// than the copy into the memtable and the page cache.
 const INLINE_APPEND_BYTES: usize = 256 << 10;
 
+/// The commit index is written at most this often. A node that restarts learns the rest from the leader.
+const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
+
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const WENT_BACK: &str = "went back";
@@ -43,6 +46,14 @@ pub(crate) struct LogAdapter {
     state: Arc<dyn StateStore>,
     size: Arc<LogSize>,
     appended: Arc<AtomicU64>,
+    committed: Arc<Mutex<Option<Committed>>>,
+}
+
+/// The newest commit index, and when one was last written.
+#[derive(Clone, Copy)]
+struct Committed {
+    newest: Option<LogId>,
+    written_at: Instant,
 }
 
 impl LogAdapter {
@@ -58,7 +69,14 @@ impl LogAdapter {
             state,
             size,
             appended: Arc::default(),
+            committed: Arc::default(),
         }
+    }
+
+    fn committed(&self) -> MutexGuard<'_, Option<Committed>> {
+        self.committed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The highest index that this process has begun to append.
@@ -315,7 +333,18 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Not synced: losing it only means that a restarted node learns it again from the leader.
+        let mut known = self.committed();
+        if let Some(known) = known
+            .as_mut()
+            .filter(|known| known.written_at.elapsed() < COMMITTED_INTERVAL)
+        {
+            known.newest = committed;
+            return Ok(());
+        }
+        *known = Some(Committed {
+            newest: committed,
+            written_at: Instant::now(),
+        });
         let committed = committed.map_or_else(Bytes::new, |id| convert::encode_log_id(&id));
         self.log
             .set_hard_state(COMMITTED, committed, false)
@@ -323,6 +352,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        if let Some(known) = *self.committed() {
+            return Ok(known.newest);
+        }
         let committed = self.log.hard_state(COMMITTED).map_err(io::Error::other)?;
         convert::decode_log_id(&committed.unwrap_or_default())
     }
@@ -352,8 +384,16 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let log = self.log.clone();
-        blocking(move || log.truncate_from(last.map_or(0, |last| last.index + 1))).await
+        let (log, first) = (self.log.clone(), last.map_or(0, |last| last.index + 1));
+        let applied = self.state.applied().map_err(io::Error::other)?;
+        // Appends are refused before this; it is the last guard of what may be the only copy.
+        if !applied.log_id.is_empty() && first <= applied.index.0 {
+            return Err(io::Error::other(format!(
+                "refusing to truncate the log at index {first}: this node has applied it through {}",
+                applied.index
+            )));
+        }
+        blocking(move || log.truncate_from(first)).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {

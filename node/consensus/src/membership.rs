@@ -255,7 +255,11 @@ impl RaftNode {
     ) -> Result<(), MembershipError> {
         let voters: Vec<u64> = self.cluster.raft.voter_ids().collect();
         let left = voters.iter().filter(|voter| **voter != node.0).count();
-        if left < FEWEST_VOTERS && !allow_few && left < voters.len() {
+        if left == 0 {
+            return Err(MembershipError::Invalid(format!(
+                "node {node} is the only voter; give another node a vote with `member promote` first"
+            )));
+        } else if left < FEWEST_VOTERS && !allow_few && left < voters.len() {
             return Err(MembershipError::TooFewVoters { left });
         }
         self.check_majority_without(node)?;

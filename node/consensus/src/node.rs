@@ -1,9 +1,8 @@
 //! One node of the cluster: the replicated log as services see it.
 
-use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,20 +20,18 @@ use storage::state::StateStore;
 use tokio::sync::{Semaphore, watch};
 
 use crate::barrier::Reads;
+use crate::divergence::History;
 use crate::error::{Obstacle, StartError};
-use crate::facts;
-use crate::feature_level::check_known;
 use crate::forward::{Attempt, Cluster};
 use crate::log_store::LogAdapter;
 use crate::network::client::Network;
-use crate::network::peers::Peers;
 use crate::options::{MAX_ENTRY_BYTES, RaftOptions};
 use crate::quorum::QuorumContact;
 use crate::recent_tags::RecentTags;
 use crate::snapshot::incoming::{self, Incoming};
 use crate::snapshot::outgoing::Outgoing;
+use crate::startup::{known_peers, start_raft};
 use crate::state_machine::StateMachine;
-use crate::types::Raft;
 
 /// How soon a refused attempt is repeated when nothing is seen to change. A new leader refuses writes until
 /// its first quorum has answered, a few milliseconds after it became leader.
@@ -66,15 +63,22 @@ pub struct RaftNode {
     pub(crate) tasks: Shutdown,
     applied: watch::Receiver<LogIndex>,
     recent_tags: RecentTags,
+    pub(crate) history: History,
+    pub(crate) applying: crate::stall::Applying,
     joined: AtomicBool,
     /// Set when a peer knows this node with another disk.
     pub(crate) disk_refused: watch::Sender<bool>,
     /// A leader found everything in the log that this node had acknowledged to it.
     pub(crate) log_confirmed: AtomicBool,
+    pub(crate) progress: std::sync::Mutex<crate::catch_up::Progress>,
+    /// Set once this node is about to form a cluster by itself.
+    pub(crate) bootstraps: AtomicBool,
     /// Set when another cluster knows this node with another disk.
     pub(crate) claimed: AtomicBool,
     /// Set when a peer says that this node was removed.
     pub(crate) removed: AtomicBool,
+    /// Set once the state has had this node's record.
+    pub(crate) registered: AtomicBool,
     /// Set while this node cannot do with blobs what it is configured to do.
     pub(crate) duty_obstructed: AtomicBool,
     /// Set while the voters' settings keep this leader from lowering the copy counts.
@@ -99,24 +103,20 @@ impl RaftNode {
         let config = options.raft_config().validate();
         let config = config.map_err(|error| StartError::Options(error.to_string()))?;
         incoming::prepare_directory(&options.snapshot_directory)?;
-        let peers = Arc::new(Peers::of(&options));
-        peers.set_found(options.node, &options.grpc_address);
-        // Calls of Raft begin before this node has joined.
-        peers.set_disks(&facts::nodes(&*state)?);
+        let peers = known_peers(&options, &*state)?;
         let log = LogAdapter::new(log, state.clone(), options.log_max_bytes);
         log.check_covered_by_state()?;
         log.count_entries()?;
-        if let Some(cluster) = facts::cluster(&*state)? {
-            check_known(options.profile.feature_level, cluster.feature_level)?;
-        }
         let long_log = options.snapshot_after_entries * LONG_LOG;
         let outgoing = Outgoing::new(state.clone(), options.snapshot_resume, long_log);
         let outgoing = Arc::new(outgoing);
         let machine = StateMachine::new(state.clone(), log.clone(), outgoing.clone(), &options)
             .map_err(|error| StartError::Raft(error.to_string()))?;
         let (applied, recent_tags) = (machine.watch_applied(), machine.recent_tags());
+        let (history, applying) = (machine.history.clone(), machine.applying.clone());
         let quorum = Arc::new(QuorumContact::new(options.election_timeout_max));
         let network = Network {
+            history: history.clone(),
             control_timeout: options.election_timeout_min,
             quorum: quorum.clone(),
             peers: peers.clone(),
@@ -132,6 +132,7 @@ impl RaftNode {
         });
         Ok(Arc::new(RaftNode {
             reads: Reads::new(cluster.clone(), log.clone(), quorum.clone()),
+            progress: crate::catch_up::Progress::new(&options.profile),
             in_flight: Semaphore::new(kibibytes(options.proposals_in_flight_bytes) as usize),
             options,
             cluster,
@@ -144,11 +145,15 @@ impl RaftNode {
             tasks: Shutdown::new(),
             applied,
             recent_tags,
+            history,
+            applying,
             joined: AtomicBool::new(false),
             disk_refused: watch::Sender::new(false),
             log_confirmed: AtomicBool::new(false),
+            bootstraps: AtomicBool::new(false),
             claimed: AtomicBool::new(false),
             removed: AtomicBool::new(false),
+            registered: AtomicBool::new(false),
             duty_obstructed: AtomicBool::new(false),
             copies_disputed: AtomicBool::new(false),
             quorum,
@@ -214,11 +219,8 @@ impl RaftNode {
 
     fn entry(&self, command: Command, subject: &str) -> Entry {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        let since_epoch = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
         Entry {
-            proposed_at: Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)),
+            proposed_at: Timestamp(crate::clock_skew::unix_ms()),
             subject: attributed(subject, runtime::RequestScope::current_operator()),
             request: Some(RequestId {
                 node: self.options.node,
@@ -238,7 +240,7 @@ impl RaftNode {
         if self.tasks.is_closing() {
             return Err(LogError::ShuttingDown);
         }
-        if self.is_claimed_elsewhere() {
+        if self.is_claimed_elsewhere() || self.history.has_diverged() {
             return Err(LogError::NoLeader);
         }
         self.wait_in_force(command.feature_level(), deadline)
@@ -332,23 +334,6 @@ impl RaftNode {
     }
 }
 
-/// Returns once the metrics of Raft know the members: before, a voter takes itself for none.
-async fn start_raft(
-    node: NodeId,
-    config: openraft::Config,
-    network: Network,
-    log: LogAdapter,
-    machine: StateMachine,
-) -> Result<Raft, StartError> {
-    let failed = |error: &dyn Display| StartError::Raft(error.to_string());
-    let raft = Raft::new(node.0, Arc::new(config), network, log, machine)
-        .await
-        .map_err(|error| failed(&error))?;
-    let answered = raft.with_raft_state(|_| ()).await;
-    answered.map_err(|error| failed(&error))?;
-    Ok(raft)
-}
-
 /// Permits count KiB, so that they fit 32 bits.
 fn kibibytes(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
@@ -378,10 +363,17 @@ impl MetadataLog for RaftNode {
             if self.is_claimed_elsewhere() {
                 return Err(LogError::NoLeader);
             }
+            let applied = self.applied();
             let asked = tokio::time::timeout_at(deadline.into(), self.reads.read_index()).await;
             let obstacle = match asked {
+                // A reverted leader has committed less than this node had applied. Its next entry proves the divergence.
+                Ok(Ok(index)) if index < applied => Obstacle::NoLeader,
                 Ok(Ok(index)) => {
+                    self.note_read(index);
                     self.wait_applied(index, deadline).await?;
+                    if self.history.has_diverged() {
+                        return Err(LogError::NoLeader);
+                    }
                     return Ok(index);
                 }
                 Ok(Err(Obstacle::ShuttingDown)) => return Err(LogError::ShuttingDown),
@@ -430,12 +422,24 @@ impl MetadataLog for RaftNode {
         self.cluster.is_leader()
     }
 
+    fn sole_voter(&self) -> Option<NodeId> {
+        let mut voters = self.cluster.raft.voter_ids();
+        voters
+            .next()
+            .filter(|_| voters.next().is_none())
+            .map(NodeId)
+    }
+
     async fn quorum_lost(&self, loss: QuorumLoss) {
         self.quorum.lost(loss).await;
     }
 
     fn has_quorum(&self) -> bool {
         self.quorum.has_quorum()
+    }
+
+    fn behind(&self) -> Option<metadata::log::Behind> {
+        self.how_far_behind()
     }
 
     fn committed(&self) -> Option<LogIndex> {
@@ -447,7 +451,8 @@ impl MetadataLog for RaftNode {
     }
 
     fn may_answer_alone(&self) -> bool {
-        !self.is_claimed_elsewhere() && !self.is_removed()
+        self.is_registered()
+            && !(self.is_claimed_elsewhere() || self.is_removed() || self.history.has_diverged())
     }
 
     fn silence(&self, node: NodeId) -> Option<Duration> {

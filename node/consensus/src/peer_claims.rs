@@ -3,6 +3,8 @@
 
 use std::sync::atomic::Ordering;
 
+use metadata::{lineage, log, query};
+
 use crate::error::StartError;
 use crate::facts;
 use crate::node::RaftNode;
@@ -14,6 +16,14 @@ impl RaftNode {
         if !self.disk_refused.send_replace(true) {
             tracing::error!(error = %self.disk_replaced(), "a peer reports that this node's disk was replaced or rolled back");
         }
+    }
+
+    /// Whether a caller that knows this node with another disk is right. A node that waits for a restore or to be added knows
+    /// no cluster yet, and believes only a leader: any survivor of a lost cluster may call its address.
+    pub(crate) fn believes_disk_claim(&self, is_leader: bool) -> bool {
+        is_leader
+            || self.cluster.peers.cluster().is_some()
+            || self.bootstraps.load(Ordering::Acquire)
     }
 
     /// Whether this node was removed from its cluster: the log says so, or, to a node that was away meanwhile, a peer.
@@ -34,7 +44,14 @@ impl RaftNode {
     /// cluster of its own, or that cluster has the address of a stranger. Here they look the same, so this node
     /// stays up for an operator to look at, but acknowledges nothing until it is restarted.
     pub(crate) fn refuse_cluster(&self, theirs: &str, disk: &str) {
-        if !self.claimed.swap(true, Ordering::AcqRel) {
+        // A restored or recovered cluster did not form by mistake, and the nodes of the old one still call its addresses.
+        let is_successor = log::read(self, |view| {
+            Ok(
+                query::cluster(view)?.is_some_and(|cluster| cluster.restored_from.is_some())
+                    || lineage::of(view)?.is_some_and(|lineage| !lineage.ancestors.is_empty()),
+            )
+        });
+        if !matches!(is_successor, Ok(true)) && !self.claimed.swap(true, Ordering::AcqRel) {
             tracing::error!(
                 cluster = theirs,
                 disk,

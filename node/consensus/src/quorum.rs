@@ -6,6 +6,7 @@
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use metadata::ids::NodeId;
 use metadata::log::QuorumLoss;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -40,6 +41,17 @@ impl QuorumContact {
 
     pub(crate) fn watch(&self, raft: &Raft) {
         self.metrics.get_or_init(|| raft.metrics());
+    }
+
+    /// By the newest membership in this node's log.
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        self.metrics.get().is_some_and(|metrics| {
+            let metrics = metrics.borrow_watched();
+            metrics
+                .membership_config
+                .voter_ids()
+                .any(|voter| voter == node.0)
+        })
     }
 
     /// Records that a quorum responded `age` ago, if that is known. Returns the latest such moment.

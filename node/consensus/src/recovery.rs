@@ -9,7 +9,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use metadata::command::{Command, RecoverCluster};
-use metadata::ids::NodeId;
+use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::ids::{LogIndex, NodeId};
+use metadata::lineage::{self, Lineages};
+use metadata::log::{self, MetadataLog as _};
+use metadata::profile::BlobDuty;
+use metadata::resource::{self, SINGLETON};
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry as _;
@@ -21,11 +26,11 @@ use storage::log::{LogStore, VOTE};
 use storage::state::StateStore;
 
 use crate::error::{MembershipError, StartError};
-use crate::incarnation;
 use crate::log_store::LogAdapter;
 use crate::network::convert;
 use crate::node::RaftNode;
 use crate::types::{LogEntry, LogId, Membership, NodeAddress, TypeConfig, Vote};
+use crate::{facts, incarnation};
 
 /// Makes `survivor` the only member, in the log of a node that does not run. Nothing when it is that already.
 ///
@@ -63,10 +68,7 @@ pub async fn take_over(
             membership = newer;
         }
     }
-    let mut others: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
-    if !others.remove(&survivor) {
-        return Err(StartError::Options(format!("node {survivor} cannot vote")));
-    }
+    let others = other_voters(&membership, &*state, survivor)?;
     if others.is_empty() {
         return Ok(());
     }
@@ -102,6 +104,26 @@ pub async fn take_over(
     Ok(())
 }
 
+/// Fails unless `survivor` is a voter or a spare.
+fn other_voters(
+    membership: &Membership,
+    state: &dyn StateStore,
+    survivor: NodeId,
+) -> Result<BTreeSet<NodeId>, StartError> {
+    let is_edge =
+        facts::registered(state, survivor)?.is_some_and(|own| own.profile.blobs == BlobDuty::Cache);
+    if is_edge || membership.get_node(&survivor.0).is_none() {
+        return Err(StartError::Options(format!(
+            "node {survivor} cannot vote: it is an edge, or no member"
+        )));
+    }
+    Ok(membership
+        .voter_ids()
+        .map(NodeId)
+        .filter(|voter| *voter != survivor)
+        .collect())
+}
+
 fn append(log: &dyn LogStore, entry: &LogEntry) -> Result<(), StorageError> {
     let (synced, outcome) = std::sync::mpsc::channel();
     let entries = vec![(entry.index(), convert::encode_entry(entry))];
@@ -132,7 +154,29 @@ impl RaftNode {
     /// # Errors
     /// The entry was not accepted by `deadline`.
     pub async fn rename_cluster(&self, deadline: Instant) -> Result<String, MembershipError> {
+        self.succeed_cluster(self.applied(), deadline).await
+    }
+
+    /// [`RaftNode::rename_cluster`] for a node that had applied the old cluster's log through `fork`.
+    pub async fn succeed_cluster(
+        &self,
+        fork: LogIndex,
+        deadline: Instant,
+    ) -> Result<String, MembershipError> {
         let cluster_id = incarnation::cluster_id();
+        self.barrier(deadline).await?;
+        if self.level_in_force()? >= RESOURCES_LEVEL
+            && let Some(parent) = log::read(self, lineage::of)?
+        {
+            let mut lineage = lineage::successor(parent, cluster_id.clone(), fork, None);
+            if let Some(parent) = lineage.ancestors.last_mut() {
+                parent.was_recovered = true;
+            }
+            let put = resource::put::<Lineages>(SINGLETON, lineage, None);
+            let put = put.map_err(|error| MembershipError::Invalid(error.to_string()))?;
+            self.decided_for(metadata::entry::OPERATOR, put, deadline)
+                .await?;
+        }
         let command = Command::RecoverCluster(RecoverCluster {
             cluster_id: cluster_id.clone(),
             survivor: self.options.node,

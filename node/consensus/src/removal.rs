@@ -189,11 +189,15 @@ impl RaftNode {
     pub fn check_room_without(&self, node: NodeId) -> Result<(), MembershipError> {
         let topology = log::read(self, Topology::load)?.leaving(node);
         let others = topology.up();
+        let present = topology.present(&others);
         let rules = topology.rules.rules.iter().map(|rule| rule.id);
         let served = |rule: &RuleId| topology.may_hold(&[*rule], node);
         for rule in rules.chain([RuleId::DEFAULT]).filter(served) {
-            let tally = topology.acknowledged(rule, &others);
-            if !tally.is_met() {
+            // A lost region neither excuses copies here, nor takes the pushes that this node took.
+            let during_loss = (!topology.is_lost(node) && present.len() < others.len())
+                .then(|| topology.acknowledged(rule, &present));
+            let mut tallies = std::iter::once(topology.durable(rule, &others)).chain(during_loss);
+            if let Some(tally) = tallies.find(|tally| !tally.is_met()) {
                 let (up, needed) = (tally.reached as usize, tally.wanted);
                 return Err(MembershipError::TooFewNodes { up, needed });
             }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use metadata::backup::{self, Incarnation};
 use metadata::ids::LogIndex;
+use metadata::lineage::Rewriter;
 use metadata::view::ViewError;
 use openraft::vote::RaftLeaderId as _;
 use storage::error::StorageError;
@@ -45,6 +46,8 @@ pub struct IncomingState {
     node: Arc<RaftNode>,
     received: ReceivedFile,
     file: tokio::fs::File,
+    /// Where the old cluster's history ends, if that is not the index of the state, and its last event if nothing is lost.
+    pub(crate) fork: Option<(LogIndex, Option<u64>)>,
     /// One at a time.
     _turn: OwnedMutexGuard<Option<Incoming>>,
 }
@@ -88,6 +91,7 @@ impl RaftNode {
             node: self.clone(),
             received,
             file: tokio::fs::File::from_std(file),
+            fork: None,
             _turn: turn,
         })
     }
@@ -133,7 +137,8 @@ impl IncomingState {
             let directory = &here.options.snapshot_directory;
             let (state, file) = ReceivedFile::create(directory)?;
             let mut sink = BufWriter::with_capacity(CHUNK_BYTES, file);
-            let (applied, level) = rewrite(&mut source, &mut sink, &alone, &incarnation)?;
+            let (applied, level) =
+                rewrite(&mut source, &mut sink, &alone, &incarnation, self.fork)?;
             Ok::<_, StorageError>((state, applied, level))
         };
         let rewritten = tokio::task::spawn_blocking(rewriting).await;
@@ -206,6 +211,7 @@ fn rewrite(
     sink: &mut dyn Write,
     alone: &Alone,
     incarnation: &Incarnation,
+    fork: Option<(LogIndex, Option<u64>)>,
 ) -> Result<(Applied, u32), StorageError> {
     let mut reader = SnapshotReader::new(source)?;
     let index = reader.applied().index;
@@ -222,22 +228,42 @@ fn rewrite(
         membership: convert::encode_membership(&StoredMembership::new(Some(log_id), membership)),
     };
     let mut writer = SnapshotWriter::new(sink, &applied)?;
+    let mut lineage = Rewriter::new(
+        incarnation.cluster_id.clone(),
+        index,
+        fork.unwrap_or((index, None)),
+    );
+    // Of the record which names the cluster. It has the lowest key.
+    let (mut level, mut parent) = (None, String::new());
+    let mut copy = |key: &[u8], value: &[u8]| {
+        if let Some(new) = lineage
+            .due(&parent, Some((key, value)))
+            .or(Err(NOT_OF_A_BACKUP))?
+        {
+            writer.record(lineage.key(), &new)?;
+        }
+        match backup::restored(key, value, incarnation).or(Err(NOT_OF_A_BACKUP))? {
+            None if key == lineage.key() => Ok(()),
+            None => writer.record(key, value),
+            Some(new) => {
+                level = backup::feature_level_of(&new).ok();
+                parent = backup::cluster_of(key, value)
+                    .or(Err(NOT_OF_A_BACKUP))?
+                    .unwrap_or_default();
+                writer.record(key, &new)
+            }
+        }
+    };
     let mut outcome = Ok(());
-    // That of the record which names the cluster.
-    let mut level = None;
     while reader.next_frame(&mut |key, value| {
         if outcome.is_ok() {
-            outcome = match backup::restored(key, value, incarnation) {
-                Ok(None) => writer.record(key, value),
-                Ok(Some(new)) => {
-                    level = backup::feature_level_of(&new).ok();
-                    writer.record(key, &new)
-                }
-                Err(_) => Err(NOT_OF_A_BACKUP),
-            };
+            outcome = copy(key, value);
         }
     })? {}
     outcome?;
+    if let Some(new) = lineage.due(&parent, None).or(Err(NOT_OF_A_BACKUP))? {
+        writer.record(lineage.key(), &new)?;
+    }
     let level = level.ok_or(NOT_OF_A_BACKUP)?;
     writer.finish()?;
     Ok((applied, level))

@@ -112,11 +112,12 @@ impl Standing {
             .then_some(known.committed)
     }
 
-    pub(crate) fn to_wire(&self) -> wire::StandingResponse {
+    pub(crate) fn to_wire(&self, applied: LogIndex) -> wire::StandingResponse {
         let voters = |nodes: &BTreeSet<u64>| wire::Voters {
             nodes: nodes.iter().copied().collect(),
         };
         wire::StandingResponse {
+            applied_index: applied.0,
             vote: Some(wire::Vote {
                 term: self.vote.term,
                 node: self.vote.node_id,
@@ -269,7 +270,10 @@ mod tests {
     #[test]
     fn an_answer_comes_back_as_it_went() {
         for standing in [follower(0, 0), leader(3, 1, 7, &[&[1, 2], &[2, 3]])] {
-            assert_eq!(Standing::from_wire(standing.to_wire()), Ok(standing));
+            assert_eq!(
+                Standing::from_wire(standing.to_wire(LogIndex(1))),
+                Ok(standing)
+            );
         }
         assert!(Standing::from_wire(wire::StandingResponse::default()).is_err());
     }

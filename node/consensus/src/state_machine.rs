@@ -3,12 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, TryStreamExt};
 use metadata::apply::apply_outcome;
 use metadata::changes::{Changes, Overlay};
 use metadata::codec;
 use metadata::command::Command;
+use metadata::history::{self, Checksum};
 use metadata::ids::LogIndex;
 use metadata::query;
 use metadata::response::Outcome;
@@ -18,6 +20,7 @@ use storage::failpoints::hit;
 use storage::state::{Applied, StateStore};
 use tokio::sync::watch;
 
+use crate::divergence::History;
 use crate::facts;
 use crate::feature_level::check_known;
 use crate::log_store::{LogAdapter, blocking};
@@ -26,6 +29,7 @@ use crate::options::RaftOptions;
 use crate::recent_tags::RecentTags;
 use crate::snapshot::outgoing::Outgoing;
 use crate::snapshot::{self, Snapshot, SnapshotBuilder, SnapshotData};
+use crate::stall::Applying;
 use crate::types::{
     Answer, LogEntry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -34,6 +38,8 @@ use crate::types::{
 const BATCH_ENTRIES: usize = 512;
 /// Bytes of entries that share one commit at most.
 const BATCH_BYTES: usize = 4 << 20;
+/// Applying or committing for longer is logged: every read on this node waits meanwhile.
+const SLOW: Duration = Duration::from_secs(1);
 
 /// The replicated state of this node, as openraft wants it.
 pub(crate) struct StateMachine {
@@ -49,6 +55,8 @@ pub(crate) struct StateMachine {
     /// Tells waiters what is readable now.
     applied: watch::Sender<LogIndex>,
     recent_tags: RecentTags,
+    pub(crate) history: History,
+    pub(crate) applying: Applying,
 }
 
 type Batch = Vec<(LogEntry, Option<ApplyResponder<TypeConfig>>)>;
@@ -63,7 +71,12 @@ impl StateMachine {
         let applied = state.applied().map_err(io::Error::other)?;
         let membership = convert::decode_membership(applied.membership)?;
         let (sender, _) = watch::channel(applied.index);
+        let history = History::default();
+        let checksum = facts::checksum(&*state).map_err(io::Error::other)?;
+        history.reset(convert::decode_log_id(&applied.log_id)?, checksum);
         Ok(StateMachine {
+            history,
+            applying: Applying::default(),
             state,
             log,
             snapshot_directory: options.snapshot_directory.clone(),
@@ -89,14 +102,25 @@ impl StateMachine {
         let Some((last, _)) = batch.last() else {
             return Ok(());
         };
-        let index = LogIndex(last.log_id.index);
+        let (last, index) = (last.log_id, LogIndex(last.log_id.index));
         let state = self.state.clone();
         let membership = self.membership.clone();
         let recent_tags = self.recent_tags.clone();
-        let known_level = self.known_level;
-        let work = move || apply_and_commit(&*state, known_level, membership, &recent_tags, batch);
-        let (membership, answers) = tokio::task::spawn_blocking(work).await??;
+        let (known_level, applying) = (self.known_level, self.applying.clone());
+        let work = move || {
+            apply_and_commit(
+                &*state,
+                known_level,
+                membership,
+                &recent_tags,
+                batch,
+                &applying,
+            )
+        };
+        let (membership, answers, checksums) = tokio::task::spawn_blocking(work).await??;
+        self.applying.end();
         self.membership = membership;
+        self.history.extend(last, checksums);
         // Readers first: whoever is answered below may read at once and must find its own write.
         self.applied.send_replace(index);
         hit("apply_before_answer")?;
@@ -116,9 +140,10 @@ fn apply_and_commit(
     mut membership: StoredMembership,
     recent_tags: &RecentTags,
     batch: Batch,
-) -> io::Result<(StoredMembership, Answers)> {
+    applying: &Applying,
+) -> io::Result<(StoredMembership, Answers, Vec<Checksum>)> {
     let Some(last) = batch.last().map(|(entry, _)| entry.log_id) else {
-        return Ok((membership, Vec::new()));
+        return Ok((membership, Vec::new(), Vec::new()));
     };
     let mut commands = Vec::new();
     let mut responders = Vec::with_capacity(batch.len());
@@ -138,14 +163,24 @@ fn apply_and_commit(
         responders.push((responder, is_command));
     }
     let _spans = crate::observe::apply_spans(&commands);
-    let (changes, outcomes) = apply_commands(state, known_level, commands)?;
+    let (changes, outcomes, checksums) = apply_commands(state, known_level, commands, applying)?;
     let applied = Applied {
         index: LogIndex(last.index),
         log_id: convert::encode_log_id(&last),
         membership: convert::encode_membership(&membership),
     };
     recent_tags.note(&changes, applied.index);
+    let (started, keys) = (Instant::now(), changes.len());
     state.commit(changes, applied).map_err(io::Error::other)?;
+    if started.elapsed() >= SLOW {
+        let elapsed_ms = elapsed_ms(started);
+        tracing::warn!(
+            log_index = last.index,
+            keys,
+            elapsed_ms,
+            "slow commit to the state"
+        );
+    }
 
     let mut outcomes = outcomes.into_iter();
     let mut answers = Vec::new();
@@ -155,7 +190,11 @@ fn apply_and_commit(
             answers.push((responder, Answer(outcome)));
         }
     }
-    Ok((membership, answers))
+    Ok((membership, answers, checksums))
+}
+
+fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A change of voters takes two entries: one that needs majorities of the old and of the new voters, and one that ends it.
@@ -172,17 +211,19 @@ pub(crate) fn apply_commands(
     state: &dyn StateStore,
     known_level: u32,
     commands: Vec<(LogIndex, bytes::Bytes)>,
-) -> io::Result<(Changes, Vec<Outcome>)> {
+    applying: &Applying,
+) -> io::Result<(Changes, Vec<Outcome>, Vec<Checksum>)> {
     if commands.is_empty() {
-        return Ok((Changes::new(), Vec::new()));
+        return Ok(Default::default());
     }
-    let mut result = Ok((Changes::new(), Vec::new()));
+    let mut result = Ok(Default::default());
     state
         .read(&mut |view| {
             let mut overlay = Overlay::new(view);
             let mut outcomes = Vec::with_capacity(commands.len());
+            let mut checksums = Vec::new();
             for (index, bytes) in &commands {
-                match apply_command(&mut overlay, known_level, *index, bytes) {
+                match apply_command(&mut overlay, known_level, *index, bytes, applying) {
                     Ok(outcome) => outcomes.push(outcome),
                     Err(error) => {
                         tracing::error!(log_index = index.0, %error, "failed to apply a log entry");
@@ -190,8 +231,9 @@ pub(crate) fn apply_commands(
                         return Ok(());
                     }
                 }
+                checksums.extend(history::extend(&mut overlay, *index, bytes)?);
             }
-            result = Ok((overlay.into_changes(), outcomes));
+            result = Ok((overlay.into_changes(), outcomes, checksums));
             Ok(())
         })
         .map_err(io::Error::other)?;
@@ -203,9 +245,23 @@ fn apply_command(
     known_level: u32,
     index: LogIndex,
     bytes: &bytes::Bytes,
+    applying: &Applying,
 ) -> io::Result<Outcome> {
     let entry = codec::decode_entry(bytes.clone()).map_err(io::Error::other)?;
+    let started = Instant::now();
+    applying.note(index, entry.command.name());
+    hit("apply_before_command")?;
     let outcome = apply_outcome(overlay, index, &entry).map_err(io::Error::other)?;
+    if started.elapsed() >= SLOW {
+        let (command, elapsed_ms) = (entry.command.name(), elapsed_ms(started));
+        tracing::warn!(
+            log_index = index.0,
+            command,
+            principal = entry.subject,
+            elapsed_ms,
+            "slow log entry"
+        );
+    }
     if matches!(entry.command, Command::RaiseFeatureLevel(_))
         && let Some(cluster) = query::cluster(&*overlay).map_err(io::Error::other)?
     {
@@ -285,6 +341,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             ));
         }
         self.membership = installed.last_membership;
+        let checksum = facts::checksum(&*self.state).map_err(io::Error::other)?;
+        self.history.reset(installed.last_log_id, checksum);
         self.recent_tags.forget(applied.index);
         self.applied.send_replace(applied.index);
         tracing::info!(log_index = applied.index.0, "installed a snapshot");

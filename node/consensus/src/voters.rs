@@ -8,6 +8,7 @@ use openraft::ChangeMembers;
 
 use crate::error::{MembershipError, log_hit};
 use crate::node::RaftNode;
+use crate::options::Member;
 
 impl RaftNode {
     /// On the leader: whether `node` has responded within two election timeouts.
@@ -16,6 +17,11 @@ impl RaftNode {
             || self
                 .silence_of(node)
                 .is_some_and(|silence| silence < self.options.election_timeout_max * 2)
+    }
+
+    /// Whether `member` responds to this node, even if it was removed.
+    pub async fn responds(&self, member: &Member) -> bool {
+        self.probe(member).await.is_some()
     }
 
     /// Makes `wanted` the voters, if they are still `expected`. The others stay as learners. Only on the leader, which

@@ -76,6 +76,7 @@ fn carried(table: Table) -> Carried {
         Table::Node
         | Table::RemovedNode
         | Table::PlacementRules
+        | Table::History
         | Table::Placement
         | Table::Ticket
         | Table::TicketExpiry
@@ -317,6 +318,12 @@ pub fn restored(
 /// [`ViewError`]: the record cannot be decoded.
 pub fn feature_level_of(changed: &[u8]) -> Result<u32, ViewError> {
     Ok(ClusterRecord::decode(&[], changed)?.feature_level)
+}
+
+/// The cluster that a backup was made of, if this is the record that names it.
+pub fn cluster_of(key: &[u8], value: &[u8]) -> Result<Option<String>, ViewError> {
+    let cluster = (key == key::single(Table::Cluster)).then(|| ClusterRecord::decode(key, value));
+    Ok(cluster.transpose()?.map(|cluster| cluster.cluster_id))
 }
 
 #[cfg(test)]

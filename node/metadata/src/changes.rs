@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
+use crate::floors::{Floors, Stepping, Visit};
 use crate::ids::LogIndex;
 use crate::view::{MetadataView, ViewError};
 
@@ -15,6 +16,7 @@ pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 pub struct Overlay<'a> {
     base: &'a dyn MetadataView,
     changes: Changes,
+    floors: Floors,
 }
 
 impl<'a> Overlay<'a> {
@@ -23,11 +25,13 @@ impl<'a> Overlay<'a> {
         Overlay {
             base,
             changes: Changes::new(),
+            floors: Floors::default(),
         }
     }
 
     /// Sets `key`.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.floors.lower(&key);
         self.changes.insert(key, Some(value));
     }
 
@@ -40,6 +44,7 @@ impl<'a> Overlay<'a> {
     pub fn extend(&mut self, mut changes: Changes) {
         // A merge in one pass: they can be hundreds of thousands.
         self.changes.append(&mut changes);
+        self.floors = Floors::default();
     }
 
     /// The changes, to be committed as one batch.
@@ -62,6 +67,21 @@ impl MetadataView for Overlay<'_> {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
+        self.floors.scan(self, prefix, after, visit)
+    }
+
+    fn applied(&self) -> LogIndex {
+        self.base.applied()
+    }
+}
+
+impl Stepping for Overlay<'_> {
+    fn step(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<u64, ViewError> {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -71,42 +91,31 @@ impl MetadataView for Overlay<'_> {
             .range::<[u8], _>((start, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
             .peekable();
-        let mut stopped = false;
-        self.base.scan(prefix, after, &mut |key, value| {
-            // Merge: changed keys below `key` come first, a changed `key` replaces or hides the stored one.
-            while let Some((changed_key, changed_value)) =
-                changed.next_if(|(next, _)| next.as_slice() < key)
-            {
-                if let Some(changed_value) = changed_value
-                    && visit(changed_key, changed_value).is_break()
-                {
-                    stopped = true;
-                    return ControlFlow::Break(());
-                }
+        let mut skipped = 0;
+        let mut show = |key: &[u8], value: Option<&[u8]>| {
+            skipped += u64::from(value.is_none());
+            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
+        };
+        // Merge: changed keys below `key` come first, a changed `key` replaces or hides the stored one.
+        let mut merge = |key: &[u8], stored: &[u8]| {
+            while let Some((key, value)) = changed.next_if(|(next, _)| next.as_slice() < key) {
+                show(key, value.as_deref())?;
             }
-            let flow = match changed.next_if(|(next, _)| next.as_slice() == key) {
-                Some((_, Some(changed_value))) => visit(key, changed_value),
-                Some((_, None)) => ControlFlow::Continue(()),
-                None => visit(key, value),
-            };
-            stopped = flow.is_break();
+            let change = changed.next_if(|(next, _)| next.as_slice() == key);
+            show(
+                key,
+                change.map_or(Some(stored), |(_, value)| value.as_deref()),
+            )
+        };
+        let mut flow = ControlFlow::Continue(());
+        self.base.scan(prefix, after, &mut |key, stored| {
+            flow = merge(key, stored);
             flow
         })?;
-        if stopped {
-            return Ok(());
+        if flow.is_continue() {
+            let _ = changed.try_for_each(|(key, value)| show(key, value.as_deref()));
         }
-        for (key, value) in changed {
-            if let Some(value) = value
-                && visit(key, value).is_break()
-            {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn applied(&self) -> LogIndex {
-        self.base.applied()
+        Ok(skipped)
     }
 }
 

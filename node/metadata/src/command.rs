@@ -18,8 +18,8 @@ mod publish;
 mod resource;
 
 pub use gc::{
-    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, PauseGc, RemoveLinks,
-    RestoreManifest, RestoreTag, UnneededManifest, UnreferencedLink,
+    CollectManifests, CondemnedBlob, DeleteBlobs, DeletedTag, ForgetTags, GcLimits, GcStep,
+    PauseGc, RemoveLinks, RestoreManifest, RestoreTag, UnneededManifest, UnreferencedLink,
 };
 pub use join::RedeemToken;
 pub use placement::{
@@ -114,6 +114,8 @@ pub enum Command {
     LeaveBucket(bool),
     /// Removes unreferenced links ahead of time.
     RemoveLinks(RemoveLinks),
+    /// Deletes the histories of deleted tags.
+    ForgetTags(ForgetTags),
     /// Deletes tags that retention does not keep.
     ExpireTags(ExpireTags),
     /// Another command, which is rejected unless the resources are still at the revision that allowed it. Never nested.
@@ -127,6 +129,21 @@ impl Command {
             Command::Authorized(_, command) => command.inner(),
             command => command,
         }
+    }
+
+    /// The name of the variant, for logs.
+    pub fn name(&self) -> String {
+        /// Ends the formatting after the first word: the rest may be megabytes.
+        struct First(String);
+        impl std::fmt::Write for First {
+            fn write_str(&mut self, word: &str) -> std::fmt::Result {
+                self.0.push_str(word);
+                Err(std::fmt::Error)
+            }
+        }
+        let mut name = First(String::new());
+        let _ = std::fmt::write(&mut name, format_args!("{:?}", self.inner()));
+        name.0
     }
 }
 

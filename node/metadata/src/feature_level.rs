@@ -4,10 +4,13 @@
 //! force is that of the cluster: it rises when every member has registered with more, and never falls. What is new in
 //! commands and records gets the next level, until a release has gone out with it; whoever adds a command says so here.
 
+use proto::resource::UpgradeHold;
+
 use crate::command::{Command, Precondition, PutManifest};
 use crate::ids::NodeId;
 use crate::profile::NodeProfile;
 use crate::query;
+use crate::resource::{self, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
 /// The level of the first programs, and of clusters that say nothing of one.
@@ -26,6 +29,26 @@ pub const BUCKET_LEVEL: u32 = 3;
 /// protected manifests, retains administrative events apart from those of pushes, and records the host of a push and the time
 /// of an imported tag.
 pub const GUARDS_LEVEL: u32 = 4;
+
+/// From this level on `apply` hashes the history and records the log time of tag changes, and every node honours the overlap of
+/// two CAs.
+pub const HISTORY_LEVEL: u32 = 5;
+
+/// From this level on `apply` counts copies by the survival goal, and caps a rule's write copies at its holders.
+pub const SURVIVAL_LEVEL: u32 = 5;
+
+crate::plain_kind! {
+    /// A resource, so that version 0.3.0 stores it although it does not understand it.
+    pub Hold(UpgradeHold) = "upgrade-hold",
+    fn summary(hold: &UpgradeHold) -> String {
+        format!("feature level {}", hold.level)
+    }
+}
+
+/// Whether an operator's hold keeps the cluster below `level`.
+pub fn is_held_below(view: &dyn MetadataView, level: u32) -> Result<bool, ViewError> {
+    Ok(resource::get::<Hold>(view, SINGLETON)?.is_some_and(|hold| hold.body.level < level))
+}
 
 /// The level of a resource, which is higher if it sets what version 0.2.0 would ignore.
 pub fn guards_if(is_new: bool) -> u32 {
@@ -71,6 +94,7 @@ impl Command {
                 GUARDS_LEVEL
             }
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
+            Command::ForgetTags(_) => HISTORY_LEVEL,
             Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::ChangeResources(change) => {

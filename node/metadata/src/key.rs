@@ -44,6 +44,8 @@ pub enum Table {
     RemovedNode = 0x07,
     /// The one `PlacementRules` record.
     PlacementRules = 0x08,
+    /// The one `Checksum` of the applied history.
+    History = 0x09,
     /// name -> `Repository`. In byte order of the names.
     Repository = 0x10,
     /// repository, digest -> `Manifest`.
@@ -134,7 +136,7 @@ pub enum Table {
 
 impl Table {
     /// Every table, for checks that must not miss one.
-    pub const ALL: [Table; 50] = [
+    pub const ALL: [Table; 51] = [
         Table::Cluster,
         Table::Time,
         Table::Totals,
@@ -143,6 +145,7 @@ impl Table {
         Table::Gc,
         Table::RemovedNode,
         Table::PlacementRules,
+        Table::History,
         Table::Repository,
         Table::Manifest,
         Table::ManifestBody,

@@ -6,18 +6,19 @@
 //! | what | where |
 //! |---|---|
 //! | commands, entries, answers | [`command`], [`entry`], [`response`] |
-//! | the map: reading, pending writes | [`view`], [`changes`], [`set_tags`] |
+//! | the map: reading, pending writes | [`view`], [`changes`], [`floors`], [`set_tags`] |
 //! | its keys and values | [`key`], [`record`] |
 //! | what a node says of itself | [`profile`] |
 //! | where copies belong | [`placement`], [`pattern`] |
+//! | what the loss of a region would do | [`survival`], [`connectivity`] |
 //! | what members of several versions may use | [`feature_level`] |
 //! | users, grants and other settings; the audit log | [`resource`], [`event`] |
 //! | immutable tags, quotas and other rules by repository | [`policy`] |
 //! | commands at work | [`apply`] |
-//! | questions services ask | [`query`] |
+//! | questions services ask | [`query`], [`age`] |
 //! | bytes on disk and on the wire | [`codec`] |
-//! | what a backup keeps of it | [`backup`] |
-//! | what must always hold | [`invariants`], [`fingerprint`] |
+//! | what a backup keeps of it; the clusters of one registry | [`backup`], [`lineage`] |
+//! | what must always hold | [`invariants`], [`fingerprint`], [`history`] |
 //! | the seam to consensus | [`log`]; in memory for tests: [`memory`] |
 //! | random commands for tests, with the feature `testing` | `testing` |
 //!
@@ -28,19 +29,24 @@
 //! **Must not know** a clock, randomness, threads, an async runtime, the network, a database, or the content of
 //! a manifest: the proposer parses, `apply` never does.
 
+pub mod age;
 pub mod apply;
 pub mod backup;
 pub mod bucket;
 pub mod changes;
 pub mod codec;
 pub mod command;
+pub mod connectivity;
 pub mod entry;
 pub mod event;
 pub mod feature_level;
 pub mod fingerprint;
+pub mod floors;
+pub mod history;
 pub mod ids;
 pub mod invariants;
 pub mod key;
+pub mod lineage;
 pub mod log;
 pub mod memory;
 pub mod pattern;
@@ -53,6 +59,7 @@ pub mod resource;
 pub mod response;
 mod scan;
 pub mod set_tags;
+pub mod survival;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod view;

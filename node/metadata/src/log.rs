@@ -25,8 +25,8 @@ pub enum LogError {
     QuorumLost,
     /// The command is newer than what the cluster may use yet. Nothing was proposed.
     #[error(
-        "feature level {needed} is required but not active until every node is upgraded; `clusterctl status` lists the \
-         nodes to upgrade"
+        "feature level {needed} is required but not active until every node is upgraded and no hold is set; see \
+         `clusterctl upgrade status`"
     )]
     NotInForce {
         /// The level that the command needs.
@@ -56,6 +56,15 @@ pub enum QuorumLoss {
     Noticed,
     /// Longer than several elections: waiting for it helps no client.
     Lasting,
+}
+
+/// Why a node that has a quorum cannot read the current state now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Behind {
+    /// It has not caught up since its last outage, and takes a while to.
+    AfterOutage,
+    /// It has taken this long to apply what a read needs, and is not done.
+    Stalled(Duration),
 }
 
 /// The replicated log as services see it. Two implementations: consensus, and one in memory for tests.
@@ -104,6 +113,11 @@ pub trait MetadataLog: Send + Sync + 'static {
     /// A hint for workers; safety never depends on it.
     fn is_leader(&self) -> bool;
 
+    /// The only voter, if there is only one. A hint, like [`MetadataLog::is_leader`].
+    fn sole_voter(&self) -> Option<NodeId> {
+        None
+    }
+
     /// Whether a quorum responded lately. A hint, like [`MetadataLog::is_leader`].
     fn has_quorum(&self) -> bool {
         true
@@ -112,6 +126,11 @@ pub trait MetadataLog: Send + Sync + 'static {
     /// Completes once this node has been without a quorum for that long; at once if it already has.
     async fn quorum_lost(&self, _loss: QuorumLoss) {
         std::future::pending().await
+    }
+
+    /// `None` while a barrier can be expected to pass soon.
+    fn behind(&self) -> Option<Behind> {
+        None
     }
 
     /// The last entry this node knows to be committed, applied or not. `None` while it knows of none.
@@ -126,7 +145,7 @@ pub trait MetadataLog: Send + Sync + 'static {
     }
 
     /// Whether [`MetadataLog::read`] shows a state that the cluster has or had, so that it may be served to those who are
-    /// content with an old one. Not on a node that does not belong to the cluster any more.
+    /// content with an old one. Not on a node that does not belong to the cluster yet, or any more.
     fn may_answer_alone(&self) -> bool {
         true
     }

@@ -5,8 +5,11 @@
 //! `apply` asks about one blob, everyone else about the groups of blobs that have both in common.
 //!
 //! Copies are spread over zones: as many copies as there are places for in one zone, while another has none, leave a copy
-//! to make.
+//! to make. Under [`Goal::Region`] the same holds for regions.
 
+mod acknowledge;
+mod domain;
+mod goal;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +18,7 @@ use oci::RepositoryName;
 
 use crate::codec::Record;
 use crate::command::NodeState;
+use crate::feature_level::SURVIVAL_LEVEL;
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
 use crate::profile::{BlobDuty, NodeProfile};
@@ -23,6 +27,9 @@ use crate::response::Rejection;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
+pub use domain::{Domain, REGIONS_FOR_QUORUM};
+pub(crate) use goal::Goals;
+pub use goal::{Goal, lost_regions, set_lost_regions};
 pub use rules::{
     Acknowledgement, MAX_PLACEMENT_RULES, MAX_REGIONS, PlacementRule, PlacementRules,
     PlacementTerms, Recount,
@@ -41,6 +48,12 @@ pub struct Topology {
     pub nodes: BTreeMap<NodeId, Standing>,
     /// The bucket drains: its objects still serve and count for a push, and each needs copies on disks.
     pub leaves_bucket: bool,
+    /// `None` if nobody has chosen, and in one region, where it changes nothing.
+    pub goal: Option<Goal>,
+    /// Regions of which the leader reaches no holder. Pushes do without them, and no copy is dropped in reliance on them.
+    pub lost_regions: Vec<String>,
+    /// From [`SURVIVAL_LEVEL`] on.
+    pub caps_write_copies: bool,
     default: PlacementTerms,
 }
 
@@ -87,6 +100,14 @@ impl Standing {
     pub fn holds(&self) -> bool {
         self.profile.blobs == BlobDuty::Hold
     }
+
+    fn serves(&self, terms: &PlacementTerms) -> bool {
+        self.holds() && terms.has(&self.profile.region)
+    }
+
+    fn is_in(&self, regions: &[String]) -> bool {
+        regions.contains(&self.profile.region)
+    }
 }
 
 impl Topology {
@@ -120,14 +141,25 @@ impl Topology {
                 Ok(Some((node, Standing { state, profile })))
             },
         )?;
-        Ok(Topology {
+        let mut topology = Topology {
             copies,
             write_copies,
             rules: PlacementRules::load(view)?,
             nodes: nodes.into_iter().collect(),
             default: PlacementTerms::default(),
             leaves_bucket: cluster.is_some_and(|cluster| cluster.leaves_bucket),
-        })
+            goal: None,
+            lost_regions: Vec::new(),
+            caps_write_copies: cluster
+                .is_some_and(|cluster| cluster.feature_level >= SURVIVAL_LEVEL),
+        };
+        if topology.regions().len() > 1 {
+            topology.goal = Goal::load(view)?;
+        }
+        if topology.goal == Some(Goal::Region) {
+            topology.lost_regions = lost_regions(view)?;
+        }
+        Ok(topology)
     }
 
     /// The same when `node` leaves: the others have to do without it.
@@ -197,70 +229,6 @@ impl Topology {
             .collect()
     }
 
-    /// The copies that a push under the rule has, and must have before it is acknowledged. Those on nodes that are down do
-    /// not count, nor those outside its regions.
-    pub fn acknowledged(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
-        let Some(terms) = self.terms(rule) else {
-            return Tally::default();
-        };
-        if is_in_bucket(terms, holders) {
-            return Tally {
-                reached: 1,
-                wanted: 1,
-            };
-        }
-        let in_regions = |node: &&Standing| node.holds() && terms.has(&node.profile.region);
-        let live: Vec<&Standing> = holders
-            .iter()
-            .filter_map(|node| self.nodes.get(node))
-            .filter(|node| in_regions(node) && !node.state.is_down)
-            .collect();
-        let least = self.least_copies(&[rule]) as usize;
-        let wanted = match terms.acknowledgement {
-            Acknowledgement::Majority => least,
-            Acknowledgement::All => {
-                let staying = self.nodes.values().filter(in_regions);
-                let staying = staying.filter(|node| !node.state.is_draining);
-                least.max(staying.count().min(self.copies_of(terms) as usize))
-            }
-            Acknowledgement::PerRegion => {
-                let has_copy = |region: &str| live.iter().any(|node| node.profile.region == region);
-                let missing = terms.regions.iter().filter(|region| !has_copy(region));
-                least.max(live.len() + missing.count())
-            }
-        };
-        Tally {
-            reached: count(live.len()),
-            wanted: count(wanted),
-        }
-    }
-
-    /// The nodes that are down and that a push under the rule lacks, even when all that are up make a copy. When it lacks
-    /// one copy, any of them would do.
-    pub fn needed_and_down(&self, rule: RuleId) -> Vec<NodeId> {
-        let missing = |topology: &Topology| {
-            let Tally { reached, wanted } = topology.acknowledged(rule, &topology.up());
-            wanted.saturating_sub(reached)
-        };
-        let missing_now = missing(self);
-        let is_needed = |node: &NodeId| {
-            let mut back = self.clone();
-            if let Some(standing) = back.nodes.get_mut(node) {
-                standing.state.is_down = false;
-            }
-            missing(&back) < missing_now
-        };
-        let down = self.nodes.iter().filter(|(_, node)| node.state.is_down);
-        down.map(|(node, _)| *node).filter(is_needed).collect()
-    }
-
-    /// The copies that every push waits for, whatever else its rule asks for; for several rules the most of them.
-    pub fn least_copies(&self, rules: &[RuleId]) -> u32 {
-        let terms = rules.iter().filter_map(|rule| self.terms(*rule));
-        let copies = terms.map(|terms| self.write_copies.min(self.copies_of(terms)));
-        copies.max().unwrap_or(0)
-    }
-
     /// Whether these copies are all that the rules ask for, as far as there are nodes for them.
     pub fn is_complete(&self, rules: &[RuleId], holders: &[NodeId]) -> bool {
         self.unmet(rules, holders) == 0
@@ -269,8 +237,10 @@ impl Topology {
     /// Whether the copies that last are all that the rules ask for, and enough for a push: what else there is may go.
     pub fn is_settled(&self, rules: &[RuleId], holders: &[NodeId]) -> bool {
         let lasting = self.lasting(rules, holders);
-        let is_enough = |rule: &RuleId| self.acknowledged(*rule, &lasting).is_met();
-        self.is_complete(rules, &lasting) && rules.iter().all(is_enough)
+        let is_enough = |rule: &RuleId| self.durable(*rule, &lasting).is_met();
+        !self.relies_on_lost(rules, holders)
+            && self.is_complete(rules, &lasting)
+            && rules.iter().all(is_enough)
     }
 
     /// How many copies are to be made.
@@ -303,7 +273,7 @@ impl Topology {
     pub fn surplus(&self, rules: &[RuleId], holders: &[NodeId], order: &[NodeId]) -> Vec<NodeId> {
         let mut left = self.lasting(rules, holders);
         let mut surplus = Vec::new();
-        if left.is_empty() || !self.is_complete(rules, &left) {
+        if left.is_empty() || !self.is_complete(rules, &left) || self.relies_on_lost(rules, &left) {
             return surplus;
         }
         let is_candidate = |node: &&NodeId| holders.contains(node) && **node != NodeId::BUCKET;
@@ -321,7 +291,9 @@ impl Topology {
     /// without it. Any other one is there for safety only, and where it leaves from there may be no room for more.
     pub fn without(&self, rules: &[RuleId], others: &[NodeId], node: NodeId) -> Tally {
         // The bucket stands for all copies, so it may go only where the rules no longer allow it.
-        if node == NodeId::BUCKET && self.is_lasting(rules, node) {
+        if (node == NodeId::BUCKET && self.is_lasting(rules, node))
+            || self.relies_on_lost(rules, others)
+        {
             return Tally {
                 reached: 0,
                 wanted: 1,
@@ -333,7 +305,7 @@ impl Topology {
             return Tally { reached, wanted };
         }
         let staying = self.clone().leaving(node);
-        let mut tallies = rules.iter().map(|rule| staying.acknowledged(*rule, others));
+        let mut tallies = rules.iter().map(|rule| staying.durable(*rule, others));
         let unmet = tallies.find(|tally| !tally.is_met());
         unmet.unwrap_or_default()
     }
@@ -375,9 +347,13 @@ impl Topology {
         let held = places.iter().copied();
         let held: Vec<_> = held.filter(|(node, _)| holders.contains(node)).collect();
         let copies = places.len().min(self.copies_of(terms) as usize);
-        let regions = match terms.acknowledgement {
-            Acknowledgement::PerRegion => regions(&places) - regions(&held),
-            Acknowledgement::Majority | Acknowledgement::All => 0,
+        // A per-region rule has a copy for each of its regions.
+        let spreads =
+            self.goal == Some(Goal::Region) || terms.acknowledgement == Acknowledgement::PerRegion;
+        let regions = if spreads {
+            regions(&places).min(copies).saturating_sub(regions(&held))
+        } else {
+            0
         };
         copies.saturating_sub(held.len())
             + zones(&places).min(copies).saturating_sub(zones(&held))
@@ -393,16 +369,13 @@ fn is_in_bucket(terms: &PlacementTerms, holders: &[NodeId]) -> bool {
 type Place<'a> = (&'a NodeId, &'a Standing);
 
 fn regions(places: &[Place<'_>]) -> usize {
-    let regions = places.iter().map(|(_, node)| &node.profile.region);
-    regions.collect::<BTreeSet<_>>().len()
+    domain::regions(places.iter().map(|(_, node)| *node))
 }
 
-/// A node without a zone is one of its own.
 fn zones(places: &[Place<'_>]) -> usize {
-    let zones = places.iter().map(|(id, node)| {
-        let alone = node.profile.zone.is_empty().then_some(**id);
-        (&node.profile.region, &node.profile.zone, alone)
-    });
+    let zones = places
+        .iter()
+        .map(|(id, node)| Domain::zone_of(**id, &node.profile));
     zones.collect::<BTreeSet<_>>().len()
 }
 

@@ -20,6 +20,7 @@ pub mod browse;
 mod closure;
 mod content;
 mod copies;
+mod deleted_tags;
 mod explain;
 mod gc;
 mod images;
@@ -29,14 +30,15 @@ mod placement;
 
 pub use closure::{Attachments, Closure, closure, closure_for, parsed_manifest};
 pub use content::{
-    deleted_children, is_linked_by, manifest_digests, references, referencing, tag_histories,
-    tags_deleted_by, tags_with_prefix, was_purged,
+    deleted_children, is_linked_by, manifest_digests, references, referencing, referrer_digests,
+    tag_histories, tags_deleted_by, tags_with_prefix, was_purged,
 };
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,
     blobs_of_groups_after, blobs_of_node, copies_on, is_referenced, needed_copies_on,
     object_ticket, stats, under_replicated, under_replicated_for,
 };
+pub use deleted_tags::{Forgotten, deleted_tags};
 pub use explain::{Deletion, ExplainedLink, ExplainedManifest, Explanation, Naming, explain};
 pub use gc::{
     Due, DueStep, GcPlan, GcStatus, QueueHeads, Unneeded, condemned_blobs, gc, gc_plan,

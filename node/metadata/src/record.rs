@@ -259,6 +259,8 @@ pub struct TagChange {
     pub number: u64,
     /// When an imported tag was set at its source, if that is known.
     pub source_time: Option<Timestamp>,
+    /// Absent below feature level 5.
+    pub log_time: Option<LogTime>,
 }
 
 /// A manifest with a subject, as listed by the referrers API.

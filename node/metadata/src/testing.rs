@@ -10,6 +10,8 @@
 
 pub mod images;
 pub mod random;
+#[cfg(test)]
+pub(crate) mod uncompacted;
 
 use bytes::Bytes;
 use oci::{Algorithm, Digest, MediaType, RepositoryName, Tag};

@@ -32,6 +32,18 @@ pub struct Local {
 }
 
 impl Local {
+    /// The present by both clocks, before a deletion by age.
+    pub async fn now(&self, unix_ms: u64) -> Result<metadata::age::Now> {
+        let now = self.look(|view| metadata::age::Now::read(view, unix_ms))?;
+        if let Some(command) = self.look(|view| now.record(view))?
+            && self.propose(command).await?.is_err()
+        {
+            // Another node has stored its offset meanwhile.
+            return self.look(|view| metadata::age::Now::read(view, unix_ms));
+        }
+        Ok(now)
+    }
+
     /// The same, writing under another name.
     pub fn acting_as(&self, subject: String) -> Local {
         Local {

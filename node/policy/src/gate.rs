@@ -19,7 +19,7 @@ use crate::Policies;
 use crate::class::Class;
 use crate::platforms::LISTED_MAX;
 use crate::scan::{self, Scans};
-use crate::signature::{Signatures, Verified};
+use crate::signature::{Signatures, Unsigned, Verified};
 
 const REMEMBERED: usize = 16_384;
 const PLATFORMS_SHOWN: usize = 32;
@@ -129,6 +129,7 @@ pub(crate) struct State {
     /// With the stored media type, which the digest need not cover.
     classes: Cache<(Digest, Option<MediaType>), Class>,
     pub(crate) verified: Cache<(RepositoryName, Digest, String, LogIndex), Verified>,
+    pub(crate) unsigned: Cache<(RepositoryName, Digest, String, LogIndex), Unsigned>,
 }
 
 impl Default for State {
@@ -137,6 +138,7 @@ impl Default for State {
             rules: Cache::new(REMEMBERED),
             classes: Cache::new(REMEMBERED),
             verified: Cache::new(REMEMBERED),
+            unsigned: Cache::new(REMEMBERED),
         }
     }
 }

@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use metadata::age::Stamp;
 use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::{self, RESOURCES_LEVEL};
+use metadata::ids::LogTime;
 use metadata::policy::{Pulls, image_name};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
@@ -34,8 +36,17 @@ metadata::plain_kind! {
     PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true; const IN_BACKUPS: bool = false;
 }
 
-pub(crate) fn known_since(view: &dyn MetadataView) -> std::result::Result<Option<u64>, ViewError> {
-    Ok(resource::get::<PullsSince>(view, SINGLETON)?.map(|stored| stored.body.unix_ms))
+pub(crate) fn known_since(
+    view: &dyn MetadataView,
+) -> std::result::Result<Option<Stamp>, ViewError> {
+    Ok(resource::get::<PullsSince>(view, SINGLETON)?.map(|stored| stamp(stored.body)))
+}
+
+pub(crate) fn stamp(pull: LastPull) -> Stamp {
+    Stamp {
+        unix_ms: pull.unix_ms,
+        log_time: pull.log_time_ms.map(LogTime),
+    }
 }
 
 #[derive(Default)]
@@ -62,6 +73,7 @@ impl State {
             LastPull {
                 unix_ms,
                 count: is_counted.into(),
+                log_time_ms: None,
             },
         );
     }
@@ -83,11 +95,12 @@ fn merged(one: LastPull, other: LastPull) -> LastPull {
     LastPull {
         unix_ms: one.unix_ms.max(other.unix_ms),
         count: one.count.saturating_add(other.count),
+        log_time_ms: one.log_time_ms.max(other.log_time_ms),
     }
 }
 
 fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeResources> {
-    let mut change = ChangeResources::default();
+    let (mut change, log_time_ms) = (ChangeResources::default(), Some(query::time(view)?.0.0));
     for ((repository, digest), pull) in pulled {
         // A record goes with its manifest, so one without it would stay for ever.
         if query::manifest(view, repository, digest)?.is_some() {
@@ -98,7 +111,13 @@ fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeR
                 });
             change.puts.push(resource::put_command::<Pulls>(
                 &name,
-                merged(known, *pull),
+                merged(
+                    known,
+                    LastPull {
+                        log_time_ms,
+                        ..*pull
+                    },
+                ),
                 Some(revision),
             )?);
         }
@@ -158,20 +177,21 @@ impl Policies {
     }
 
     /// From when on the cluster knows its pulls; at the latest, now.
-    pub(crate) async fn pulls_known_since(&self) -> Result<u64> {
-        if let Some(unix_ms) = self.local.look(known_since)? {
-            return Ok(unix_ms);
+    pub(crate) async fn pulls_known_since(&self) -> Result<Stamp> {
+        if let Some(since) = self.local.look(known_since)? {
+            return Ok(since);
         }
         let now = LastPull {
             unix_ms: self.clock.unix_ms(),
             count: 0,
+            log_time_ms: Some(self.local.look(query::time)?.0.0),
         };
         drop(
             self.local
                 .propose(resource::put::<PullsSince>(SINGLETON, now, Some(ABSENT))?)
                 .await?,
         );
-        Ok(now.unix_ms)
+        Ok(stamp(now))
     }
 
     async fn record(&self, pulled: &[(Image, LastPull)]) -> Result<()> {

@@ -11,6 +11,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::age::{Now, Stamp};
 use metadata::apply::MAX_EXPIRED_PER_COMMAND;
 use metadata::command::{Command, ExpireTags};
 use metadata::view::{MetadataView, ViewError};
@@ -27,6 +28,11 @@ use crate::Policies;
 const LISTED_MAX: usize = 10_000;
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
+
+metadata::plain_kind! {
+    /// Restored tags look old and unused, so retention waits for an operator.
+    pub Paused(proto::resource::RetentionPause) = "retention-pause"
+}
 
 fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
     let mut commands = Vec::new();
@@ -109,22 +115,16 @@ pub fn preview(
     names: &[RepositoryName],
     now_ms: u64,
 ) -> std::result::Result<RetainReply, ViewError> {
-    let (mut tally, pulls_known_since_ms) = (
-        Tally::default(),
-        crate::pulls::known_since(view)?.unwrap_or(now_ms),
-    );
+    let (mut tally, now) = (Tally::default(), Now::read(view, now_ms)?);
+    let times = Times {
+        now,
+        pulls_known_since: crate::pulls::known_since(view)?.unwrap_or(Stamp {
+            unix_ms: now_ms,
+            log_time: None,
+        }),
+    };
     for name in names {
-        tally.add(
-            name,
-            plan(
-                view,
-                name,
-                Times {
-                    now_ms,
-                    pulls_known_since_ms,
-                },
-            )?,
-        );
+        tally.add(name, plan(view, name, times)?);
     }
     Ok(tally.finish())
 }
@@ -174,8 +174,8 @@ impl Policies {
     async fn retain_in(&self, name: &RepositoryName, dry_run: bool, subject: &str) -> Result<Plan> {
         let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Plan::default());
         let times = Times {
-            pulls_known_since_ms: self.pulls_known_since().await?,
-            now_ms: self.clock.unix_ms(),
+            pulls_known_since: self.pulls_known_since().await?,
+            now: self.local.now(self.clock.unix_ms()).await?,
         };
         for _ in 0..PLANS_MAX {
             let repository = name.clone();
@@ -220,6 +220,18 @@ impl Policies {
         Ok(earlier)
     }
 
+    async fn retain_unless_paused(&self) -> Result<RetainReply> {
+        self.local.barrier().await?;
+        if self
+            .local
+            .look(|view| resource::get::<Paused>(view, resource::SINGLETON))?
+            .is_some()
+        {
+            return Ok(RetainReply::default());
+        }
+        self.retain("*", false, "retention").await
+    }
+
     pub(crate) async fn retain_on_schedule(self: Arc<Self>, work: Shutdown) {
         let interval = self.options.retention_interval;
         if interval.is_zero() || self.local.registry.require_writable().is_err() {
@@ -229,7 +241,7 @@ impl Policies {
             .on_leader(log::leading(&self.local.log))
             .delayed();
         loop {
-            if let Some(Ok(done)) = job.run(self.retain("*", false, "retention")).await
+            if let Some(Ok(done)) = job.run(self.retain_unless_paused()).await
                 && done.deleted_tags + done.deleted_untagged > 0
             {
                 tracing::info!(

@@ -121,6 +121,10 @@ impl Registry {
             }
             taken_bytes += bytes.len() as u64;
             room.admit(taken_bytes, session).map_err(Stop::Client)?;
+            self.replication
+                .cache()
+                .make_room_to_append(receiving.staged.len_bytes(), bytes.len())
+                .await;
             receiving.staged.append(bytes).await.map_err(Stop::Store)?;
             session.advance_to(receiving.staged.len_bytes());
             self.spread_when_large(session, receiving);

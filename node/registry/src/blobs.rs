@@ -78,7 +78,11 @@ impl Registry {
         let must_touch = self.gc.claims.claim(repository, digest, seen.revision);
         // Who asks at `Local` wants to wait for nobody, and is promised nothing.
         let is_local = self.promise(caller).level == ReadLevel::Local;
-        if !(found.is_ending || must_touch) || is_local || !self.log.has_quorum() {
+        if !(found.is_ending || must_touch)
+            || is_local
+            || !self.log.has_quorum()
+            || self.log.behind().is_some()
+        {
             return Ok(Seen {
                 revision: seen.revision,
                 value: info,

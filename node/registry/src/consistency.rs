@@ -23,7 +23,7 @@ impl Registry {
     /// Whether reads at the configured level are served now although this node is not up to date.
     pub fn serves_stale_reads(&self) -> bool {
         let promise = self.options.reads.promise(None);
-        if promise.level.falls_back() && self.log.has_quorum() {
+        if promise.level.falls_back() && self.log.has_quorum() && !self.is_excused(true) {
             return false;
         }
         let seen = self.look_with_lag(&SeenState::default(), &promise, |_| Ok(()));

@@ -277,6 +277,13 @@ pub(crate) fn not_copied(error: ReplicationError) -> RegistryError {
             RegistryError::TooFewCopies { reached, wanted }
         }
         ReplicationError::NodesDown(nodes) => RegistryError::NodesDown(nodes),
+        ReplicationError::NodesFull(nodes) => {
+            tracing::warn!(
+                nodes = listed(&nodes),
+                "failed to copy a blob: the disks are full"
+            );
+            RegistryError::NoSpace
+        }
         ReplicationError::NoSource(digest) | ReplicationError::Interrupted(digest) => {
             RegistryError::ContentUnavailable(digest)
         }

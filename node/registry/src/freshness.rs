@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use metadata::log::LogError;
+use metadata::log::{Behind, LogError};
 use oci::Reference;
 
 use crate::read_level::Promise;
-use crate::{Caller, ReadLevel, Registry, RegistryError, Result, SeenState};
+use crate::{Caller, ReadLevel, Registry, RegistryError, Result, Seen, SeenState};
+
+/// The oldest state from which a stalled node serves pulls. It may miss a revocation for that long.
+const STALLED_MAX_AGE: Duration = Duration::from_secs(60);
+const BEHIND_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How up to date the state must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +77,13 @@ impl Registry {
             return Ok(());
         }
         let is_current = promise.level.falls_back() && self.barrier_unless_lost(caller).await?;
+        // A token reads nothing else that would mark its response.
+        let unmarked = SeenState::default();
+        let marks = promise.level.falls_back() && freshness == Freshness::Blob;
+        let seen = if marks { &caller.seen } else { &unmarked };
         if is_current
-            || (!self.keeps(&promise)? && self.ask_cluster(caller, self.offline(freshness)).await?)
+            || (self.own_answer(seen, &promise, |_| Ok(Ok(())))?.is_none()
+                && self.ask_cluster(caller, self.offline(freshness)).await?)
         {
             caller.seen.note_current();
         }
@@ -115,13 +124,50 @@ impl Registry {
         }
     }
 
-    /// False if there is no quorum.
+    /// Whether this node, at a level that falls back, serves its own state although it has a quorum.
+    pub(crate) fn is_excused(&self, is_pull: bool) -> bool {
+        match self.log.behind() {
+            // A new node passes through states that nobody may see any more, such as one without logins.
+            Some(Behind::AfterOutage) => self.was_ever_current(),
+            Some(Behind::Stalled(_)) => is_pull && self.has_just_stalled(),
+            None => false,
+        }
+    }
+
+    fn was_ever_current(&self) -> bool {
+        let before_restart =
+            |seen: Seen<()>| self.confirmed.age_before_restart(seen.revision).is_some();
+        self.confirmed.last().is_some() || self.look(|_| Ok(())).is_ok_and(before_restart)
+    }
+
+    fn has_just_stalled(&self) -> bool {
+        let last = self.confirmed.last();
+        last.is_some_and(|last| last.elapsed() < STALLED_MAX_AGE)
+    }
+
+    /// False if there is no quorum, or this node is too far behind it.
     pub(crate) async fn barrier_unless_lost(&self, caller: &Caller) -> Result<bool> {
         if caller.seen.is_current() {
             return Ok(true);
         }
-        match self.barrier_while_quorum(caller.deadline).await {
+        let is_pull = caller.seen.is_pull();
+        let excused = async {
+            while !self.is_excused(is_pull) {
+                tokio::time::sleep(BEHIND_POLL_INTERVAL).await;
+            }
+        };
+        let passed = tokio::select! {
+            biased;
+            () = excused => return Ok(false),
+            passed = self.barrier_while_quorum(caller.deadline) => passed,
+        };
+        match passed {
             Ok(()) => Ok(true),
+            Err(RegistryError::Unavailable(LogError::Lagging))
+                if is_pull && self.has_just_stalled() =>
+            {
+                Ok(false)
+            }
             Err(RegistryError::Unavailable(LogError::NoLeader | LogError::QuorumLost)) => Ok(false),
             Err(error) => Err(error),
         }

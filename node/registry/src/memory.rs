@@ -3,14 +3,19 @@
 //! Each use has a share of its own. No request waits for a share that it already holds, so there is no deadlock, and slow
 //! readers of large content cannot starve small requests.
 
+mod chunks;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
 use oci::Digest;
+use storage::blob::CHUNK_BYTES;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::chunks::Chunks;
+pub(crate) use self::chunks::Reader as ChunkReader;
 use crate::Result;
 use crate::error::RegistryError;
 
@@ -104,6 +109,8 @@ pub struct MemoryBudget {
     documents: Pool,
     processing: Pool,
     transfers: Pool,
+    /// Charged to `transfers`.
+    chunks: Chunks,
     /// Large manifests that are being sent; all readers of one share a copy.
     shared: Mutex<HashMap<Digest, Weak<Bytes>>>,
 }
@@ -112,12 +119,14 @@ impl MemoryBudget {
     /// Divides `total_bytes`. [`MemoryBudget::read_buffer_bytes`] of it are left to the HTTP server.
     pub fn new(total_bytes: usize) -> MemoryBudget {
         let sixteenths = |count| Pool::new(total_bytes / 16 * count);
+        let transfers = sixteenths(6);
         MemoryBudget {
             small: Pool::new(total_bytes / 32),
             small_responses: Pool::new(total_bytes / 32),
             documents: sixteenths(4),
             processing: sixteenths(3),
-            transfers: sixteenths(6),
+            chunks: Chunks::new(transfers.clone()),
+            transfers,
             shared: Mutex::default(),
         }
     }
@@ -229,11 +238,18 @@ impl MemoryBudget {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn chunks_of(&self, digest: Digest) -> ChunkReader {
+        self.chunks.reader(digest)
+    }
+
     /// Admits a streamed response of about `size_bytes`.
     pub(crate) async fn transfer(&self, size_bytes: usize, deadline: Instant) -> Result<Transfer> {
         let base = if size_bytes <= SMALL_BODY_BYTES {
             self.small_responses.reserve(size_bytes, deadline)
         } else {
+            while self.transfers.free.available_permits() * 1024 < SMALL_BODY_BYTES
+                && self.chunks.evict()
+            {}
             self.transfers.reserve(SMALL_BODY_BYTES, deadline)
         };
         Ok(Transfer {
@@ -281,7 +297,15 @@ impl Transfer {
 }
 
 impl Allowance {
-    pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
+    /// Gives back what a shorter piece does not need.
+    pub(crate) fn attach(mut self, bytes: Bytes) -> Bytes {
+        let unused_kib = self
+            .max_bytes
+            .saturating_sub(bytes.len().next_multiple_of(CHUNK_BYTES))
+            / 1024;
+        if let Some(permit) = &mut self.permit {
+            drop(permit.split(unused_kib));
+        }
         held(bytes, (self.permit, self.base))
     }
 }

@@ -14,7 +14,7 @@ use storage::error::BlobError;
 
 use crate::blobs::BlobInfo;
 use crate::error::{RegistryError, not_copied};
-use crate::memory::Transfer;
+use crate::memory::{ChunkReader, Transfer};
 use crate::{Registry, Result};
 
 /// Most bytes read at once: what one verified read of the local store returns at most.
@@ -89,6 +89,8 @@ pub struct OpenBlob {
     registry: Arc<Registry>,
     holders: Vec<NodeId>,
     memory: Option<Transfer>,
+    /// From the first time that a local file is read.
+    chunks: Option<ChunkReader>,
     /// The end of the range that is being read; `None` while the whole blob is.
     range_end: Option<u64>,
 }
@@ -126,6 +128,7 @@ impl OpenBlob {
             registry: registry.clone(),
             holders,
             memory: None,
+            chunks: None,
             range_end: None,
         })
     }
@@ -260,7 +263,11 @@ impl OpenBlob {
 
     async fn read_some(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {
         if let BlobSource::Local(reader) = &self.source {
-            match reader.read_at(offset, limit_bytes).await {
+            let join = || self.registry.memory.chunks_of(self.info.digest);
+            let chunks = reader
+                .file()
+                .map(|_| &*self.chunks.get_or_insert_with(join));
+            match read_local(reader, chunks, offset, limit_bytes).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     self.registry.damaged(&self.info, &error).await;
@@ -277,6 +284,26 @@ impl OpenBlob {
             BlobSource::Local(_) => Err(RegistryError::ContentUnavailable(self.info.digest)),
         }
     }
+}
+
+/// What is sent is the buffer that was checked, by this reader or another (invariant I6).
+async fn read_local(
+    reader: &BlobReader,
+    chunks: Option<&ChunkReader>,
+    offset: u64,
+    limit_bytes: usize,
+) -> std::result::Result<Bytes, BlobError> {
+    let (number, within) = (offset / CHUNK_BYTES as u64, offset % CHUNK_BYTES as u64);
+    let Some(chunk) = chunks.and_then(|chunks| chunks.chunk(number, limit_bytes < CHUNK_BYTES))
+    else {
+        return reader.read_at(offset, limit_bytes).await;
+    };
+    let read = || reader.read_at(offset - within, CHUNK_BYTES);
+    let chunk = chunk.get_or_try_init(read).await?;
+    let start = usize::try_from(within)
+        .unwrap_or(usize::MAX)
+        .min(chunk.len());
+    Ok(chunk.slice(start..chunk.len().min(start + limit_bytes)))
 }
 
 impl Registry {

@@ -80,6 +80,8 @@ pub struct GcOptions {
     pub quarantine_ms: u64,
     /// How long a deleted tag or manifest can be restored.
     pub undelete_ms: u64,
+    /// How long the history of a deleted tag is kept, unless `undelete_ms` is longer.
+    pub deleted_tag_ms: u64,
     /// Items that one entry may handle.
     pub step_budget: u32,
     /// Shortest time between two scans of all manifests that confirm what is about to be deleted.
@@ -100,6 +102,7 @@ impl Default for GcOptions {
             condemn_delay_ms: 0,
             quarantine_ms: HOUR_MS,
             undelete_ms: 24 * HOUR_MS,
+            deleted_tag_ms: 90 * 24 * HOUR_MS,
             step_budget: 500,
             verify_interval: Duration::from_secs(600),
             walk_interval: Duration::from_secs(3600),

@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 use metadata::apply::{MAX_RECOUNT_BUDGET, apply};
 use metadata::changes::Overlay;
 use metadata::command::{Command, RecountLinks, SetPlacementRules};
+use metadata::connectivity::Connectivity;
 use metadata::entry::Entry;
 use metadata::ids::{LogIndex, NodeId, Timestamp};
 use metadata::log::{self, LogError};
 use metadata::pattern::RepositoryPattern;
-use metadata::placement::{PlacementRules, PlacementTerms, Topology};
-use metadata::profile::BlobDuty;
+use metadata::placement::{Goal, PlacementRules, PlacementTerms, Topology};
 use metadata::query::{self, PlacedBlob, PlacedRepository, PlacementStatus};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use replication::placement;
+use storage::blob::BlobHealth;
 
 use crate::Registry;
 
@@ -105,13 +106,53 @@ impl Registry {
         }
     }
 
+    /// The survival goal, after setting it to `wanted` if that is given.
+    ///
+    /// # Errors
+    /// [`PlacementError`].
+    pub async fn survival_goal(&self, wanted: Option<Goal>, subject: &str) -> Result<Option<Goal>> {
+        if let Some(goal) = wanted {
+            let command = goal
+                .command()
+                .map_err(|_| PlacementError::Refused(Rejection::OutOfBounds))?;
+            let outcome = self
+                .log
+                .propose(command, subject, Instant::now() + PROPOSAL_TIMEOUT)
+                .await?;
+            if let Response::Rejected(rejection) = outcome.response {
+                return Err(PlacementError::Refused(rejection));
+            }
+        }
+        self.placement_barrier().await?;
+        Ok(log::read(&*self.log, Goal::load)?)
+    }
+
+    /// The links among the voters and spares, as this node has heard.
+    pub fn connectivity(&self) -> Connectivity {
+        self.replication.connectivity()
+    }
+
+    /// The nodes whose disks take no copies, as this node has heard.
+    pub async fn unwritable(&self) -> Vec<NodeId> {
+        let mut nodes = self.peers.reachable();
+        nodes.retain(|node| self.peers.refuses_copies(*node) || self.peers.is_full(*node));
+        let is_healthy = matches!(self.blobs.health().await, Ok(BlobHealth::Healthy));
+        nodes.extend((!is_healthy).then(|| self.log.node_id()));
+        nodes
+    }
+
+    /// Whether this node is configured with a bucket.
+    pub fn has_bucket(&self) -> bool {
+        self.replication.objects().is_some()
+    }
+
     fn check_rules(&self, rules: &[(RepositoryPattern, PlacementTerms)]) -> Result<()> {
         let topology = log::read(&*self.log, Topology::load)?;
         for (pattern, terms) in rules {
-            check(&topology, terms).map_err(|why| PlacementError::Unsatisfiable {
-                repositories: pattern.as_str().to_owned(),
-                why,
-            })?;
+            if let Some(why) = topology.obstacle(terms) {
+                let repositories = pattern.as_str().to_owned();
+                return Err(PlacementError::Unsatisfiable { repositories, why });
+            }
         }
         Ok(())
     }
@@ -184,29 +225,6 @@ impl Registry {
     async fn placement_barrier(&self) -> Result<()> {
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         Ok(self.log.barrier(deadline).await.map(drop)?)
-    }
-}
-
-/// Whether the nodes there are could satisfy a rule. They may leave later: then pushes wait for others.
-fn check(topology: &Topology, terms: &PlacementTerms) -> std::result::Result<(), String> {
-    let holders = topology.nodes.values().map(|node| &node.profile);
-    let regions = holders.filter(|profile| profile.blobs == BlobDuty::Hold);
-    let regions: Vec<&str> = regions.map(|profile| profile.region.as_str()).collect();
-    let missing = terms.regions.iter();
-    let mut missing = missing.filter(|region| !regions.contains(&region.as_str()));
-    if let Some(region) = missing.next() {
-        return Err(format!("no node of the region {region:?} holds blobs"));
-    }
-    let places = regions.iter().filter(|region| terms.has(region)).count();
-    let asked = match terms.copies {
-        0 => topology.write_copies,
-        copies => copies,
-    };
-    match places < asked as usize {
-        true => Err(format!(
-            "{asked} copies required, but only {places} eligible nodes hold blobs"
-        )),
-        false => Ok(()),
     }
 }
 

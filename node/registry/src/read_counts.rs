@@ -44,7 +44,7 @@ impl ReadCounts {
 }
 
 impl Registry {
-    /// How the cache of an edge does; `None` on every other node.
+    /// How the cache does; `None` on a node without one.
     pub fn cache_status(&self) -> Option<CacheStatus> {
         self.replication.cache().status()
     }

@@ -17,6 +17,7 @@ struct Noted {
     lag: Mutex<Option<Lag>>,
     /// A barrier passed after the request began.
     is_current: AtomicBool,
+    is_pull: AtomicBool,
 }
 
 impl SeenState {
@@ -31,6 +32,15 @@ impl SeenState {
     /// it has to, and when it is no answer to a read.
     pub fn lag(&self) -> Option<Lag> {
         *self.0.lag.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The request is part of a pull, which a stalled node may serve from its own state.
+    pub fn note_pull(&self) {
+        self.0.is_pull.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_pull(&self) -> bool {
+        self.0.is_pull.load(Ordering::Acquire)
     }
 
     pub(crate) fn note(&self, revision: LogIndex) {

@@ -355,7 +355,16 @@ impl Registry {
         let nearest = inside.iter().copied();
         let nearest = nearest
             .min_by_key(|node| self.peers.round_trip_us(*node).unwrap_or(u64::MAX))
-            .ok_or(RegistryError::OwnerUnreachable)?;
+            .ok_or_else(|| {
+                let mut absent = [
+                    topology.needed_and_down(rules[0]),
+                    topology.needed_and_lost(rules[0]),
+                ]
+                .into_iter();
+                absent
+                    .find(|nodes| !nodes.is_empty())
+                    .map_or(RegistryError::OwnerUnreachable, RegistryError::NodesDown)
+            })?;
         let region = |node| topology.nodes.get(&node).map(|known| &known.profile.region);
         inside.retain(|node| region(*node) == region(nearest));
         Ok(inside[rand::random_range(0..inside.len())])

@@ -1,8 +1,8 @@
-//! What an edge keeps of the blobs that are read or pushed through it.
+//! What an edge keeps of the blobs that are read or pushed through it, and a holder of those that its region has no copy of.
 //!
 //! **These copies count for nothing.** The state does not know of them. Each is committed under a ticket that was never
 //! open, so the unlink rule (protocols.md section 6.2) lets go of it at any moment; it goes when room is needed, when the
-//! state does not know the blob any more, or when it is found damaged. Other edges of the region may read them.
+//! state does not know the blob any more, or when it is found damaged. Other nodes of the region may read them.
 //!
 //! Whether this node is an edge, the state says: one that is configured as an edge and still has copies that count goes on
 //! as before until it has given them away.
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog};
+use metadata::placement::{Domain, Topology};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::view::ViewError;
@@ -39,14 +40,22 @@ const PAGE: usize = 4_096;
 /// An edge leaves this part of its disk free, besides what uploads must leave: the logs grow without asking for room, and
 /// transfers that begin together each find the same room.
 const FREE_PART: u64 = 100;
+/// A holder leaves more: its disk is for copies that count.
+const HOLDER_FREE_PART: u64 = 10;
+/// How often the cache looks whether others have filled the disk.
+const TEND_INTERVAL: Duration = Duration::from_secs(1);
+/// A growing blob asks for room after so many bytes.
+const APPEND_STEP_BYTES: u64 = 1 << 20;
 
-/// The cache of this node. On a node that is no edge it keeps nothing.
+/// The cache of this node. A witness has none, nor has a holder with one region and no bucket.
 pub struct Cache {
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
     max_bytes: u64,
     /// A node that holds copies caches, too: what is in the bucket.
     has_bucket: bool,
+    /// See [`FREE_PART`].
+    free_part: AtomicU64,
     /// Known once this process has seen a state that is not older than any it acted on before it was started.
     order: OnceCell<Mutex<Order>>,
     /// Held by who makes room, until it is used.
@@ -108,6 +117,7 @@ impl Cache {
             blobs,
             max_bytes,
             has_bucket: false,
+            free_part: AtomicU64::new(FREE_PART),
             order: OnceCell::new(),
             turn: tokio::sync::Mutex::default(),
             hits: AtomicU64::new(0),
@@ -122,6 +132,7 @@ impl Cache {
 
     /// Learns what is here, and remembers now and then in which order it was used, until `stop`.
     pub(crate) async fn tend(&self, stop: CancellationToken) {
+        let mut saved = tokio::time::Instant::now();
         while self.max_bytes > 0 && !stop.is_cancelled() {
             tokio::select! {
                 // It may have been given less room since it was filled.
@@ -129,10 +140,13 @@ impl Cache {
                 () = stop.cancelled() => {}
             }
             tokio::select! {
-                () = tokio::time::sleep(SAVE_INTERVAL) => {}
+                () = tokio::time::sleep(TEND_INTERVAL) => {}
                 () = stop.cancelled() => {}
             }
-            self.save().await;
+            if stop.is_cancelled() || saved.elapsed() >= SAVE_INTERVAL {
+                saved = tokio::time::Instant::now();
+                self.save().await;
+            }
         }
     }
 
@@ -174,6 +188,13 @@ impl Cache {
         let counter = if is_here { &self.hits } else { &self.misses };
         counter.fetch_add(1, Ordering::Relaxed);
         self.touch(digest);
+    }
+
+    /// Whether the blob is in the cache.
+    pub fn contains(&self, digest: &Digest) -> bool {
+        self.order
+            .get()
+            .is_some_and(|order| lock(order).contains(digest))
     }
 
     /// Makes a blob the last to be evicted.
@@ -218,7 +239,7 @@ impl Cache {
         Ok(unlink)
     }
 
-    /// Whether a blob that arrives is to be kept: this is an edge, the state knows the blob, and it may be in this region.
+    /// Whether a blob that arrives is to be kept: the state knows it, it may be in this region, and it comes from far away.
     pub(crate) fn wants(&self, digest: &Digest) -> Result<bool, ViewError> {
         if self.max_bytes == 0 {
             return Ok(false);
@@ -229,9 +250,14 @@ impl Cache {
         };
         let is_cacheable = match duty(&*self.log)? {
             BlobDuty::Cache => true,
+            BlobDuty::Hold if blob.holders.contains(&self.log.node_id()) => false,
             BlobDuty::Hold => {
                 blob.holders.contains(&NodeId::BUCKET)
-                    && !blob.holders.contains(&self.log.node_id())
+                    || is_far(
+                        &log::read(&*self.log, Topology::load)?,
+                        self.log.node_id(),
+                        &blob.holders,
+                    )
             }
             BlobDuty::None => false,
         };
@@ -242,14 +268,17 @@ impl Cache {
     pub(crate) async fn make_room(&self, size_bytes: u64) -> Option<Room<'_>> {
         let order = self.order().await.filter(|_| self.could_hold(size_bytes))?;
         let turn = self.turn.lock().await;
-        let has_room = self.evict_until_fits(order, size_bytes, Place::Cache).await;
+        let is_holder = self.free_part.load(Ordering::Relaxed) == HOLDER_FREE_PART;
+        // The bytes are on the disk by now.
+        let has_room = (!is_holder || self.evict_until_fits(order, 0, Place::Disk).await)
+            && self.evict_until_fits(order, size_bytes, Place::Cache).await;
         has_room.then_some(Room { order, _turn: turn })
     }
 
     /// The same on the disk, before the bytes arrive: it may be smaller than the cache may get. Who waits for the bytes does
     /// not wait for the cluster, nor for others, while there is room.
     pub async fn make_room_on_disk(&self, size_bytes: u64) {
-        let Some(order) = self.order.get() else {
+        let Some(order) = self.order.get().filter(|order| lock(order).len() > 0) else {
             return;
         };
         if self.fits(order, size_bytes, Place::Disk).await {
@@ -259,6 +288,15 @@ impl Cache {
         // What is too large with an empty cache, too, must not empty it.
         if self.could_fit_on_disk(size_bytes).await {
             self.evict_until_fits(order, size_bytes, Place::Disk).await;
+        }
+    }
+
+    /// The same before bytes are appended to a blob whose length is not known. It looks at the disk once for each MiB.
+    pub async fn make_room_to_append(&self, offset_bytes: u64, added_bytes: usize) {
+        let added_bytes = added_bytes as u64;
+        if offset_bytes == 0 || offset_bytes % APPEND_STEP_BYTES + added_bytes >= APPEND_STEP_BYTES
+        {
+            self.make_room_on_disk(added_bytes).await;
         }
     }
 
@@ -287,6 +325,10 @@ impl Cache {
             match self.unlink(&oldest).await {
                 Ok(Unlink::Removed) => _ = self.evictions.fetch_add(1, Ordering::Relaxed),
                 Ok(Unlink::Absent) => {}
+                // Repair has made a counted copy of it.
+                Ok(Unlink::Needed) if self.is_counted(&oldest).unwrap_or(false) => {
+                    lock(order).remove(&oldest)
+                }
                 Ok(Unlink::Needed) => lock(order).touch(&oldest),
                 Err(error) => {
                     tracing::warn!(digest = %oldest, %error, "failed to evict a cached blob");
@@ -302,7 +344,7 @@ impl Cache {
             Place::Cache => lock(order).bytes().saturating_add(size_bytes) <= self.max_bytes,
             Place::Disk => match self.blobs.usage().await {
                 Ok(disk) => {
-                    let spare_bytes = disk.total_bytes / FREE_PART;
+                    let spare_bytes = disk.total_bytes / self.free_part.load(Ordering::Relaxed);
                     let left_bytes = disk.min_free_bytes.saturating_add(spare_bytes);
                     disk.free_bytes >= size_bytes.saturating_add(left_bytes)
                 }
@@ -314,11 +356,23 @@ impl Cache {
 
     /// What is here, the least recently used first; `None` on a node that is no edge, or does not know yet.
     async fn order(&self) -> Option<&Mutex<Order>> {
-        let caches = |duty| duty == BlobDuty::Cache || (duty == BlobDuty::Hold && self.has_bucket);
-        if self.max_bytes == 0 || !duty(&*self.log).is_ok_and(caches) {
+        if self.max_bytes == 0 {
             return None;
         }
+        let free_part = match duty(&*self.log).ok()? {
+            BlobDuty::Cache => FREE_PART,
+            BlobDuty::Hold if self.has_bucket => FREE_PART,
+            BlobDuty::Hold if self.order.initialized() || self.has_other_regions().ok()? => {
+                HOLDER_FREE_PART
+            }
+            BlobDuty::Hold | BlobDuty::None => return None,
+        };
+        self.free_part.store(free_part, Ordering::Relaxed);
         let known = self.order.get_or_try_init(|| async {
+            // All of them would be taken for cached ones, and evicted.
+            if self.blobs.awaits_offer().await.map_err(drop)? {
+                return Err(());
+            }
             // After a power cut the state may be older than what this node did with its blobs.
             let confirmed = self.log.barrier(Instant::now() + ANSWER_TIME).await;
             confirmed.map_err(
@@ -330,15 +384,21 @@ impl Cache {
         known.await.ok()
     }
 
+    fn has_other_regions(&self) -> Result<bool, ViewError> {
+        Ok(log::read(&*self.log, Topology::load)?.regions().len() > 1)
+    }
+
+    fn is_counted(&self, digest: &Digest) -> Result<bool, ViewError> {
+        Ok(state::holders(&*self.log, digest)?.contains(&self.log.node_id()))
+    }
+
     async fn load(&self) -> Result<Mutex<Order>, BlobError> {
         let mut order = Order::default();
         let mut after = None;
         loop {
             let page = self.blobs.list(after.as_ref(), PAGE).await?;
             for stat in &page {
-                if !self.has_bucket
-                    || !state::holders(&*self.log, &stat.digest)?.contains(&self.log.node_id())
-                {
+                if !self.is_counted(&stat.digest)? {
                     order.add(stat.digest, stat.size_bytes);
                 }
             }
@@ -366,6 +426,16 @@ impl Cache {
             tracing::warn!(%error, "failed to save the LRU order of the cache");
         }
     }
+}
+
+/// Whether every copy is across a long link from `me`, a holder that stays.
+fn is_far(topology: &Topology, me: NodeId, holders: &[NodeId]) -> bool {
+    let own = topology.nodes.get(&me).filter(|own| !own.state.is_draining);
+    let Some(region) = own.and_then(|own| Domain::region_of(&own.profile)) else {
+        return false;
+    };
+    let present = topology.present(holders);
+    topology.regions().len() > 1 && topology.remaining(&present, region).len() == present.len()
 }
 
 /// What this node does with blobs, as the state has it. A node that is not registered holds them.

@@ -1,7 +1,10 @@
 //! Wire messages to and from domain types.
 
+use std::collections::BTreeSet;
+
 use std::time::{Duration, Instant};
 
+use metadata::connectivity::Contacts;
 use metadata::ids::{NodeId, TicketId};
 use oci::{ContentRange, Digest, RepositoryName};
 use proto::blob as wire;
@@ -225,4 +228,20 @@ pub(crate) fn answer(reply: wire::UploadReply) -> Option<UploadAnswer> {
             UploadAnswer::Unavailable { reason }
         }
     })
+}
+
+pub(crate) fn contacts(contacts: &wire::Contacts) -> Contacts {
+    let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+    Contacts {
+        reached: ids(&contacts.reached),
+        unreached: ids(&contacts.unreached),
+    }
+}
+
+pub(crate) fn contacts_to_wire(contacts: &Contacts) -> wire::Contacts {
+    let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|node| node.0).collect();
+    wire::Contacts {
+        reached: ids(&contacts.reached),
+        unreached: ids(&contacts.unreached),
+    }
 }

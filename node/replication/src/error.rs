@@ -63,6 +63,9 @@ pub enum ReplicationError {
     /// There are too few copies, and nodes that are needed for more are down.
     #[error("nodes required for copies are down: {0:?}")]
     NodesDown(Vec<NodeId>),
+    /// There are too few copies, and nodes that are needed for more have full disks.
+    #[error("nodes required for copies are full: {0:?}")]
+    NodesFull(Vec<NodeId>),
     /// No holder could deliver the blob.
     #[error("failed to fetch {0} from any holder")]
     NoSource(Digest),

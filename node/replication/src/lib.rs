@@ -12,6 +12,7 @@
 
 pub mod cache;
 pub mod client;
+mod contact;
 mod convert;
 pub mod error;
 mod fetch;
@@ -42,6 +43,7 @@ use runtime::{Pacer, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::Semaphore;
 
+pub use contact::Contact;
 pub use fetch::{FetchReader, FetchedBytes};
 pub use options::{COMMIT_TIMEOUT, ReplicationOptions};
 pub use spread::{Copies, Spread};

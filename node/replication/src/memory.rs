@@ -397,6 +397,10 @@ impl BlobPeers for MemoryPeers {
         self.network.lock().unwritable.contains(&node)
     }
 
+    fn is_full(&self, node: NodeId) -> bool {
+        self.network.lock().refusing.contains(&node)
+    }
+
     fn reachable(&self) -> Vec<NodeId> {
         let state = self.network.lock();
         let alive = |node: &NodeId| *node != self.this && !state.cut.contains(&(self.this, *node));

@@ -13,6 +13,7 @@ use oci::{Algorithm, ContentRange, Digest, RepositoryName};
 use storage::blob::StagedReader;
 use tokio::sync::{oneshot, watch};
 
+use crate::contact::Contact;
 use crate::error::PeerError;
 
 /// Bytes of a request body or of a fetched blob.
@@ -253,4 +254,14 @@ pub trait BlobPeers: Send + Sync + 'static {
 
     /// Nodes that answered lately (or were never tried), this one excluded.
     fn reachable(&self) -> Vec<NodeId>;
+
+    /// Whether another node said lately that its disk has no room for uploads.
+    fn is_full(&self, node: NodeId) -> bool {
+        self.contact(node).is_some_and(|contact| contact.is_full())
+    }
+
+    /// What pings have shown of another node; `None` before the first.
+    fn contact(&self, _node: NodeId) -> Option<Contact> {
+        None
+    }
 }

@@ -12,6 +12,7 @@ use oci::{Digest, RepositoryName};
 pub(crate) struct Target {
     me: NodeId,
     rules: [RuleId; 1],
+    sole_voter: Option<NodeId>,
     pub(crate) topology: Topology,
 }
 
@@ -22,9 +23,21 @@ impl Target {
         self.topology.is_lasting(&self.rules, self.me)
     }
 
-    /// The copies that the log would count for a push, and those it asks for.
+    /// The only voter, if it lacks a copy. A cluster goes on without its spares, so they must not have the only one.
+    fn awaited_voter(&self, holders: &[NodeId]) -> Option<NodeId> {
+        let lacks = |voter: &NodeId| {
+            self.takes(*voter) && !holders.contains(voter) && !holders.contains(&NodeId::BUCKET)
+        };
+        self.sole_voter.filter(lacks)
+    }
+
+    /// The copies that the log would count for a push, and those that it waits for.
     pub(crate) fn acknowledged(&self, holders: &[NodeId]) -> Tally {
-        self.topology.acknowledged(self.rules[0], holders)
+        let mut tally = self.topology.acknowledged(self.rules[0], holders);
+        if self.awaited_voter(holders).is_some() {
+            tally.wanted = tally.wanted.max(tally.reached + 1);
+        }
+        tally
     }
 
     /// The nodes that are down and without which there are too few for a push.
@@ -32,14 +45,27 @@ impl Target {
         self.topology.needed_and_down(self.rules[0])
     }
 
+    /// The same of the nodes in lost regions.
+    pub(crate) fn needed_and_lost(&self) -> Vec<NodeId> {
+        self.topology.needed_and_lost(self.rules[0])
+    }
+
     /// Which of `order` should get the copies that are missing.
     pub(crate) fn choose(&self, holders: &[NodeId], order: &[NodeId]) -> Vec<NodeId> {
-        self.topology.choose(&self.rules, holders, order)
+        let mut chosen = Vec::from_iter(
+            self.awaited_voter(holders)
+                .filter(|voter| order.contains(voter)),
+        );
+        chosen.extend(
+            self.topology
+                .choose(&self.rules, &[holders, &chosen].concat(), order),
+        );
+        chosen
     }
 
     /// How many copies are missing.
     pub(crate) fn missing(&self, holders: &[NodeId]) -> u32 {
-        self.topology.missing(&self.rules, holders)
+        u32::try_from(self.choose(holders, &self.topology.up()).len()).unwrap_or(u32::MAX)
     }
 
     /// Whether a copy on the node would count.
@@ -60,6 +86,7 @@ pub(crate) fn target(
     Ok(Target {
         me,
         rules: [topology.rule_of(repository)],
+        sole_voter: log.sole_voter(),
         topology,
     })
 }
@@ -129,4 +156,37 @@ pub(crate) fn may_store(log: &dyn MetadataLog, digest: &Digest) -> Result<bool, 
 /// Whether the state here shows a ticket as closed. A newer one than the state counts as open.
 pub(crate) fn is_closed(log: &dyn MetadataLog, ticket: TicketId) -> Result<bool, ViewError> {
     Ok(log::read(log, |view| query::ticket(view, ticket))? == TicketState::Closed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_push_through_a_spare_waits_for_the_only_voter_and_not_the_other_way_round() {
+        let [voter, spare, third] = [1, 2, 3].map(NodeId);
+        for copies in [1, 2] {
+            let mut topology = Topology::default();
+            (topology.copies, topology.write_copies) = (copies, 1);
+            topology
+                .nodes
+                .extend([voter, spare, third].map(|node| (node, Standing::default())));
+            let target = Target {
+                me: spare,
+                rules: [RuleId::DEFAULT],
+                sole_voter: Some(voter),
+                topology,
+            };
+            let is_met = [&[voter][..], &[spare], &[spare, third]]
+                .map(|holders| target.acknowledged(holders).is_met());
+            assert_eq!(is_met, [true, false, false]);
+            assert_eq!(
+                (
+                    target.choose(&[spare], &[third, voter]),
+                    target.missing(&[spare])
+                ),
+                (vec![voter], 1)
+            );
+        }
+    }
 }

@@ -264,6 +264,10 @@ impl BlobPeers for Watched {
         self.inner.serves_clients(node)
     }
 
+    fn is_full(&self, node: NodeId) -> bool {
+        self.inner.is_full(node)
+    }
+
     fn refuses_copies(&self, node: NodeId) -> bool {
         self.inner.refuses_copies(node)
     }

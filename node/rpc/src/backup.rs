@@ -130,11 +130,15 @@ impl Backup for BackupFront {
             .filter(|text| !text.is_empty())
             .map(trust::ClusterSecret::parse);
         let old = old.transpose().map_err(Status::invalid_argument)?;
-        let unreadable = administration(&request)?
+        let admin = administration(&request)?;
+        let unreadable = admin
             .adopt_secrets(&Principal::Operator, old.as_ref())
             .await
             .map_err(status::of_admin)?;
-        Ok(Response::new(wire::AdoptSecretsReply { unreadable }))
+        Ok(Response::new(wire::AdoptSecretsReply {
+            unreadable,
+            lost_authority: admin.has_lost_authority().map_err(status::of_admin)?,
+        }))
     }
 
     async fn open_hold(
@@ -301,6 +305,7 @@ fn header(cut: &dyn StateCheckpoint, hold: TicketId) -> Result<wire::StateHeader
                 true => Ok(wire::StateHeader {
                     cluster_id: cluster.cluster_id,
                     log_index: cut.applied().index.0,
+                    lineage: metadata::lineage::of(view)?,
                 }),
                 false => Err(Status::failed_precondition(
                     "the hold on garbage collection expired or was released",

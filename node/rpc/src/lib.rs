@@ -22,6 +22,7 @@ mod remotes;
 mod reply;
 mod snapshot;
 pub mod status;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub use backup::BackupFront;
 pub use edge::cache as edge_cache;
 pub use gc::{GcFront, run_on_leader as collect_on_leader};
 pub use heal::{HealFront, health_name, milliseconds, state_name};
-pub use members::{Members, OPERATOR_HEADER, was_forwarded};
+pub use members::{Members, OPERATOR_HEADER, refusal, unreachable, was_forwarded};
 pub use placement::PlacementFront;
 pub use reply::{Reply, reply};
 
@@ -76,6 +77,7 @@ impl Adapters {
             .add_service(access::service(self.admin.clone(), self.raft))
             .add_service(health::service(self.cluster))
             .add_service(audit::service(self.admin.clone()))
+            .add_service(upgrade::service(self.admin.clone()))
             .add_service(events::service(self.admin))
             .add_service(policies::service(self.governance))
             .add_service(remotes::service(self.remotes))

@@ -8,7 +8,7 @@ use metadata::ids::NodeId;
 use runtime::RequestScope;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use trust::{Bearer, Dialer};
 
 /// Names the operator of a forwarded call. It is believed only of nodes.
@@ -21,6 +21,22 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Whether another node forwarded the call. It must not be forwarded again.
 pub fn was_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED_HEADER)
+}
+
+/// The status of a call that did not reach `node`. It keeps the cause for [`refusal`].
+pub fn unreachable(node: NodeId, error: tonic::transport::Error) -> Status {
+    let reason = trust::no_connection(&error);
+    let mut status = Status::unavailable(format!("node {node} is unreachable: {reason}"));
+    status.set_source(Arc::new(error));
+    status
+}
+
+/// Why a member that responds is of no use; `None` if the call failed for another reason.
+pub fn refusal(status: &Status) -> Option<String> {
+    match std::error::Error::source(status) {
+        Some(source) => trust::refused_certificate(source),
+        None => (status.code() == Code::FailedPrecondition).then(|| status.message().to_owned()),
+    }
 }
 
 /// The members of the cluster, as this node reaches them.
@@ -42,16 +58,13 @@ impl Members {
     }
 
     async fn connect_within(&self, node: NodeId, timeout: Duration) -> Result<Channel, Status> {
-        let mut members = self.raft.status().members.into_iter();
-        let member = members.find(|member| member.node == node);
-        let member = member
+        let address = self
+            .raft
+            .address_of(node)
             .ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
-        let unreachable = |error: tonic::transport::Error| {
-            let reason = trust::no_connection(&error);
-            Status::unavailable(format!("node {node} is unreachable: {reason}"))
-        };
+        let unreachable = |error| unreachable(node, error);
         self.dialer
-            .endpoint(&member.grpc_address, Bearer::Node(node.0).name())
+            .endpoint(&address, Bearer::Node(node.0).name())
             .map_err(unreachable)?
             .connect_timeout(timeout)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

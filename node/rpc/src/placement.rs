@@ -5,7 +5,7 @@ use std::sync::Arc;
 use metadata::entry::OPERATOR;
 use metadata::ids::{LogIndex, NodeId, RuleId};
 use metadata::pattern::RepositoryPattern;
-use metadata::placement::{Acknowledgement, PlacementTerms, Topology};
+use metadata::placement::{Acknowledgement, Goal, PlacementTerms, Topology};
 use metadata::query::{PlacedCopy, PlacementStatus};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
@@ -222,6 +222,29 @@ impl Placement for PlacementFront {
         Ok(Response::new(wire::SetPlacementRulesReply {
             revision: set.map_err(failed)?.0,
             rules: Vec::new(),
+        }))
+    }
+
+    async fn goal(
+        &self,
+        request: Request<wire::GoalRequest>,
+    ) -> Result<Response<wire::GoalReply>, Status> {
+        let name = request.into_inner().goal;
+        let wanted = [Goal::Zone, Goal::Region]
+            .into_iter()
+            .find(|goal| goal.name() == name);
+        if wanted.is_none() && !name.is_empty() {
+            return Err(Status::invalid_argument(
+                "the goal must be \"zone\" or \"region\"",
+            ));
+        }
+        let goal = self
+            .0
+            .survival_goal(wanted, OPERATOR)
+            .await
+            .map_err(failed)?;
+        Ok(Response::new(wire::GoalReply {
+            goal: goal.map(Goal::name).unwrap_or_default().to_owned(),
         }))
     }
 

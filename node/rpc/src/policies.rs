@@ -48,6 +48,13 @@ impl Policies for PoliciesService {
         )
     }
 
+    async fn resume_retention(
+        &self,
+        _: Request<wire::ResumeRetentionRequest>,
+    ) -> Reply<wire::AccessChange> {
+        reply(self.0.resume_retention(OPERATOR).await)
+    }
+
     async fn request_scan(
         &self,
         request: Request<wire::ImageRequest>,

@@ -130,6 +130,7 @@ impl GcSection {
             verify_interval: Duration::from_millis(self.verify_interval_ms),
             walk_interval: Duration::from_millis(self.walk_interval_ms),
             untagged: rules.chain(referrers).collect::<Result<_, _>>()?,
+            ..GcOptions::default()
         })
     }
 }

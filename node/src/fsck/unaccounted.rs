@@ -63,13 +63,14 @@ impl Unaccounted<'_> {
         })
     }
 
-    /// An edge keeps what the state knows, and any node what is in the bucket.
+    /// An edge and a node with other regions keep what the state knows, and any node what is in the bucket.
     fn is_cached(&self, digest: &Digest) -> Result<bool, ViewError> {
         self.state.read(|view| {
             let node = query::node(view, self.node)?;
-            let is_edge = node.is_some_and(|node| node.profile.blobs == BlobDuty::Cache);
+            let is_far = node.is_some_and(|node| node.profile.blobs == BlobDuty::Cache)
+                || metadata::placement::Topology::load(view)?.regions().len() > 1;
             Ok(query::blob(view, digest)?
-                .is_some_and(|blob| is_edge || blob.holders.contains(&NodeId::BUCKET)))
+                .is_some_and(|blob| is_far || blob.holders.contains(&NodeId::BUCKET)))
         })
     }
 

@@ -246,6 +246,13 @@ impl Admin for AdminFront {
         let auditor = Auditor::of(&request);
         let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
+        if self.parts.raft.is_leader() {
+            let noted = self
+                .parts
+                .autopilot
+                .note_removal_by_operator(NodeId(wanted.node_id));
+            noted.await.map_err(status::of_autopilot)?;
+        }
         match self.remove(&wanted).await {
             Ok(given_up) => {
                 let detail = if wanted.force { "forced" } else { "" };

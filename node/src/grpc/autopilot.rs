@@ -21,11 +21,11 @@ impl Autopilot for AutopilotService {
         if let Some((leader, request)) = self.0.forward(&request).await? {
             return AutopilotClient::new(leader).status(request).await;
         }
-        self.0
-            .autopilot
-            .status()
-            .map(Response::new)
-            .map_err(of_autopilot)
+        let status = self.0.autopilot.status().map_err(of_autopilot)?;
+        Ok(Response::new(AutopilotStatus {
+            survival: self.0.checks.survival().await,
+            ..status
+        }))
     }
 
     async fn configure(

@@ -5,20 +5,22 @@ use std::time::{Duration, Instant};
 use autopilot::Admission;
 use consensus::Member;
 use metadata::entry::OPERATOR;
+use metadata::feature_level::HISTORY_LEVEL;
 use metadata::ids::NodeId;
-use metadata::log::MetadataLog as _;
+use metadata::log::{self, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
 use rpc::{
     Auditor, Reply,
-    status::{of_autopilot, of_log},
+    status::{of_autopilot, of_log, of_view},
 };
 use tonic::{Request, Response, Status};
 
 use super::AdminParts;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const OVERLAP_MAX_MS: u64 = 366 * 86_400_000;
 
 pub(super) struct EnrollmentService(AdminParts);
 
@@ -78,6 +80,21 @@ impl Enrollment for EnrollmentService {
         }))
     }
 
+    async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::Identity> {
+        let (raft, status) = (&self.0.raft, self.0.raft.status());
+        let members = status.members.into_iter().map(|member| wire::NodeAddress {
+            id: member.node.0,
+            grpc_address: member.grpc_address,
+        });
+        Ok(Response::new(wire::Identity {
+            node_id: status.node.0,
+            lineage: log::read(&**raft, metadata::lineage::of).map_err(|error| of_view(&error))?,
+            is_voter: raft.is_voter(status.node),
+            has_quorum: status.has_quorum,
+            members: members.collect(),
+        }))
+    }
+
     async fn authority(
         &self,
         request: Request<wire::AuthorityRequest>,
@@ -88,18 +105,59 @@ impl Enrollment for EnrollmentService {
             .await
             .map_err(|error| of_log(&error, error.to_string()))?;
         let authority = tls::Authority(self.0.checks.access.vault().clone());
-        let failed = |error: tls::TlsError| Status::failed_precondition(error.to_string());
-        let certificate_pem = match authority.certificate().map_err(failed)? {
-            None => {
+        let (wanted, now_ms) = (request.get_ref(), self.0.checks.access.clock().unix_ms());
+        let (current, is_lost) = (
+            authority.certificate().map_err(failed)?,
+            authority.is_lost().map_err(failed)?,
+        );
+        let certificate_pem = match current {
+            None if !is_lost => {
                 return Err(Status::not_found(
                     "the cluster has no CA for clients; tls.hosts creates one",
                 ));
             }
-            Some(_) if request.get_ref().rotate => {
-                authority.create(OPERATOR).await.map_err(failed)?
+            _ if wanted.rotate => {
+                let has_overlap = wanted.overlap_ms > 0 && !is_lost;
+                if has_overlap {
+                    self.check_overlap(&authority, wanted.overlap_ms, now_ms)?;
+                }
+                let until = has_overlap.then(|| now_ms + wanted.overlap_ms);
+                authority.rotate(until, OPERATOR).await.map_err(failed)?
             }
+            None => return Err(Status::failed_precondition(crate::checks::LOST_AUTHORITY)),
             Some(current) => current,
         };
-        Ok(Response::new(wire::AuthorityReply { certificate_pem }))
+        Ok(Response::new(wire::AuthorityReply {
+            certificate_pem,
+            overlap_end_unix_ms: authority.overlap_end_ms(now_ms).map_err(failed)?,
+        }))
+    }
+}
+
+fn failed(error: tls::TlsError) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+impl EnrollmentService {
+    fn check_overlap(
+        &self,
+        authority: &tls::Authority,
+        overlap_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), Status> {
+        let nodes =
+            log::read(&*self.0.raft, metadata::query::nodes).map_err(|error| of_view(&error))?;
+        let obstacle = if overlap_ms > OVERLAP_MAX_MS {
+            return Err(Status::invalid_argument("the overlap is at most a year"));
+        } else if authority.overlap_end_ms(now_ms).map_err(failed)?.is_some() {
+            "the last rotation is still in its overlap"
+        } else if nodes.iter().any(|node| !node.profile.knows(HISTORY_LEVEL)) {
+            "nodes older than 0.4.0 know no overlap"
+        } else {
+            return Ok(());
+        };
+        Err(Status::failed_precondition(format!(
+            "{obstacle}; --overlap 0 replaces the CA at once"
+        )))
     }
 }

@@ -30,12 +30,37 @@ const STRANGERS_MAX: usize = 64;
 /// Who may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Allowed {
+    /// A token proves what a certificate would.
+    Anyone,
     /// Any node, a removed one included: it must be told that it was removed.
     AnyNode,
     /// Nodes that were not removed.
     Nodes,
     /// The same, and operators.
     Operators,
+}
+
+fn allowed(path: &str) -> Option<Allowed> {
+    Some(match path.trim_start_matches('/').split_once('/')? {
+        // What a removed node asks of the cluster is not done: its own state may not say yet that it was removed.
+        ("argosy.raft.v1.Raft", "Forward" | "ReadIndex" | "Standing" | "StandingStream") => {
+            Allowed::Nodes
+        }
+        ("argosy.raft.v1.Raft", _) => Allowed::AnyNode,
+        // A backup reads blobs where they are.
+        ("argosy.blob.v1.BlobService", "FetchBlob") => Allowed::Operators,
+        ("argosy.join.v1.Join", _) => Allowed::Anyone,
+        (
+            "argosy.blob.v1.BlobService" | "argosy.mirror.v1.Mirror" | "argosy.stripe.v1.Stripes",
+            _,
+        ) => Allowed::Nodes,
+        (name, _) if name.starts_with("argosy.admin.v1.") => Allowed::Operators,
+        _ => return None,
+    })
+}
+
+pub(super) fn is_for_operators(path: &str) -> bool {
+    allowed(path) == Some(Allowed::Operators)
 }
 
 impl Guard {
@@ -72,8 +97,18 @@ impl Guard {
         ))
     }
 
-    fn admit(&self, path: &str, connection: Option<&Connection>) -> Result<Option<Bearer>, Status> {
-        let bearer = self.bearer(connection)?;
+    fn admit(&self, call: &Request) -> Result<Option<Bearer>, Status> {
+        let (path, bearer) = (call.uri().path(), self.bearer(call.extensions().get())?);
+        let agent = call.headers().get(http::header::USER_AGENT);
+        let other = agent.and_then(|agent| self.credentials.other_cluster(agent.to_str().ok()?));
+        // Raft has a check of its own, and `Identify` is how a node learns of another cluster.
+        let is_exempt =
+            path.starts_with("/argosy.raft.") || path == "/argosy.admin.v1.Enrollment/Identify";
+        if bearer.is_some() && other.is_some() && !is_exempt {
+            return Err(Status::failed_precondition(
+                "this node belongs to another cluster",
+            ));
+        }
         self.check(path, bearer).map(|()| bearer)
     }
 
@@ -88,30 +123,9 @@ impl Guard {
     }
 
     fn check(&self, path: &str, bearer: Option<Bearer>) -> Result<(), Status> {
-        let (service, method) = path
-            .trim_start_matches('/')
-            .split_once('/')
-            .unwrap_or_default();
-        let allowed = match (service, method) {
-            // What a removed node asks of the cluster is not done: its own state may not say yet that it was removed.
-            ("argosy.raft.v1.Raft", "Forward" | "ReadIndex" | "Standing" | "StandingStream") => {
-                Allowed::Nodes
-            }
-            ("argosy.raft.v1.Raft", _) => Allowed::AnyNode,
-            // A backup reads blobs where they are.
-            ("argosy.blob.v1.BlobService", "FetchBlob") => Allowed::Operators,
-            // The token proves what a certificate would.
-            ("argosy.join.v1.Join", _) => return Ok(()),
-            (
-                "argosy.blob.v1.BlobService"
-                | "argosy.mirror.v1.Mirror"
-                | "argosy.stripe.v1.Stripes",
-                _,
-            ) => Allowed::Nodes,
-            (name, _) if name.starts_with("argosy.admin.v1.") => Allowed::Operators,
-            _ => return Err(Status::unimplemented("no such service")),
-        };
+        let allowed = allowed(path).ok_or_else(|| Status::unimplemented("no such service"))?;
         match (allowed, bearer) {
+            (Allowed::Anyone, _) => Ok(()),
             (_, None) => Err(Status::unauthenticated(
                 "a client certificate of this cluster is required",
             )),
@@ -141,7 +155,7 @@ impl Guard {
 
 /// Lets a call pass with what is known of its caller, or refuses it.
 pub(super) async fn admit(State(guard): State<Guard>, mut call: Request, next: Next) -> Response {
-    match guard.admit(call.uri().path(), call.extensions().get()) {
+    match guard.admit(&call) {
         Ok(Some(bearer)) => {
             call.extensions_mut().insert(bearer);
             if let Some(operator) = OperatorName::of(&call, bearer) {

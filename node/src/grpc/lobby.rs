@@ -1,4 +1,4 @@
-//! What a node serves while it has no node ID: that it is empty, and why it waits.
+//! What a node serves while it has no node ID, or is fenced: why it waits.
 
 use axum::body::Body;
 use proto::admin as wire;
@@ -14,25 +14,36 @@ use trust::LiveCredentials;
 
 use super::greeting::greeted;
 
+/// With the reason.
 #[derive(Clone)]
-struct Lobby(watch::Receiver<String>);
+pub(crate) enum Lobby {
+    Empty(watch::Receiver<String>),
+    Fenced(String),
+}
 
 impl Lobby {
+    /// For an enrolling node, which then tries its next peer.
+    fn not_here(&self) -> Status {
+        Status::unavailable(self.waiting().message())
+    }
+
     fn waiting(&self) -> Status {
-        Status::unavailable(format!(
-            "this node is empty and waits to join: {}",
-            *self.0.borrow()
-        ))
+        match self {
+            Lobby::Empty(reason) => Status::unavailable(format!(
+                "this node is empty and waits to join: {}",
+                *reason.borrow()
+            )),
+            Lobby::Fenced(reason) => Status::failed_precondition(reason.clone()),
+        }
     }
 }
 
 pub(crate) async fn serve(
     listener: TcpListener,
     credentials: LiveCredentials,
-    reason: watch::Receiver<String>,
+    lobby: Lobby,
     stop: CancellationToken,
 ) {
-    let lobby = Lobby(reason);
     let router = Routes::new(EnrollmentServer::new(lobby.clone())).into_axum_router();
     let router = router.fallback(move || std::future::ready(lobby.waiting().into_http::<Body>()));
     let authenticate = |request: Request<()>| match request.peer_certs() {
@@ -58,7 +69,10 @@ pub(crate) async fn serve(
 #[tonic::async_trait]
 impl Enrollment for Lobby {
     async fn assign_id(&self, _: Request<wire::AssignIdRequest>) -> Reply<wire::AssignIdReply> {
-        Ok(Response::new(wire::AssignIdReply { node_id: None }))
+        match self {
+            Lobby::Empty(_) => Ok(Response::new(wire::AssignIdReply { node_id: None })),
+            Lobby::Fenced(_) => Err(self.not_here()),
+        }
     }
 
     async fn invite(&self, _: Request<wire::InviteRequest>) -> Reply<wire::InviteReply> {
@@ -66,6 +80,10 @@ impl Enrollment for Lobby {
     }
 
     async fn admit(&self, _: Request<wire::AdmitRequest>) -> Reply<wire::AdmitReply> {
+        Err(self.not_here())
+    }
+
+    async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::Identity> {
         Err(self.waiting())
     }
 

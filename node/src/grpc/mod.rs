@@ -5,6 +5,7 @@ mod admin;
 mod autopilot;
 mod bucket;
 mod check;
+pub(crate) mod diagnostics;
 mod enrollment;
 mod follow;
 mod greeting;
@@ -14,6 +15,7 @@ pub(crate) mod lobby;
 mod mirror;
 mod nodes;
 mod overview;
+mod relay;
 mod stripes;
 
 use std::sync::Arc;
@@ -96,6 +98,7 @@ pub struct AdminParts {
     pub(crate) autopilot: Arc<::autopilot::Autopilot>,
     /// What join tokens pass on.
     pub(crate) shared_settings: String,
+    pub(crate) reporter: diagnostics::Reporter,
     /// Ends long reads when the node stops.
     pub stop: CancellationToken,
 }
@@ -124,6 +127,7 @@ pub fn serve(
     );
     let stripes = striping::StripeServer::new(services.raft.stripe_budget());
     let parts = &services.admin.parts;
+    let relay = relay::Relay::new(services.raft.clone(), parts.dialer.clone());
     let adapters = rpc::Adapters {
         raft: services.raft.clone(),
         registry: parts.registry.clone(),
@@ -145,6 +149,7 @@ pub fn serve(
         .add_service(stripes.service())
         .add_service(bucket)
         .add_service(autopilot::service(parts.clone()))
+        .add_service(diagnostics::service(parts.reporter.clone()))
         .add_service(enrollment::service(parts.clone()))
         .add_service(mirror::service(services.cache))
         .add_service(services.blobs.into_service())
@@ -157,6 +162,7 @@ pub fn serve(
             stripes::attach,
         ))
         .layer(axum::middleware::from_fn(follow::follow))
+        .layer(axum::middleware::from_fn_with_state(relay, relay::relay))
         .layer(axum::middleware::from_fn_with_state(guard, guard::admit));
     tune(Server::builder())
         .add_routes(Routes::from(router))

@@ -57,7 +57,7 @@ impl Nodes for AdminParts {
         &self,
         timeout: Duration,
     ) -> admin::Result<(wire::StatusReply, Vec<wire::StatusReply>)> {
-        let own = overview::of(self).await.map_err(failed)?;
+        let mut own = overview::of(self).await.map_err(failed)?;
         let members = self.members();
         let call = |channel| async {
             AdminClient::new(channel)
@@ -65,7 +65,19 @@ impl Nodes for AdminParts {
                 .await
         };
         let replies = join_all(members.fan_out(members.others(), timeout, call)).await;
-        let others = replies.into_iter().flat_map(|(_, reply)| reply).collect();
+        let mut others = Vec::new();
+        for (node, reply) in replies {
+            match (
+                reply,
+                own.members.iter_mut().find(|member| member.id == node.0),
+            ) {
+                (Ok(reply), _) => others.push(reply),
+                (Err(status), Some(member)) => {
+                    member.refusal = rpc::refusal(&status).unwrap_or_default()
+                }
+                (Err(_), None) => {}
+            }
+        }
         Ok((own, others))
     }
 

@@ -19,6 +19,7 @@ use super::AdminParts;
 /// What the replicated state says.
 struct Facts {
     cluster: Option<ClusterRecord>,
+    registry_id: String,
     nodes: Vec<NodeRecord>,
     /// Of those that drain: what has to be copied elsewhere.
     needed: Vec<(NodeId, BlobGroupRecord)>,
@@ -36,6 +37,7 @@ impl Facts {
         Ok(Facts {
             needed: needed.collect::<Result<_, ViewError>>()?,
             cluster: query::cluster(view)?,
+            registry_id: metadata::lineage::of(view)?.unwrap_or_default().registry_id,
             stats: query::stats(view)?,
             loss: query::loss(view)?,
             local_blobs: query::copies_on(view, this)?.blobs,
@@ -74,6 +76,7 @@ impl Facts {
             voter: member.is_voter,
             matched_index: member.matched.map(|matched| matched.0),
             round_trip_us: None,
+            refusal: String::new(),
             duty: text(|profile| profile.blobs.to_string()),
             region: text(|profile| profile.region.clone()),
             zone: text(|profile| profile.zone.clone()),
@@ -92,28 +95,29 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let facts = log::read(parts.raft.as_ref(), |view| Facts::read(view, raft.node))
         .map_err(|error| status::of_view(&error))?;
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
-    let (damaged, disk, repair, findings, not_ready) = tokio::join!(
+    let (damaged, disk, repair, findings, survival, not_ready, full) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
         parts.blobs.usage(),
         parts.registry.repair_status(),
         parts.checks.findings(),
-        crate::readiness::reason(&parts.raft, &parts.blobs)
+        parts.checks.survival(),
+        crate::readiness::reason(&parts.raft, &parts.blobs),
+        crate::readiness::full_disk(&parts.registry, &parts.blobs)
     );
     let (disk, repair) = (disk.unwrap_or_default(), repair.ok());
-    let not_ready = parts.checks.not_ready(not_ready);
+    let not_ready = parts.checks.not_ready(not_ready.or(full));
     let credentials = parts.keeper.credentials().get();
     let cluster = facts.cluster.as_ref();
     let configured = parts.raft.wanted_copies();
     let configured = configured.map_err(|error| status::of_view(&error))?;
-    let voter_sets = raft.voter_sets.iter().map(|set| wire::VoterSet {
-        nodes: set.iter().map(|node| node.0).collect(),
-    });
     let members = raft.members.iter();
     Ok(wire::StatusReply {
         node_id: raft.node.0,
         cluster_id: cluster
             .map(|cluster| cluster.cluster_id.clone())
             .unwrap_or_default(),
+        registry_id: facts.registry_id.clone(),
+        tls_hosts: Some(parts.checks.tls_hosts()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: crate::commit::get().to_owned(),
         role: role_name(raft.role).to_owned(),
@@ -146,12 +150,20 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
         findings: Some(findings),
+        survival,
+        raft_timeouts: parts.checks.raft_timeouts.clone(),
         cache: rpc::edge_cache(&parts.registry),
-        voter_sets: voter_sets.collect(),
+        voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,
         damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
     })
+}
+
+fn voter_set(voters: &[NodeId]) -> wire::VoterSet {
+    wire::VoterSet {
+        nodes: voters.iter().map(|node| node.0).collect(),
+    }
 }
 
 fn role_name(role: Role) -> &'static str {

@@ -106,6 +106,19 @@ impl Need {
     }
 }
 
+/// With the referrers, where clients find signatures.
+pub(super) fn is_pull(route: &Route) -> bool {
+    matches!(
+        route,
+        Route::Base
+            | Route::GetBlob { .. }
+            | Route::HeadBlob { .. }
+            | Route::GetManifest { .. }
+            | Route::HeadManifest { .. }
+            | Route::ListReferrers { .. }
+    )
+}
+
 impl Front {
     /// Lets the request in or refuses it. On an open cluster `head` gets no session.
     pub(super) async fn admit(

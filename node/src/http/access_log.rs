@@ -34,7 +34,7 @@ impl Gate {
                 "anonymous"
             };
             tracing::info!(
-                target: "access_log",
+                target: crate::telemetry::ACCESS_LOG,
                 principal = head.session.as_ref().map_or(unnamed, |session| session.principal()),
                 client = %Peer::client(&head.parts, &self.trusted_proxies),
                 method = head.parts.method.as_str(),

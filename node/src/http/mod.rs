@@ -269,11 +269,15 @@ impl Front {
             .retry_later());
         }
         if head.parts.uri.path() == token::PATH {
+            head.caller.seen.note_pull();
             return Box::pin(self.token(head, body)).await;
         }
         let route = route_of(&head.parts)?;
         head.read_consistency()?;
         let (need, freshness) = Need::of(&route);
+        if access::is_pull(&route) {
+            head.caller.seen.note_pull();
+        }
         let (target, need) = match self.upstream_of(head, &route).await? {
             Some((target, need)) => (Some(target), need),
             None => (None, need),

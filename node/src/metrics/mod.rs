@@ -175,6 +175,11 @@ fn consensus(page: &mut Page, raft: &RaftNode) {
         "1 if this node is the Raft leader and has a quorum.",
         leads,
     );
+    if let Some(skew_ms) = raft.clock_skew_ms() {
+        let help =
+            "How far this node's clock is ahead of the leader's; absent while that is unknown.";
+        page.gauge("argosy_clock_skew_seconds", help, skew_ms as f64 / 1000.0);
+    }
     let index = |index: Option<metadata::ids::LogIndex>| index.map_or(0, |index| index.0);
     let last = index(status.last_log_index);
     page.gauge(

@@ -17,6 +17,12 @@ macro_rules! samples {
 }
 samples!(u8, u64, u128, usize);
 
+impl Sample for f64 {
+    fn value(self) -> f64 {
+        self
+    }
+}
+
 /// The metrics of one scrape.
 #[derive(Default)]
 pub(super) struct Page(pub(super) prometheus::Registry);

@@ -87,8 +87,17 @@ async fn secure(
                 .map_err(failed)?,
         )
     };
-    let token = Tokens::new(raft.clone(), credentials.clone())
+    Ok((invite(config, raft, credentials).await?, authority))
+}
+
+pub(super) async fn invite(
+    config: &Config,
+    raft: &Arc<RaftNode>,
+    credentials: &LiveCredentials,
+) -> Result<String, SetupError> {
+    let tokens = Tokens::new(raft.clone(), credentials.clone());
+    let token = tokens
         .invite(TOKEN_LIFETIME, shared::encode(&config.raw))
         .await;
-    Ok((token.map_err(|status| failed(status.message()))?, authority))
+    token.map_err(|status| failed(status.message()))
 }

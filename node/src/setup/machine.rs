@@ -259,7 +259,9 @@ impl<'a> Installation<'a> {
     /// The configuration comes last, so that an interrupted `init` leaves nothing that starts.
     pub(super) fn finish(mut self) -> Result<Config, SetupError> {
         let raw = &self.config.raw;
-        if self.machine.is_service() && run(Command::new("id").arg(SERVICE_USER)).is_ok() {
+        let is_for_service =
+            self.machine.is_service() && run(Command::new("id").arg(SERVICE_USER)).is_ok();
+        if is_for_service {
             let own = [
                 &raw.node.data_dir,
                 &raw.cluster.secret_file,
@@ -287,7 +289,17 @@ impl<'a> Installation<'a> {
                 })?;
             }
         }
-        self.write(self.machine.config.clone(), &self.text.clone(), 0o644)?;
+        let has_secret = !raw.bucket.secret_access_key.0.is_empty();
+        self.write(
+            self.machine.config.clone(),
+            &self.text.clone(),
+            if has_secret { 0o600 } else { 0o644 },
+        )?;
+        if has_secret && is_for_service {
+            run(Command::new("chown")
+                .arg(format!("{SERVICE_USER}:"))
+                .arg(&self.machine.config))?;
+        }
         (self.created, self.owns_data) = (Vec::new(), false);
         Ok(self.config.clone())
     }

@@ -2,6 +2,7 @@
 
 mod found;
 mod machine;
+mod restore;
 
 use std::path::PathBuf;
 
@@ -11,6 +12,7 @@ use trust::{ClusterSecret, Invitation, TokenError, TrustError};
 
 use self::machine::Installation;
 pub use self::machine::{Machine, SERVICE_CONFIG};
+pub use self::restore::{Restored, Source};
 use crate::assemble::StartupError;
 use crate::config::shared::{self, set};
 use crate::config::{Config, ConfigError};
@@ -128,9 +130,11 @@ pub fn random_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), 24)
 }
 
-/// Creates a cluster with TLS, an administrator and autopilot, without opening a port.
-pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, SetupError> {
-    let mut settings = Table::new();
+fn begin<'a>(
+    machine: &'a Machine,
+    identity: &Identity,
+    mut settings: Table,
+) -> Result<Installation<'a>, SetupError> {
     set(&mut settings, "registry", "read_level", "tags");
     if let Some(email) = &identity.acme {
         set(&mut settings, "acme", "domains", identity.host.clone());
@@ -147,6 +151,38 @@ pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, Set
     let mut installation = Installation::plan(machine, settings, &[])?;
     identity.check(&installation.config)?;
     installation.begin(&ClusterSecret::generate().to_text(), &[])?;
+    Ok(installation)
+}
+
+/// Makes a new cluster of a backup or a bucket, under a new secret and the same CA.
+pub async fn restore(
+    machine: &Machine,
+    identity: &Identity,
+    source: &Source,
+) -> Result<Restored, SetupError> {
+    let old = source.old_secret()?;
+    let mut installation = begin(machine, identity, source.bucket_settings().await)?;
+    let outcome = Box::pin(restore::cluster(
+        installation.config.clone(),
+        source.clone(),
+        old,
+    ))
+    .await?;
+    let ca_file = outcome
+        .authority
+        .map(|pem| installation.write_authority(&pem))
+        .transpose()?;
+    Ok(Restored {
+        config: installation.finish()?,
+        token: outcome.token,
+        ca_file,
+        notes: outcome.notes,
+    })
+}
+
+/// Creates a cluster with TLS, an administrator and autopilot, without opening a port.
+pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, SetupError> {
+    let mut installation = begin(machine, identity, Table::new())?;
     let password = random_password();
     let (token, authority) =
         Box::pin(found::cluster(&installation.config, password.clone())).await?;

@@ -39,8 +39,12 @@ impl Alarm {
     /// Completes with the damage, once there is one.
     pub(crate) async fn rung(&self) -> StorageError {
         let mut found = self.found.subscribe();
-        let text = match found.wait_for(Option::is_some).await {
-            Ok(text) => text.clone().unwrap_or_default(),
+        let text = match found
+            .wait_for(Option::is_some)
+            .await
+            .map(|text| text.clone())
+        {
+            Ok(text) => text.unwrap_or_default(),
             // The sender lives as long as `self`.
             Err(_) => std::future::pending().await,
         };

@@ -24,6 +24,7 @@ use rustix::fs::{Mode, OFlags};
 
 pub mod assigned;
 mod check;
+pub mod fence;
 
 pub use self::check::check;
 use self::check::check_owner;
@@ -386,7 +387,11 @@ fn create(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
             });
         }
     }
-    save_identity(root, &Identity::new(node_id))?;
+    finish_creating(root, &Identity::new(node_id))
+}
+
+fn finish_creating(root: &Path, identity: &Identity) -> Result<(), StorageError> {
+    save_identity(root, identity)?;
     durable::write_file(
         &root.join(FORMAT_FILE),
         format!("{}\n", format_line()).as_bytes(),
@@ -401,16 +406,13 @@ fn unexpected_entry(directory: &Path) -> Result<Option<String>, StorageError> {
         let entry = entry.map_err(StorageError::io("list", directory))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // Uploads may be lost: an empty directory of them is not worth a refusal.
-        let is_scratch = name == "uploads" && is_empty(&entry.path());
+        let is_scratch = name == "uploads"
+            && std::fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_none());
         if !of_an_earlier_try.contains(&name.as_str()) && !is_scratch {
             return Ok(Some(name));
         }
     }
     Ok(None)
-}
-
-fn is_empty(directory: &Path) -> bool {
-    std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Reads both identities of a complete directory and compares them; finishes what a crash interrupted.

@@ -13,12 +13,14 @@ use rcgen::{
 };
 use runtime::{Job, Shutdown};
 use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use trust::pem;
 
 use crate::error::TlsError;
 use crate::server;
 
+const OVERLAP: &str = "tls-ca/previous";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -29,21 +31,31 @@ const RENEW_AFTER_DAYS: u32 = 30;
 #[derive(Clone)]
 pub struct Authority(pub Vault);
 
+/// The replaced CA, which keeps issuing while clients learn the new one.
+#[derive(Deserialize, Serialize)]
+struct Overlap {
+    /// The certificate of the new CA. This record is written first, and counts only once that CA is stored.
+    successor: String,
+    key: String,
+    /// The old CA's certificate, signed by the new one, for clients that trust only that.
+    cross_certificate: String,
+    until_unix_ms: u64,
+}
+
 impl Authority {
     /// The first that is readable or free. A restore under another secret keeps the old CA, for `--old-secret-file`.
-    fn slot(&self) -> Result<(String, Slot), TlsError> {
+    fn slot(&self) -> Result<(u32, Slot), TlsError> {
         let mut number = 0_u32;
         loop {
-            let name = format!("{AUTHORITIES}{number}");
-            let slot = self.0.get(&name)?;
+            let slot = self.0.get(&format!("{AUTHORITIES}{number}"))?;
             if slot.value.is_some() || slot.revision == ABSENT {
-                return Ok((name, slot));
+                return Ok((number, slot));
             }
             number += 1;
         }
     }
 
-    /// In PEM; `None` if the cluster has no CA.
+    /// In PEM; `None` if the cluster has no CA, or has lost it.
     pub fn certificate(&self) -> Result<Option<String>, TlsError> {
         self.slot()?
             .1
@@ -52,20 +64,81 @@ impl Authority {
             .transpose()
     }
 
+    /// Whether the cluster has a CA that this node's secret does not decrypt.
+    pub fn is_lost(&self) -> Result<bool, TlsError> {
+        self.slot()
+            .map(|(number, slot)| number > 0 && slot.value.is_none())
+    }
+
     /// Creates or replaces the CA, and returns its certificate.
     pub async fn create(&self, principal: &str) -> Result<String, TlsError> {
-        let ((name, slot), key) = (
-            self.slot()?,
-            KeyPair::generate().map_err(TlsError::unusable)?,
-        );
-        let certificate = parameters(&key)
-            .self_signed(&key)
-            .map_err(TlsError::unusable)?
-            .pem();
+        self.rotate(None, principal).await
+    }
+
+    /// [`Authority::create`]. Until `until_unix_ms`, clients may trust either CA.
+    pub async fn rotate(
+        &self,
+        until_unix_ms: Option<u64>,
+        principal: &str,
+    ) -> Result<String, TlsError> {
+        let (number, slot) = self.slot()?;
+        let key = KeyPair::generate().map_err(TlsError::unusable)?;
+        let mut own = parameters(&key);
+        // Room for the cross-certificate.
+        own.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+        let certificate = own.self_signed(&key).map_err(TlsError::unusable)?.pem();
+        if let Some((stored, until_unix_ms)) = slot.value.zip(until_unix_ms) {
+            let old_key = decode(&stored)?.1;
+            let overlap = Overlap {
+                successor: certificate.clone(),
+                cross_certificate: cross_sign(&old_key, &key, until_unix_ms)
+                    .map_err(TlsError::unusable)?,
+                key: old_key,
+                until_unix_ms,
+            };
+            let stored = serde_json::to_vec(&overlap).map_err(TlsError::unusable)?;
+            self.0
+                .put(OVERLAP, &stored, self.0.get(OVERLAP)?.revision, principal)
+                .await?;
+        }
         let stored =
             serde_json::to_vec(&(&certificate, key.serialize_pem())).map_err(TlsError::unusable)?;
-        self.0.put(&name, &stored, slot.revision, principal).await?;
+        self.0
+            .put(
+                &format!("{AUTHORITIES}{number}"),
+                &stored,
+                slot.revision,
+                principal,
+            )
+            .await?;
         Ok(certificate)
+    }
+
+    fn overlap(&self, now_ms: u64) -> Result<Option<Overlap>, TlsError> {
+        let Some(stored) = self.0.get(OVERLAP)?.value else {
+            return Ok(None);
+        };
+        let overlap: Overlap = serde_json::from_slice(&stored).map_err(TlsError::unusable)?;
+        let is_active = now_ms < overlap.until_unix_ms
+            && self.certificate()?.as_ref() == Some(&overlap.successor);
+        Ok(is_active.then_some(overlap))
+    }
+
+    /// The Unix time until which the replaced CA is still trusted, if that lies after `now_ms`.
+    pub fn overlap_end_ms(&self, now_ms: u64) -> Result<Option<u64>, TlsError> {
+        Ok(self.overlap(now_ms)?.map(|overlap| overlap.until_unix_ms))
+    }
+
+    /// The key that issues now, and the chain above its certificates.
+    fn issuer(&self, now_ms: u64) -> Result<Option<(String, String)>, TlsError> {
+        // The slot first: an overlap is written before its CA.
+        let Some(stored) = self.slot()?.1.value else {
+            return Ok(None);
+        };
+        Ok(Some(match self.overlap(now_ms)? {
+            Some(overlap) => (overlap.key, overlap.cross_certificate),
+            None => (decode(&stored)?.1, String::new()),
+        }))
     }
 
     /// Keeps this node supplied with a certificate for `hosts`. Never returns.
@@ -83,28 +156,28 @@ impl Authority {
             POLL_INTERVAL,
         )
         .retrying(POLL_INTERVAL, BARRIER_TIMEOUT);
-        let mut issued = (ABSENT, SystemTime::now());
+        let mut issued = (None, SystemTime::now());
         loop {
             let renew = async {
-                let (slot, now) = (self.slot()?.1, SystemTime::now());
-                let is_fresh = issued.0 == slot.revision
+                let (issuer, now) = (self.issuer(work.clock().unix_ms())?, SystemTime::now());
+                let is_fresh = issued.0 == issuer
                     && issued
                         .1
                         .elapsed()
                         .is_ok_and(|age| age < DAY * RENEW_AFTER_DAYS);
-                match slot.value {
-                    Some(stored) if !is_fresh => {
-                        let text =
-                            issue(&decode(&stored)?.1, hosts, now).map_err(TlsError::unusable)?;
+                match &issuer {
+                    Some((key, chain)) if !is_fresh => {
+                        let text = issue(key, hosts, now).map_err(TlsError::unusable)? + chain;
                         install(server::pair(
                             pem::certificates(text.as_bytes())?,
                             pem::private_key(text.as_bytes())?,
                         )?)?;
-                        issued = (slot.revision, now);
+                        issued = (issuer, now);
                     }
-                    None if log.is_leader() => {
+                    // Clients trust a lost CA, so only an operator replaces it.
+                    None if log.is_leader() && !self.is_lost()? => {
                         log.barrier(Instant::now() + BARRIER_TIMEOUT).await?;
-                        if self.certificate()?.is_none() {
+                        if self.certificate()?.is_none() && !self.is_lost()? {
                             self.create("").await?;
                         }
                     }
@@ -115,6 +188,17 @@ impl Authority {
             job.run(renew).await;
         }
     }
+}
+
+fn cross_sign(old_key: &str, signer: &KeyPair, until_unix_ms: u64) -> Result<String, rcgen::Error> {
+    let old_key = KeyPair::from_pem(old_key)?;
+    let mut cross = parameters(&old_key);
+    // A day for clients whose clocks are ahead.
+    cross.not_after = (SystemTime::UNIX_EPOCH + Duration::from_millis(until_unix_ms) + DAY).into();
+    cross.use_authority_key_identifier_extension = true;
+    Ok(cross
+        .signed_by(&old_key, &Issuer::new(parameters(signer), signer))?
+        .pem())
 }
 
 /// The certificate and its key.

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
@@ -148,6 +148,14 @@ impl Tls {
         Certificate::parse(key.cert.first()?)
     }
 
+    /// The names for which the cluster's CA issues the certificate; empty if it does not.
+    pub fn hosts(&self) -> &[String] {
+        match &self.options.certificate {
+            CertificateSource::Cluster(hosts) => hosts,
+            CertificateSource::Files { .. } | CertificateSource::Acme(_) => &[],
+        }
+    }
+
     /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.
     pub fn awaits_authority(&self) -> bool {
         matches!(self.options.certificate, CertificateSource::Cluster(_))
@@ -200,6 +208,9 @@ impl Tls {
         if !offers_http2 {
             Arc::make_mut(&mut config).alpn_protocols.clear();
         }
+        if prefers_chacha(hello.cipher_suites()) {
+            Arc::make_mut(&mut config).ignore_client_order = false;
+        }
         let stream = start.into_stream(config).await?;
         let chain = stream.get_ref().1.peer_certificates();
         let client = chain.and_then(|chain| Certificate::parse(chain.first()?));
@@ -211,8 +222,24 @@ impl Tls {
     }
 }
 
+/// AES-128 first: it takes 10 rounds instead of 14, and is as strong as the key exchange.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+    let mut provider = aws_lc_rs::default_provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|one| !named(one.suite(), "AES_128"));
+    Arc::new(provider)
+}
+
+/// Clients whose processors have no AES instructions put it first.
+fn prefers_chacha(offered: &[CipherSuite]) -> bool {
+    let first = offered.iter().find(|suite| named(**suite, "TLS13_"));
+    let first = first.or_else(|| offered.iter().find(|suite| named(**suite, "TLS_")));
+    first.is_some_and(|suite| named(*suite, "CHACHA20"))
+}
+
+fn named(suite: CipherSuite, part: &str) -> bool {
+    suite.as_str().is_some_and(|name| name.contains(part))
 }
 
 fn server_config(
@@ -225,6 +252,7 @@ fn server_config(
         .map_err(TlsError::unusable)?
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.ignore_client_order = true;
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
 }
@@ -274,4 +302,34 @@ fn load_pair(certificate_file: &Path, key_file: &Path) -> Result<Arc<CertifiedKe
         tracing::warn!(file = %key_file.display(), "the private key is readable by every user");
     }
     Ok(pair)
+}
+
+#[cfg(test)]
+mod tests {
+    use CipherSuite::{TLS13_AES_256_GCM_SHA384 as AES, TLS13_CHACHA20_POLY1305_SHA256 as CHACHA};
+
+    use super::*;
+
+    #[test]
+    fn aes_128_is_preferred_unless_the_client_lacks_aes_instructions() {
+        assert_eq!(
+            provider().cipher_suites[0].suite(),
+            CipherSuite::TLS13_AES_128_GCM_SHA256
+        );
+        let (grease, older) = (
+            CipherSuite::from(0x0a0a),
+            CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+        );
+        let offers = [
+            &[AES, CHACHA][..],
+            &[grease, CHACHA, AES],
+            &[older, AES],
+            &[grease, older],
+            &[],
+        ];
+        assert_eq!(
+            offers.map(prefers_chacha),
+            [false, true, false, true, false]
+        );
+    }
 }

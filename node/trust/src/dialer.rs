@@ -65,8 +65,27 @@ impl Dialer {
             Proof::Always(tls) => tls.clone(),
             Proof::Live(credentials) => client_tls(&credentials.get()),
         };
-        Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.domain_name(name))
+        let mut endpoint = Endpoint::from_shared(format!("https://{address}"))?;
+        if let Proof::Live(credentials) = &self.0
+            && let Some(agent) = credentials.user_agent()
+        {
+            endpoint = endpoint.user_agent(agent)?;
+        }
+        endpoint.tls_config(tls.domain_name(name))
     }
+}
+
+/// The origin of calls that the reached node is to relay to the member `node`.
+pub fn relay_origin(node: u64) -> String {
+    format!("https://relay-{node}.argosy")
+}
+
+/// The member that the host of a [`relay_origin`] names.
+pub fn relay_target(host: &str) -> Option<u64> {
+    host.strip_prefix("relay-")?
+        .strip_suffix(".argosy")?
+        .parse()
+        .ok()
 }
 
 /// Why whoever answered is not the one that was meant, if that is what an error of a connection comes from.

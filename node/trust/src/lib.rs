@@ -26,7 +26,7 @@ pub mod x509;
 
 pub use bearer::{ANY_NODE, Bearer};
 pub use credentials::Credentials;
-pub use dialer::{Dialer, no_connection, refused_certificate};
+pub use dialer::{Dialer, no_connection, refused_certificate, relay_origin, relay_target};
 pub use error::{TokenError, TrustError};
 pub use invitation::Invitation;
 pub use live::LiveCredentials;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustls_pki_types::pem::PemObject as _;
@@ -24,13 +24,16 @@ use crate::x509;
 /// A peer that says nothing must not hold a place for ever (CVE-2026-73500).
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// `User-Agent` is the one header that tonic adds to every call of a connection.
+const CLUSTER_PRODUCT: &str = "argosy-cluster/";
+
 /// Callers whose certificates are remembered as good. Each node has one, and each `clusterctl` a new one.
 const KNOWN_MAX: usize = 1024;
 
 /// Credentials that may be replaced; every new connection, made or taken, uses those of the moment. Connections that exist
 /// go on, and [`LiveCredentials::trusts`] says whose calls still count. Clones are the same.
 #[derive(Clone)]
-pub struct LiveCredentials(Arc<RwLock<Arc<Edition>>>);
+pub struct LiveCredentials(Arc<RwLock<Arc<Edition>>>, Arc<OnceLock<String>>);
 
 struct Edition {
     number: u64,
@@ -55,7 +58,10 @@ impl LiveCredentials {
     /// Certificate and key are no pair.
     pub fn new(credentials: Credentials) -> Result<LiveCredentials, TrustError> {
         let first = Edition::new(1, credentials)?;
-        Ok(LiveCredentials(Arc::new(RwLock::new(Arc::new(first)))))
+        Ok(LiveCredentials(
+            Arc::new(RwLock::new(Arc::new(first))),
+            Arc::default(),
+        ))
     }
 
     /// From now on uses these.
@@ -93,6 +99,27 @@ impl LiveCredentials {
             known.insert(own.clone(), ends.min().flatten().unwrap_or_default());
         }
         verified.is_ok()
+    }
+
+    /// From now on, new connections name this cluster: a restored one may have the same secret, addresses and node IDs.
+    pub fn set_cluster(&self, cluster_id: &str) {
+        self.1.get_or_init(|| cluster_id.to_owned());
+    }
+
+    /// The cluster that a caller's `User-Agent` names, if this node is in another.
+    pub fn other_cluster<'a>(&self, user_agent: &'a str) -> Option<&'a str> {
+        let theirs = user_agent
+            .strip_prefix(CLUSTER_PRODUCT)?
+            .split(' ')
+            .next()?;
+        self.1
+            .get()
+            .is_some_and(|ours| ours != theirs)
+            .then_some(theirs)
+    }
+
+    pub(crate) fn user_agent(&self) -> Option<String> {
+        self.1.get().map(|id| format!("{CLUSTER_PRODUCT}{id}"))
     }
 
     /// Those of the moment.
@@ -211,6 +238,18 @@ mod tests {
             edition,
             "kept connections must be made anew"
         );
+    }
+
+    #[test]
+    fn only_a_caller_that_names_another_cluster_is_of_another() {
+        let own = Credentials::issue(&ClusterSecret::generate(), Bearer::Node(1)).unwrap();
+        let live = LiveCredentials::new(own).unwrap();
+        assert_eq!(live.other_cluster("argosy-cluster/b tonic/1"), None);
+        live.set_cluster("a");
+        let own = live.user_agent().unwrap() + " tonic/1";
+        let found =
+            [&*own, "tonic/1", "argosy-cluster/b tonic/1"].map(|agent| live.other_cluster(agent));
+        assert_eq!(found, [None, None, Some("b")]);
     }
 
     #[test]

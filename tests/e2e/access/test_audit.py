@@ -10,7 +10,7 @@ from harness.shell import run
 
 
 def access_lines(node):
-    lines = map(json.loads, node.log.read_text().splitlines())
+    lines = map(json.loads, node.log.read_text().split("\n")[:-1])
     return [line for line in lines if line["target"] == "access_log"]
 
 
@@ -60,10 +60,13 @@ def test_the_access_log_tells_who_pulled_and_who_was_refused(cluster):
     node = cluster.nodes[0]
     login = add_robot(node, "ci", "push", "logged/*")
     image = caller(login, node).image("logged/app", "v1")
+    caller(login, node).manifest("marker", "v1")
+    wait_for(lambda: "marker" in access_lines(node)[-1]["path"], "the queue is written", 10)
     before = len(access_lines(node))
     caller(login, node).manifest("logged/app", "v1")
     caller(login, node).manifest("other", "v1")
     ping(basic("eve", "guess"), node)
+    wait_for(lambda: len(access_lines(node)) >= before + 3, "the queue is written", 10)
     assert [
         (line["principal"], line["status"], line.get("digest") or line["reason"])
         for line in access_lines(node)[before:]
@@ -85,7 +88,10 @@ def test_no_secret_is_logged_even_at_trace_level():
         statuses = [ping(one, node) for one in [basic("ci", robot), basic(robot, "ci"), basic(PASSWORD[9:], "x")]]
         assert statuses == [200, 401, 401]
         shown = run(binary(), "config", "show", "--config", node.directory / "config.toml")
-        text = node.log.read_text() + shown + json.dumps(admin(node, "audit", "list"))
+        shown += json.dumps(admin(node, "audit", "list"))
+        node.stop()
+        text = node.log.read_text() + shown
+        assert text.count("status=401") >= 1
         for secret in ["battery", robot[-40:], token[-40:], login[6:], "$argon2"]:
             assert secret not in text
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.cluster import FULL_DISK
 from harness.registry import OCI_LAYER, descriptor, encode, sha256
 from harness.shell import run
 from harness.sites import site
@@ -100,7 +101,7 @@ def test_damage_is_refused_and_changes_nothing(source, far, key, export, name, l
 
 def test_a_full_disk_is_refused_on_both_sides(source, key, export, name, layer):
     export("x.tar")
-    with site(1, f"[storage]\nmin_free_bytes = {1 << 60}\n") as far:
+    with site(1, FULL_DISK) as far:
         far.admin("snapshot", "trust", "add", "hq", f"{key}.pub")
         assert "disk space" in far.refusal("snapshot", "import", "x.tar")
         assert far.tags(name) == {}

@@ -156,6 +156,7 @@ def test_tags_without_events_arrive(hub, shop, tmp_path):
     has(shop, "last")
 
 
+@pytest.mark.full
 def test_a_new_grant_brings_what_the_login_could_not_see(hub, shop):
     source = caller(add_user(hub, "root", "admin"), hub)
     add_user(hub, "shop", "pull", "team/*")

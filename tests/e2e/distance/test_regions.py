@@ -64,6 +64,7 @@ def test_a_region_is_warmed_and_pulls_over_one_crossing(tmp_path):
         assert (late.returncode, states) == (1, ["unavailable", "partial", "partial"])
 
 
+@pytest.mark.full
 def test_striped_transfers_resume_and_a_push_crosses_once():
     with regions(["hub"] * 3, ["far"]) as cluster, ThreadPoolExecutor() as pool:
         hub, *_, edge = cluster.nodes

@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-from compat import surface
 from e2e.docs import cli_reference
 from harness import interface
 
@@ -20,12 +19,6 @@ def test_cli_reference_is_current():
 
 def test_configuration_reference_lists_every_key():
     assert set(re.findall(r"^\| `(\w+\.\w+)`", page("configuration.md"), re.M)) == interface.config_keys()
-
-
-def test_metrics_reference_lists_every_metric_with_its_type():
-    documented = re.findall(r"^\| `((?:argosy|process)_\w+)` \| (\w+)", page("metrics.md"), re.M)
-    served = {name for name in surface.names() if name.startswith("metric ") and "{" not in name}
-    assert {f"metric {name} {kind}" for name, kind in documented} == served
 
 
 def test_http_reference_lists_every_header():

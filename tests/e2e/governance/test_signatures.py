@@ -12,7 +12,7 @@ from harness.cluster import Cluster
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
 from harness.logins import PASSWORD, add_user, caller
-from harness.probes import admin, leader_of
+from harness.probes import admin, leader_of, samples
 from harness.registry import OCI_CONFIG, OCI_EMPTY, encode, expect
 from harness.shell import run
 from harness.signatures import base64_of, cosign, public_key
@@ -67,6 +67,28 @@ def test_only_a_trusted_signature_of_this_very_image_counts(cluster, name, tmp_p
     notation(registry, name, image, [leaf, ca])
     assert statuses("v2") == {200}
     assert admin(node, "signature", "verify", f"{name}:v2")[0]["format"] == "notation"
+
+
+def test_a_repeated_refusal_reads_no_referrer_again(cluster, name, tmp_path):
+    node, registry = cluster.nodes[0], cluster.nodes[0].registry()
+    ca, other = pki.issue(tmp_path, "ca"), pki.issue(tmp_path, "other")
+    admin(node, "signature", "set", name, "--key", ca.file, "--require")
+    image = artifacts.image(registry, name, "v1")
+    for _ in range(10):
+        notation(registry, name, image, [other])
+
+    def reads(status):
+        def total():
+            return sum(value for key, value in samples(node).items() if key.startswith("argosy_registry_reads{"))
+
+        before = total()
+        expect(registry.manifest(name, "v1"), status)
+        return total() - before
+
+    assert reads(403) >= 20
+    assert reads(403) < 10
+    notation(registry, name, image, [pki.issue(tmp_path, "leaf", ca), ca])
+    reads(200)
 
 
 def test_a_cache_verifies_what_its_upstream_has(cluster, name, tmp_path):

@@ -16,9 +16,9 @@ def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
     first.admin("autopilot", "disable")
     first.wipe()
     first.start()
-    first.wait_ready()
     second.wait_members({1, 2, 3}, (4,))
-    assert readyz(first, "?for=pull") == 503
+    second.says("the former node at this address still has its vote", "health")
+    assert [readyz(first), readyz(first, "?for=pull")] == [503, 503]
     second.admin("autopilot", "enable")
     second.wait_members({2, 3, 4})
 

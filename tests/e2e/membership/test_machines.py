@@ -18,7 +18,7 @@ DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 NETWORK = "198.19.33"
 
 
-def test_nine_commands_then_a_wiped_disk_and_two_dead_voters(tmp_path):
+def test_nine_commands_then_a_wiped_disk_and_two_dead_voters_and_a_restore(tmp_path):
     def wait_members(voters, spares):
         def is_settled():
             status = machines.type(4, "sleep 1; argosyctl autopilot status; argosyctl health")
@@ -37,7 +37,7 @@ def test_nine_commands_then_a_wiped_disk_and_two_dead_voters(tmp_path):
             return client.docker("pull", "--all-tags", f"{NAME}:5000/team/app")
 
     run(DEPLOY / "build/dist", "--binaries", Path(binary()).parent, tmp_path)
-    with InstalledMachines(NETWORK, (1, 2, 3, 4)) as machines, isolated_machine() as client:
+    with InstalledMachines(NETWORK, (1, 2, 3, 4, 5)) as machines, isolated_machine() as client:
         machines.plug_this_process(100)
         for number in machines.names:
             # The machines share /usr, so tests/e2e/packages installs the .deb.
@@ -63,3 +63,13 @@ def test_nine_commands_then_a_wiped_disk_and_two_dead_voters(tmp_path):
         wait_members(3, 0)
         machines.cable(3, "down")
         wait_for(lambda: push_through(4), "two of three voters take a push", 30)
+
+        machines.type(1, "clusterctl backup create --to /mnt/backups")
+        for number in (1, 4):
+            machines.cable(number, "down")
+        for path in ("/mnt/backups", "/etc/argosy.secret"):
+            run("cp", "-a", machines.file(1, path), machines.file(5, "/mnt"))
+        flags = f"--restore /mnt/backups --old-secret-file /mnt/argosy.secret --grpc {NETWORK}.5:5100"
+        machines.type(5, f"argosy init --host {NAME} {flags}; systemctl enable --now argosy")
+        client.docker("rmi", *(f"{NAME}:5000/team/app:{number}" for number in (1, 2, 4)))
+        wait_for(lambda: "2: Pulling" in push_through(5), "docker pulls from the restored registry", 20)

@@ -30,7 +30,8 @@ def test_a_node_joins_before_the_first_has_started(fleet):
     assert fleet.pull_all(second)
     second.says("join a third", "health")
     assert "anonymous access" not in second.log.read_text()
-    assert [node["zone"] for node in second.admin("autopilot", "status")["nodes"]] == ["", "b"]
+    # The status is that of autopilot's last round.
+    wait_for(lambda: [n["zone"] for n in second.admin("autopilot", "status")["nodes"]] == ["", "b"], "the zones", 10)
 
 
 def test_nothing_is_overwritten(fleet):

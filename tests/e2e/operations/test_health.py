@@ -2,8 +2,10 @@
 
 import json
 
-from harness.cluster import Cluster, wait_for
-from harness.probes import admin, attempt, leader_of, samples
+import pytest
+
+from harness.cluster import FULL_DISK, Cluster, wait_for
+from harness.probes import admin, attempt, leader_of, readyz, samples
 from harness.registry import expect, sha256
 from harness.remotes import distribution, object_store, tap
 
@@ -34,13 +36,28 @@ def test_a_follower_reports_the_leaders_jobs_and_a_killed_node(tmp_path, stable_
         assert verdict(node)["problems"] == [f"node {other.id} is unreachable"]
         assert admin(node, "status")["nodes"][other.id - 1]["state"] != "up"
         anonymous = json.loads(expect(node.registry().request("GET", "/api/v1/health"), 200).body)
-        assert anonymous == {"healthy": False, "has_quorum": True, "problems": [], "warnings": [], "jobs": []}
+        details = {"problems": [], "warnings": [], "jobs": [], "survival": None}
+        assert anonymous == {"healthy": False, "has_quorum": True, **details}
         assert b"The cluster is unhealthy" in node.registry().request("GET", "/ui/cluster").body
 
 
 def test_a_full_disk_is_a_problem():
-    with Cluster(1, f"[storage]\nmin_free_bytes = {1 << 60}\n") as cluster:
-        assert verdict(cluster.nodes[0])["problems"] == ["node 1 takes no pushes: its disk is full"]
+    with Cluster(1, FULL_DISK) as cluster:
+        (node,) = cluster.nodes
+        assert readyz(node) == 503
+        assert verdict(node)["problems"] == ["node 1 is not ready: this node takes no pushes: its disk is full"]
+
+
+@pytest.mark.full
+def test_a_push_that_only_full_nodes_could_copy_gets_507():
+    with Cluster(start=False) as cluster:
+        for full in cluster.nodes[1:]:
+            (full.directory / "config.toml").write_text(cluster.configuration(full, FULL_DISK))
+            full.probe = "/readyz?for=pull"
+        cluster.start()
+        registry = cluster.nodes[0].registry()
+        for data in (b"small", bytes(4 << 20)):
+            expect(registry.finish(registry.start("app"), sha256(data), data), 507)
 
 
 def test_a_bucket_that_refuses_writes_is_a_problem(tmp_path):

@@ -58,6 +58,7 @@ def recovered(cluster, asked):
     return plan, chosen
 
 
+@pytest.mark.full
 def test_five_voters_lose_three(tmp_path):
     with Cluster(5, FAST_REPAIR) as cluster:
         # Through the nodes that will die, so that some blobs are on no survivor.

@@ -31,6 +31,7 @@ def objects(store, digest):
     return [key for key in store.names() if digest.removeprefix("sha256:") in key]
 
 
+@pytest.mark.full
 def test_a_cluster_moves_to_a_bucket_while_it_serves(store, tmp_path):
     with Cluster(settings=QUICK) as cluster, tap(store.url) as link:
         first, second, third = cluster.nodes

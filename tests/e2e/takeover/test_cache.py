@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from harness import artifacts, pki
-from harness.cluster import Cluster, binary, wait_for
+from harness.cluster import FULL_DISK, Cluster, binary, wait_for
 from harness.engine import isolated_machine
 from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.logins import PASSWORD, add_user, bearer, caller
@@ -86,8 +86,10 @@ def test_blobs_stream_and_are_verified(origin):
         assert expect(registry.blob("up/app", digest, "HEAD"), 200).header("Content-Length") == str(len(data))
 
         upstream.after = lambda exchange: setattr(exchange, "body", exchange.body[:-1] + bytes([data[-1] ^ 1]))
-        with pytest.raises((http.client.HTTPException, OSError)), urlopen(url, timeout=60) as response:
-            response.read()
+        for attempts in range(1, 21):
+            with pytest.raises((http.client.HTTPException, OSError)), urlopen(url, timeout=60) as response:
+                response.read()
+            assert upstream.count("GET", "/app/blobs/") >= attempts, "a retry joined the download that had failed"
 
         upstream.after = lambda exchange: setattr(exchange, "gate", gate)
         with urlopen(url, timeout=60) as response:
@@ -138,7 +140,7 @@ def test_ranges_do_not_wait_and_a_broken_download_resumes(origin):
 
 def test_a_full_disk_still_serves_and_verifies(origin):
     image = artifacts.image(client(origin), "app", "v1", 600_000)["digest"]
-    with Cluster(1, '[storage]\nmin_free_bytes = "900TiB"\n') as cluster, tap(origin) as upstream:
+    with Cluster(1, FULL_DISK) as cluster, tap(origin) as upstream:
         node, registry = cluster.nodes[0], cluster.registry()
         admin(node, "upstream", "add", "up", upstream.url)
         assert pull(registry, "up/app", "v1") == image

@@ -98,6 +98,7 @@ def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
         assert digest_of(node.registry(), "app", "later") is None
 
 
+@pytest.mark.full
 def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
     with Cluster(3, store.settings() + BEAT) as old, Cluster(1, store.settings() + BEAT, start=False) as new:
         first, _, third = old.nodes

@@ -209,6 +209,7 @@ def test_axe_finds_no_accessibility_violation(browser, secured, scheme):
                 log_in(page, "root")
 
 
+@pytest.mark.full
 def test_single_sign_on_through_a_balancer_and_the_map_without_a_quorum(page, tmp_path):
     provider, balancer = free_ports(2)
     url = f"http://127.0.0.1:{balancer}"

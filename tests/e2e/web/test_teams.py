@@ -46,6 +46,7 @@ def shop(node):
     return Team(node)
 
 
+@pytest.mark.full
 def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     key, member = pki.issue(tmp_path, "key"), add_user(node, f"{shop.name}-dev")
     cosign(shop.registry, shop.app, shop.image, key)

@@ -45,7 +45,7 @@ fn warn(change: &AccessChange) {
     }
     for node in &change.unconfirmed_nodes {
         eprintln!(
-            "clusterctl: warning: node {node} did not confirm the change; until it reconnects, it may serve pulls by \
+            "clusterctl: warning: node {node} did not confirm the change; until it has applied it, it may serve pulls by \
              the old permissions as far as its read level allows"
         );
     }

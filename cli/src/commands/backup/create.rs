@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::CreateArguments;
 use super::claim::Claim;
-use super::layout::{self, BACKUPS, Entry, MISSING_MAX, Summary};
+use super::layout::{self, Ancestor, BACKUPS, Entry, MISSING_MAX, Summary};
 use super::place::{Place, Writer};
 use super::source::{Entries, Measured};
 use crate::client::{self, CommandError, Endpoints};
@@ -265,6 +265,11 @@ async fn save_state(
     hold: u64,
     place: &Place,
 ) -> Result<Summary, CommandError> {
+    // Before the state is read, so that a backup which is made meanwhile is not among them.
+    let mut earlier = Vec::new();
+    for id in place.folders(BACKUPS).await? {
+        earlier.extend(Summary::load(place, &id).await.ok().flatten());
+    }
     let mut replies = client
         .read_state(ReadStateRequest { hold })
         .await?
@@ -274,6 +279,15 @@ async fn save_state(
         return Err(cut_off());
     };
     let mut summary = Summary::new(header.cluster_id, header.log_index);
+    refuse_rollback(&earlier, &summary)?;
+    if let Some(lineage) = header.lineage {
+        let ancestors = lineage.ancestors.into_iter().map(|ancestor| Ancestor {
+            cluster_id: ancestor.cluster_id,
+            log_index: ancestor.log_index,
+            has_ended: ancestor.last_event.is_some(),
+        });
+        (summary.registry_id, summary.ancestors) = (Some(lineage.registry_id), ancestors.collect());
+    }
     let mut files = Files {
         state: File::begin(place, &layout::state_path(&summary.id)),
         list: File::begin(place, &layout::list_path(&summary.id)),
@@ -288,6 +302,18 @@ async fn save_state(
     files.state.writer.finish().await?;
     files.list.writer.finish().await?;
     Ok(summary)
+}
+
+/// The new backup would count as the older one, and be pruned first.
+fn refuse_rollback(earlier: &[Summary], new: &Summary) -> Result<(), CommandError> {
+    let is_ahead =
+        |old: &&Summary| old.cluster_id == new.cluster_id && old.log_index > new.log_index;
+    earlier.iter().find(is_ahead).map_or(Ok(()), |old| {
+        Err(CommandError::Refused(format!(
+            "backup {} is ahead of this cluster, which was rolled back or copied; use another store",
+            old.id
+        )))
+    })
 }
 
 fn cut_off() -> CommandError {

@@ -4,17 +4,17 @@
 //! next run removes. Its blobs go last, those that no other backup names, unfinished ones included: see
 //! [`super::lock`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use oci::Digest;
 use serde_json::json;
 
 use super::DeleteArguments;
-use super::claim;
 use super::layout::{self, BACKUPS, BLOBS, Entry, Summary};
 use super::lock::Lock;
 use super::place::Place;
 use super::source::{self, Entries};
+use super::{claim, descent};
 use crate::client::CommandError;
 use crate::output::{self, Format};
 
@@ -81,7 +81,7 @@ async fn delete(
 ) -> Result<Deleted, CommandError> {
     let all = place.folders(BACKUPS).await?;
     let mut backups = match arguments.keep {
-        Some(count) => older(place, &all, count).await?,
+        Some(count) => older(place, &all, count, arguments.cluster.as_deref()).await?,
         None => named(&all, &arguments.ids)?,
     };
     let needed = claim::needed(place, &backups).await?;
@@ -129,21 +129,28 @@ fn named(all: &[String], ids: &[String]) -> Result<Vec<String>, CommandError> {
     }
 }
 
-/// All but the newest `count` of each cluster. Unfinished ones count for nothing, and go when all that stay are newer.
-async fn older(place: &Place, all: &[String], count: usize) -> Result<Vec<String>, CommandError> {
-    let mut clusters: BTreeMap<String, BTreeSet<(u64, &String)>> = BTreeMap::new();
-    let mut complete = BTreeSet::new();
-    for id in all {
-        if let Some(summary) = Summary::load(place, id).await? {
-            let of_cluster = clusters.entry(summary.cluster_id).or_default();
-            of_cluster.insert((summary.created_at_unix_ms, id));
-            complete.insert(id);
-        }
+/// The backups that `--keep` deletes. Incomplete ones count for nothing, and go when all that stay are newer.
+async fn older(
+    place: &Place,
+    all: &[String],
+    count: usize,
+    cluster: Option<&str>,
+) -> Result<Vec<String>, CommandError> {
+    let summaries = Summary::load_all(place).await?;
+    if let Some(id) = cluster.filter(|id| summaries.iter().all(|one| one.cluster_id != *id)) {
+        return Err(CommandError::Refused(format!(
+            "there is no complete backup of cluster {id}"
+        )));
     }
-    let newest = clusters
-        .values()
-        .flat_map(|ids| ids.iter().rev().take(count));
-    let kept: BTreeSet<&String> = newest.map(|(_, id)| *id).collect();
+    let pruning = descent::prune(&summaries, count, cluster);
+    for id in pruning.spared {
+        eprintln!(
+            "clusterctl: cluster {id} has a successor that lacks its last backups, so they stay; --cluster {id} prunes them"
+        );
+    }
+    let complete = BTreeSet::from_iter(summaries.iter().map(|summary| &summary.id));
+    let mut kept = complete.clone();
+    kept.retain(|id| !pruning.deleted.contains(id.as_str()));
     let oldest = kept.first().copied();
     let goes = |id: &&String| match complete.contains(id) {
         true => !kept.contains(id),
@@ -282,6 +289,7 @@ mod tests {
         DeleteArguments {
             ids: ids.iter().map(ToString::to_string).collect(),
             keep,
+            cluster: None,
             from: place.path().to_str().unwrap().to_owned(),
             dry_run: false,
         }

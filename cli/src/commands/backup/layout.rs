@@ -40,6 +40,22 @@ pub(super) struct Summary {
     /// The rules of placement. Not part of the state, because they name regions that another cluster may not have.
     #[serde(default)]
     pub(super) rules: RulesFile,
+    /// Absent before version 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) registry_id: Option<String>,
+    /// The clusters that this one descends from, the parent last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) ancestors: Vec<Ancestor>,
+}
+
+/// A cluster whose history its successors have through `log_index`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ancestor {
+    pub(super) cluster_id: String,
+    pub(super) log_index: u64,
+    /// Its successor took over its bucket and lacks nothing, so it cannot have been a drill.
+    #[serde(default)]
+    pub(super) has_ended: bool,
 }
 
 /// A file of a backup.
@@ -66,6 +82,8 @@ impl Summary {
             blob_list: FileSummary::default(),
             missing: Vec::new(),
             rules: RulesFile::default(),
+            registry_id: None,
+            ancestors: Vec::new(),
         }
     }
 
@@ -90,6 +108,15 @@ impl Summary {
             true => Ok(Some(summary)),
             false => Err(damaged(format!("it belongs to backup {}", summary.id))),
         }
+    }
+
+    /// All complete backups. It never guesses past an unreadable one.
+    pub(super) async fn load_all(place: &Place) -> Result<Vec<Summary>, CommandError> {
+        let mut complete = Vec::new();
+        for id in place.folders(BACKUPS).await? {
+            complete.extend(Summary::load(place, &id).await?);
+        }
+        Ok(complete)
     }
 
     /// Makes the backup complete.

@@ -1,7 +1,10 @@
 //! `clusterctl backup list`.
 
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 
+use super::descent;
 use super::layout::{BACKUPS, Summary};
 use super::place::Place;
 use crate::client::CommandError;
@@ -14,41 +17,59 @@ pub(super) async fn run(format: Format, from: &str) -> Result<(), CommandError> 
     for id in place.folders(BACKUPS).await? {
         found.push((Summary::load(&place, &id).await, id));
     }
+    sort(&mut found);
     match format {
         Format::Json => println!("{:#}", Value::from_iter(found.iter().map(as_json))),
-        Format::Table => {
-            let columns = ["ID", "TIME", "CLUSTER", "INDEX", "BLOBS", "BYTES"];
-            let mut table = output::table(&columns);
-            for (summary, id) in &found {
-                table.add_row(row(id, summary));
-            }
-            println!("{table}");
-        }
+        Format::Table => println!(
+            "{}",
+            table(found.iter().map(|(summary, id)| row(id, summary)))
+        ),
     }
     Ok(())
 }
 
-/// The ID of the newest complete backup. It never guesses: not past an unreadable one, nor between two clusters.
+/// The ID of the last complete backup. It never chooses between histories.
 pub(super) async fn latest(place: &Place) -> Result<String, CommandError> {
-    let mut complete: Vec<Summary> = Vec::new();
-    for id in place.folders(BACKUPS).await? {
-        complete.extend(Summary::load(place, &id).await?);
+    let complete = Summary::load_all(place).await?;
+    match &descent::tips(&complete)[..] {
+        [] => Err(CommandError::Refused(
+            "the backup store has no complete backup".to_owned(),
+        )),
+        [only] => Ok(only.id.clone()),
+        several => {
+            eprintln!(
+                "{}",
+                table(
+                    several
+                        .iter()
+                        .map(|tip| row(&tip.id, &Ok(Some((*tip).clone()))))
+                )
+            );
+            Err(CommandError::Refused(
+                "several clusters write to this backup store, and none continues all others; choose one of their last backups by its ID".to_owned(),
+            ))
+        }
     }
-    complete.sort_by_key(|summary| summary.created_at_unix_ms);
-    let newest = complete.pop().ok_or_else(|| {
-        CommandError::Refused("the backup store has no complete backup".to_owned())
-    })?;
-    // A restored cluster has a new ID and continues the store, so only backups that interleave are ambiguous.
-    let mut earlier = complete
-        .iter()
-        .skip_while(|summary| summary.cluster_id != newest.cluster_id);
-    if earlier.any(|summary| summary.cluster_id != newest.cluster_id) {
-        return Err(CommandError::Refused(
-            "several clusters write to this backup store; choose an ID from `backup list`"
-                .to_owned(),
-        ));
+}
+
+fn table(rows: impl Iterator<Item = Vec<String>>) -> comfy_table::Table {
+    let mut table = output::table(&["ID", "TIME", "CLUSTER", "INDEX", "BLOBS", "BYTES"]);
+    table.add_rows(rows);
+    table
+}
+
+/// Registries in the order of their first IDs, and each by log index.
+fn sort(found: &mut [(Loaded, String)]) {
+    let mut first = HashMap::new();
+    for summary in found.iter().flat_map(|(summary, _)| summary).flatten() {
+        first
+            .entry(summary.registry().to_owned())
+            .or_insert_with(|| summary.id.clone());
     }
-    Ok(newest.id)
+    found.sort_by_cached_key(|(summary, id)| match summary {
+        Ok(Some(summary)) => (first.get(summary.registry()).cloned(), summary.log_index),
+        Ok(None) | Err(_) => (Some(id.clone()), 0),
+    });
 }
 
 type Loaded = Result<Option<Summary>, CommandError>;
@@ -74,7 +95,7 @@ fn as_json((summary, id): &(Loaded, String)) -> Value {
             "id": id, "complete": true, "created_at_unix_ms": summary.created_at_unix_ms,
             "cluster_id": summary.cluster_id, "log_index": summary.log_index, "blobs": summary.blobs,
             "blob_bytes": summary.blob_bytes, "state_bytes": summary.state.bytes,
-            "missing_blobs": summary.missing.len(),
+            "missing_blobs": summary.missing.len(), "registry_id": summary.registry(), "parent": summary.ancestors.last(),
         }),
         Ok(None) => json!({ "id": id, "complete": false }),
         Err(error) => json!({ "id": id, "complete": false, "problem": error.to_string() }),

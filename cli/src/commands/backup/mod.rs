@@ -13,11 +13,13 @@
 mod claim;
 mod create;
 mod delete;
+mod descent;
 mod fill;
 
 mod layout;
 mod list;
 mod lock;
+mod owner;
 mod place;
 
 mod restore;
@@ -99,7 +101,7 @@ pub(crate) struct VerifyArguments {
 /// Which backup, and where it is.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
-    /// Backup ID, or latest for the newest complete backup.
+    /// Backup ID, or latest for the last complete backup, unless the store holds several histories.
     #[arg(value_name = "ID")]
     id: String,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
@@ -143,9 +145,17 @@ pub(crate) struct DeleteArguments {
     /// Backup IDs. An incomplete backup can be deleted unless it is still being created.
     #[arg(value_name = "ID", required_unless_present = "keep")]
     ids: Vec<String>,
-    /// Keep the newest N backups of each cluster; delete the rest, and incomplete backups older than those kept.
+    /// Keep the newest N backups of each line of descent; delete the rest, and incomplete backups older than those kept.
     #[arg(long, value_name = "N", conflicts_with = "ids", value_parser = parse_count)]
     keep: Option<usize>,
+    /// Prune only the backups of this cluster, as a schedule does.
+    #[arg(
+        long,
+        value_name = "CLUSTER_ID",
+        requires = "keep",
+        conflicts_with = "ids"
+    )]
+    cluster: Option<String>,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,

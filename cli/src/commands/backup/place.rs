@@ -12,6 +12,7 @@ use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, Object
 
 use tokio_util::io::ReaderStream;
 
+use super::owner::Owner;
 use super::s3::bucket;
 use crate::client::CommandError;
 
@@ -37,6 +38,7 @@ pub(super) struct Place {
     name: Arc<str>,
     /// Otherwise a bucket, which is never made by a write.
     is_directory: bool,
+    owner: Option<Owner>,
 }
 
 impl Place {
@@ -54,6 +56,8 @@ impl Place {
         let failed = |error: Error| CommandError::Refused(format!("{url}: {}", in_a_line(&error)));
         let (store, prefix): (Arc<dyn ObjectStore>, Path) = match directory_of(url) {
             Some(directory) => {
+                std::fs::metadata(directory)
+                    .map_err(|error| CommandError::Refused(format!("{url}: {error}")))?;
                 let store = LocalFileSystem::new_with_prefix(directory).map_err(failed)?;
                 let store = store.with_fsync(true).with_automatic_cleanup(true);
                 (Arc::new(store), Path::default())
@@ -68,6 +72,7 @@ impl Place {
             prefix,
             name: url.into(),
             is_directory: directory_of(url).is_some(),
+            owner: directory_of(url).and_then(|directory| Owner::of(directory.as_ref())),
         })
     }
 
@@ -220,6 +225,20 @@ impl Place {
         path.split('/').fold(prefix, |path, part| path.join(part))
     }
 
+    fn for_owner(
+        &self,
+        action: fn(&Owner, &str) -> std::io::Result<()>,
+        path: &Path,
+    ) -> Result<(), CommandError> {
+        let done = self
+            .owner
+            .iter()
+            .try_for_each(|owner| action(owner, path.as_ref()));
+        done.map_err(|error| {
+            CommandError::Refused(format!("cannot write to {}: {path}: {error}", self.name))
+        })
+    }
+
     fn failed(&self, action: &str, error: &Error) -> CommandError {
         let name = &self.name;
         CommandError::Refused(format!("cannot {action} {name}: {}", in_a_line(error)))
@@ -260,12 +279,13 @@ impl Writer {
                 let ended = upload.complete().await;
                 ended.map_err(|error| self.place.failed("write to", &error))?;
             }
-            return Ok(());
+            return self.place.for_owner(Owner::hand_over, &self.path);
         }
+        self.place.for_owner(Owner::prepare, &self.path)?;
         let bytes = self.buffer.freeze();
         let put = self.place.store.put(&self.path, bytes.into()).await;
         put.map_err(|error| self.place.failed("write to", &error))?;
-        Ok(())
+        self.place.for_owner(Owner::hand_over, &self.path)
     }
 
     /// Gives up what was written.
@@ -279,6 +299,7 @@ impl Writer {
     async fn send_part(&mut self) -> Result<(), CommandError> {
         let part = self.buffer.split().freeze();
         if self.upload.is_none() {
+            self.place.for_owner(Owner::prepare, &self.path)?;
             let begun = self.place.store.put_multipart(&self.path).await;
             let begun = begun.map_err(|error| self.place.failed("write to", &error))?;
             self.upload = Some(begun);

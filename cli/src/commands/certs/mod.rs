@@ -42,9 +42,12 @@ pub(crate) enum Command {
     Rotate,
     /// Print the CA certificate that clients must trust, if the cluster is its own CA (`tls.hosts`).
     Ca {
-        /// Replace the CA first. Clients fail until they trust the new one.
+        /// Replace the CA first.
         #[arg(long)]
         rotate: bool,
+        /// How long clients may trust either CA. After a leak, use 0.
+        #[arg(long, value_name = "DURATION", default_value = "30d", requires = "rotate", value_parser = crate::values::period_or_zero_ms)]
+        overlap: u64,
     },
     /// Show each node's signing CA, other trusted CAs and certificate expiry.
     Status,
@@ -95,21 +98,47 @@ pub(crate) async fn run(
             })?;
             rotate::run(&endpoints()?, file, format).await
         }
-        Command::Ca { rotate } => {
-            let mut client = EnrollmentClient::new(endpoints()?.channel().await?);
-            let pem = client
-                .authority(client::request(AuthorityRequest { rotate }))
-                .await?
-                .into_inner()
-                .certificate_pem;
-            match format {
-                Format::Json => println!("{:#}", json!({ "certificate": pem })),
-                Format::Table => print!("{pem}"),
-            }
-            Ok(())
+        Command::Ca { rotate, overlap } => {
+            authority(
+                &endpoints()?,
+                format,
+                AuthorityRequest {
+                    rotate,
+                    overlap_ms: overlap,
+                },
+            )
+            .await
         }
         Command::Status => status(&endpoints()?, format).await,
     }
+}
+
+async fn authority(
+    endpoints: &Endpoints,
+    format: Format,
+    request: AuthorityRequest,
+) -> Result<(), CommandError> {
+    let mut client = EnrollmentClient::new(endpoints.channel().await?);
+    let reply = client
+        .authority(client::request(request))
+        .await?
+        .into_inner();
+    match reply.overlap_end_unix_ms {
+        Some(end) => eprintln!(
+            "clusterctl: clients may trust this CA or the previous one until {}",
+            output::moment(end)
+        ),
+        None if request.rotate => eprintln!("clusterctl: clients fail until they trust this CA"),
+        None => {}
+    }
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({ "certificate": reply.certificate_pem, "overlap_end_unix_ms": reply.overlap_end_unix_ms })
+        ),
+        Format::Table => print!("{}", reply.certificate_pem),
+    }
+    Ok(())
 }
 
 /// With an authority of the operator's own the local socket lends the node's certificate, which must stay on its machine.

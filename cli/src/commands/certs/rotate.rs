@@ -69,6 +69,17 @@ impl Rotation {
         secret.ok_or_else(|| failed(TrustError::NoSecret))
     }
 
+    /// Saves the old secret beside `file`, named by its fingerprint.
+    fn keep_old(&self, file: &Path) -> Result<PathBuf, CommandError> {
+        let mut name = file.as_os_str().to_owned();
+        name.push(format!(".old-{:.8}", self.steps[0].fingerprints().concat()));
+        let kept = PathBuf::from(name);
+        if !kept.exists() {
+            self.secret(0)?.save(&kept).map_err(failed)?;
+        }
+        Ok(kept)
+    }
+
     /// At which step a node is that trusts these.
     fn step_of(&self, authorities: &[String]) -> usize {
         let is_there = |step: &Credentials| step.fingerprints() == authorities;
@@ -100,7 +111,7 @@ impl Rotation {
         }
         let mut nodes = Vec::new();
         for member in &first.members {
-            let endpoints = endpoints.at(&member.grpc_address);
+            let endpoints = endpoints.of(member);
             let away = |why: String| {
                 CommandError::Unavailable(format!(
                     "node {}: {why}; rotation requires every member to be reachable",
@@ -227,6 +238,7 @@ pub(super) async fn run(
         let planned = rotation.secret(2)?;
         planned.save(&rotation.unfinished).map_err(failed)?;
     }
+    let kept = rotation.keep_old(file)?;
     let replaced = rotation.advance_all(endpoints, nodes).await;
     let nodes = replaced.inspect_err(|_| {
         eprintln!("clusterctl: the rotation is incomplete; fix the error and run the same command to resume");
@@ -236,9 +248,17 @@ pub(super) async fn run(
     std::fs::remove_file(&rotation.unfinished).map_err(|error| {
         CommandError::Refused(format!("{}: {error}", rotation.unfinished.display()))
     })?;
+    eprintln!(
+        "clusterctl: keep the old secret, now in {}: restoring an older backup needs it as --old-secret-file. Copy the \
+         new one off this machine",
+        kept.display()
+    );
     advise_on_tokens(&endpoints.with(&rotation.steps[3])).await;
     match format {
-        Format::Json => println!("{:#}", json!({ "replaced": nodes })),
+        Format::Json => println!(
+            "{:#}",
+            json!({ "replaced": nodes, "old_secret_file": kept.to_string_lossy() })
+        ),
         Format::Table => println!(
             "rotated the secret on every node and in {}; the old secret and the join tokens and operator \
              certificates issued with it are no longer valid",

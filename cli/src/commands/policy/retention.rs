@@ -1,7 +1,7 @@
 //! `clusterctl retention`.
 
 use clap::Subcommand;
-use proto::admin::{RetainReply, RetainRequest, TagDecision};
+use proto::admin::{ResumeRetentionRequest, RetainReply, RetainRequest, TagDecision};
 use serde_json::json;
 
 use super::{Client, Outcome, list, remove, save};
@@ -65,6 +65,8 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Let the leader apply the rules again, after `argosy init --restore` paused them.
+    Resume,
 }
 
 pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
@@ -87,6 +89,14 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 |period| json!({ "repositories": repositories, "untagged": period }),
             );
             save(client, format, "retention", entry).await
+        }
+        Command::Resume => {
+            client.resume_retention(ResumeRetentionRequest {}).await?;
+            match format {
+                Format::Json => println!("{:#}", json!({ "is_paused": false })),
+                Format::Table => println!("the leader applies the retention rules"),
+            }
+            Ok(())
         }
         Command::List => list(client, format, "retention", COLUMNS).await,
         Command::Remove {

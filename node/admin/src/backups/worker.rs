@@ -197,12 +197,17 @@ impl Admin {
                 progress.verified_unix_ms = now_ms;
             }
             Step::Prune => {
+                let cluster = self.look(|view| Ok(query::cluster(view)?))?;
                 runner
                     .run(
                         &[
                             "delete",
                             "--keep",
                             &schedule.keep.to_string(),
+                            "--cluster",
+                            &cluster
+                                .map(|cluster| cluster.cluster_id)
+                                .unwrap_or_default(),
                             "--from",
                             store,
                         ],

@@ -1,11 +1,14 @@
 //! The manifests of a repository, with or without a tag.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use access::Role;
 use metadata::policy::{Pulls, image_name};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid};
+use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ListedManifest, ManifestPage};
 
@@ -14,6 +17,73 @@ use super::{Catalog, Query, unknown};
 use crate::{Principal, Result};
 
 const TAGS_MAX: usize = 10;
+const ORDER_LIFETIME: Duration = Duration::from_secs(60);
+const DELETED_PAGE: usize = 1000;
+/// In all orders together, at 80 bytes each, unless one has more.
+const ORDERED_MAX: usize = 200_000;
+
+/// The manifests of a repository by when they were pushed, with the deleted ones, which a restore puts back in their place.
+struct Order {
+    name: RepositoryName,
+    manifests: Vec<(u64, Digest)>,
+    applied: u64,
+    made: Instant,
+}
+
+/// The state has manifests by digest, so the first page sorts all of them. The following ones go on in that order.
+#[derive(Default)]
+pub(super) struct Orders(Mutex<VecDeque<Arc<Order>>>);
+
+impl Orders {
+    fn of(
+        &self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        after: Option<(u64, Digest)>,
+    ) -> Result<Arc<Order>> {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        lock().retain(|order| order.made.elapsed() < ORDER_LIFETIME);
+        let known = lock().iter().find(|order| order.name == *name).cloned();
+        if let Some(known) =
+            known.filter(|known| after.is_some_and(|(index, _)| index <= known.applied))
+        {
+            return Ok(known);
+        }
+        let mut manifests = Vec::new();
+        browse::each_manifest(view, name, |digest, record| {
+            manifests.push((record.pushed_at.0, digest))
+        })?;
+        let mut last = None;
+        loop {
+            let page = query::deleted_manifests(view, name, last.as_ref(), DELETED_PAGE)?;
+            manifests.extend(
+                page.iter()
+                    .map(|one| (one.record.manifest.pushed_at.0, one.digest)),
+            );
+            last = page.get(DELETED_PAGE - 1).map(|one| one.digest);
+            if last.is_none() {
+                break;
+            }
+        }
+        manifests.sort_unstable();
+        let order = Arc::new(Order {
+            name: name.clone(),
+            manifests,
+            applied: view.applied().0,
+            made: Instant::now(),
+        });
+        let (mut orders, mut left) = (lock(), ORDERED_MAX.saturating_sub(order.manifests.len()));
+        orders.retain(|other| {
+            // The name and the allocations count, too.
+            let rest = left
+                .checked_sub(other.manifests.len() + 16)
+                .filter(|_| other.name != *name);
+            rest.map(|rest| left = rest).is_some()
+        });
+        orders.push_front(order.clone());
+        Ok(order)
+    }
+}
 
 /// Pages continue after `REVISION:DIGEST`.
 fn position(after: &str) -> Result<(u64, Digest)> {
@@ -38,34 +108,39 @@ impl Catalog {
             query.after.as_deref().map(position).transpose()?,
             query.matcher(),
         );
+        let orders = self.orders.clone();
         self.read(principal, move |view| {
             if !query::repository_exists(view, &name)? {
                 return Err(unknown(&name));
             }
-            let (mut newest, mut has_more) = (BTreeMap::new(), false);
-            browse::each_manifest(view, &name, |digest, record| {
-                let at = (record.pushed_at.0, digest);
-                if (!untagged || record.unneeded_since.is_some())
-                    && after.is_none_or(|after| at < after)
-                    && matches(&digest.to_string())
+            let order = orders.of(view, &name, after)?;
+            let older = &order.manifests[..order
+                .manifests
+                .partition_point(|at| after.is_none_or(|after| *at < after))];
+            let mut newest = Vec::new();
+            for (index, digest) in older.iter().rev() {
+                if newest.len() > query.limit() {
+                    break;
+                } else if matches(&digest.to_string())
+                    && let Some(record) = query::manifest(view, &name, digest)?
+                    && record.pushed_at.0 == *index
+                    && (!untagged || record.unneeded_since.is_some())
                 {
-                    newest.insert(at, record.unneeded_since);
-                    if newest.len() > query.limit() {
-                        has_more = newest.pop_first().is_some();
-                    }
+                    newest.push(((*index, *digest), record.unneeded_since));
                 }
-            })?;
+            }
+            let has_more = newest.len() > query.limit();
+            newest.truncate(query.limit());
             let next = newest
-                .keys()
-                .next()
+                .last()
                 .filter(|_| has_more)
-                .map(|(index, digest)| format!("{index}:{digest}"));
+                .map(|((index, digest), _)| format!("{index}:{digest}"));
             let (now, mut reader, mut manifests) = (
                 query::time(view)?.0,
                 Manifests::new(view, &name),
                 Vec::new(),
             );
-            for ((_, digest), since) in newest.into_iter().rev() {
+            for ((_, digest), since) in newest {
                 manifests.push(ListedManifest {
                     digest: digest.to_string(),
                     tags: browse::tags_of(view, &name, &digest, TAGS_MAX)?
@@ -81,5 +156,43 @@ impl Catalog {
             Ok(ManifestPage { manifests, next })
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fixture::Fixture;
+    use metadata::command::{Command, DeleteManifest};
+    use metadata::view::Counted;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_first_page_reads_all_manifests() {
+        let (fixture, orders) = (Fixture::default(), Orders::default());
+        let listed = |after| {
+            let view = fixture.images.log.snapshot();
+            let view = Counted::new(&view);
+            let order = orders.of(&view, &fixture.images.name, after).unwrap();
+            (order.manifests.clone(), view.reads())
+        };
+        ["a", "b", "c"]
+            .into_iter()
+            .for_each(|tag| fixture.push(tag));
+        let (repository, digest) = (fixture.images.name.clone(), listed(None).0[0].1);
+        fixture
+            .images
+            .apply(Command::DeleteManifest(DeleteManifest {
+                repository,
+                digest,
+            }));
+        let (first, _) = listed(None);
+        assert!(first.len() == 3 && first.is_sorted());
+        fixture.push("d");
+        assert_eq!(listed(Some(first[1])), (first.clone(), 0));
+        // A list that began on another node, after this order was made.
+        assert_eq!(listed(Some((u64::MAX, first[0].1))).0.len(), 4);
+        fixture.push("e");
+        assert_eq!(listed(None).0.len(), 5);
     }
 }

@@ -40,6 +40,7 @@ pub struct Catalog {
     readers: Arc<Semaphore>,
     states: Option<Arc<state::States>>,
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
+    orders: Arc<manifests::Orders>,
 }
 
 impl Catalog {
@@ -51,6 +52,7 @@ impl Catalog {
             states: None,
             readers: Arc::new(Semaphore::new(READERS)),
             usages: Arc::new(Cache::new(USAGES_MAX)),
+            orders: Arc::default(),
         }
     }
 

@@ -12,19 +12,26 @@ use crate::{Admin, Result, backups, blocking, skipped};
 const IMAGES_SHOWN: usize = 20;
 
 impl Admin {
-    /// Broken images, skipped ones, unreadable secrets and the jobs.
+    /// Broken images, skipped ones, unsatisfiable rules, cut links, unreadable secrets and the jobs.
     pub async fn findings(&self, registry: &Registry) -> Result<Findings> {
         let (admin, loss) = (self.clone(), registry.lost_blobs(None, true).await?);
+        let mut findings = Findings::default();
+        super::survival::note_links(&mut findings, self.log.node_id(), registry).await;
         blocking(move || {
             let jobs = admin.work.jobs().list().into_iter();
-            let mut findings = Findings {
-                jobs: jobs.map(|job| job_status(admin.log.node_id(), job)).collect(),
-                ..Findings::default()
-            };
+            findings.jobs = jobs.map(|job| job_status(admin.log.node_id(), job)).collect();
             note_loss(&mut findings, &loss);
+            findings.cluster_problems.extend(admin.unsatisfiable_rules()?);
             if let Some(reason) = admin.look(|view| Ok(metadata::query::gc(view)?))?.paused {
                 findings.cluster_warnings.push(format!("garbage collection is paused: {reason}"));
             }
+            findings.cluster_warnings.extend(admin.look(crate::retention_pause::is_paused)?.then(|| {
+                "retention is paused since a restore; check `clusterctl retention run --dry-run`, then run `retention resume`".to_owned()
+            }));
+            let upgrade = admin.look(crate::upgrade::status)?;
+            findings.cluster_warnings.extend(upgrade.is_held.then(|| {
+                format!("the upgrade is held at feature level {}; `clusterctl upgrade finalize` ends that", upgrade.feature_level)
+            }));
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);

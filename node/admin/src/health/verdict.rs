@@ -22,16 +22,15 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
         .unwrap_or(own);
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
-    let silent = own
-        .members
-        .iter()
-        .filter(|member| all.iter().all(|status| status.node_id != member.id));
-    problems.extend(silent.map(|member| format!("node {} is unreachable", member.id)));
+    problems.extend(absent_members(own, &all));
     let unready = all.iter().filter(|status| !status.ready);
     problems.extend(
         unready.map(|status| format!("node {} is not ready: {}", status.node_id, status.reason)),
     );
     let (mut warnings, mut jobs) = (differing_settings(own, &all), Vec::new());
+    warnings.extend(differing_trust(own, &all));
+    warnings.extend(differing_timeouts(own, &all));
+    warnings.extend(newest.survival.iter().flat_map(super::survival::warnings));
     if let Some(findings) = &newest.findings {
         problems.extend_from_slice(&findings.cluster_problems);
         warnings.extend_from_slice(&findings.cluster_warnings);
@@ -63,15 +62,89 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
     // Not a problem: every push leaves a copy missing for a moment.
     let missing = newest.totals.unwrap_or_default().missing_copies;
     warnings.extend((missing > 0).then(|| format!("{missing} copies are missing")));
-    let mut seen = HashSet::new();
-    problems.retain(|line| seen.insert(line.clone()));
+    deduplicate(&mut problems);
+    deduplicate(&mut warnings);
     HealthVerdict {
+        survival: newest.survival.clone(),
         healthy: problems.is_empty(),
         has_quorum,
         problems,
         warnings,
         jobs,
     }
+}
+
+fn deduplicate(lines: &mut Vec<String>) {
+    let mut seen = HashSet::new();
+    lines.retain(|line| seen.insert(line.clone()));
+}
+
+fn is_edge(own: &StatusReply, id: u64) -> bool {
+    own.members
+        .iter()
+        .any(|member| member.id == id && member.duty == "cache")
+}
+
+/// A node with shorter timeouts calls elections that the others do not need.
+fn differing_timeouts(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
+    let nodes = all
+        .iter()
+        .filter(|status| !status.raft_timeouts.is_empty() && !is_edge(own, status.node_id));
+    let timeouts = nodes.map(|status| (status.node_id, format!("has {}", status.raft_timeouts)));
+    differing("[raft]", timeouts.collect())
+}
+
+/// A line for each node, unless all say the same.
+fn differing(setting: &str, nodes: Vec<(u64, String)>) -> Vec<String> {
+    let differs = nodes.windows(2).any(|pair| pair[0].1 != pair[1].1);
+    let lines = nodes.into_iter().filter(|_| differs);
+    lines
+        .map(|(id, value)| format!("{setting} differs: node {id} {value}"))
+        .collect()
+}
+
+fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
+    let silent = own
+        .members
+        .iter()
+        .filter(|member| all.iter().all(|status| status.node_id != member.id));
+    let mut problems = Vec::from_iter(silent.map(|member| match &*member.refusal {
+        "" => format!("node {} is unreachable", member.id),
+        refusal => format!("node {} does not take part: {refusal}", member.id),
+    }));
+    let foreign = all.iter().filter(|status| {
+        ![&*own.cluster_id, &*status.cluster_id].contains(&"")
+            && status.cluster_id != own.cluster_id
+    });
+    problems.extend(foreign.map(|status| {
+        format!(
+            "node {} belongs to another cluster, {}",
+            status.node_id, status.cluster_id
+        )
+    }));
+    problems
+}
+
+/// Behind a load balancer, a client fails only on some nodes then. Edges may have names of their own.
+fn differing_trust(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
+    let hosts = all.iter().filter(|status| !is_edge(own, status.node_id));
+    let hosts = hosts.filter_map(|status| {
+        Some((
+            status.node_id,
+            format!("has [{}]", status.tls_hosts.as_ref()?),
+        ))
+    });
+    let mut lines = differing("tls.hosts", hosts.collect());
+    let others = all
+        .iter()
+        .filter(|status| status.authorities != own.authorities);
+    lines.extend(others.map(|status| {
+        format!(
+            "nodes {} and {} differ in their cluster secrets or CAs, as during a rotation; see `clusterctl certs status`",
+            own.node_id, status.node_id
+        )
+    }));
+    lines
 }
 
 fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
@@ -83,17 +156,14 @@ fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     let voters = all
         .iter()
         .filter(|status| status.configured_copies > 0 && is_voter(status.node_id));
-    let asked = Vec::from_iter(voters.map(|status| {
+    let asked = voters.map(|status| {
+        let (copies, write_copies) = (status.configured_copies, status.configured_write_copies);
         (
             status.node_id,
-            (status.configured_copies, status.configured_write_copies),
+            format!("asks for copies {copies}, write_copies {write_copies}"),
         )
-    }));
-    let differs = asked.windows(2).any(|pair| pair[0].1 != pair[1].1);
-    let lines = asked.into_iter().filter(|_| differs).map(|(id, (copies, write_copies))| {
-        format!("[replication] differs: node {id} asks for copies {copies}, write_copies {write_copies}")
     });
-    lines.collect()
+    differing("[replication]", asked.collect())
 }
 
 #[cfg(test)]
@@ -155,6 +225,64 @@ mod tests {
             let verdict = verdict(&status(1, Findings::default()), &[other]);
             assert_eq!((verdict.healthy, verdict.warnings.len()), expected);
         }
+    }
+
+    #[test]
+    fn differing_secrets_clusters_and_hosts_are_named() {
+        let node = |id, cluster_id: &str, hosts: &str| StatusReply {
+            cluster_id: cluster_id.to_owned(),
+            tls_hosts: Some(hosts.to_owned()),
+            ..status(id, Findings::default())
+        };
+        let mut own = node(1, "ours", "a");
+        assert!(verdict(&own, &[node(2, "ours", "a")]).warnings.is_empty());
+        assert_eq!(
+            verdict(&own, &[node(2, "ours", "a,b")]).warnings[1],
+            "tls.hosts differs: node 2 has [a,b]"
+        );
+        assert_eq!(
+            verdict(&own, &[node(2, "theirs", "a")]).problems,
+            ["node 2 belongs to another cluster, theirs"]
+        );
+        own.members[1].refusal = "another secret".to_owned();
+        assert_eq!(
+            verdict(&own, &[]).problems,
+            ["node 2 does not take part: another secret"]
+        );
+    }
+
+    #[test]
+    fn a_fatal_region_warns_unless_the_goal_is_a_zone() {
+        for (goal, warnings) in [("region", 1), ("", 2), ("zone", 0)] {
+            let survival = proto::admin::Survival {
+                goal: goal.to_owned(),
+                risks: vec!["eu".to_owned()],
+                ..Default::default()
+            };
+            let newest = StatusReply {
+                survival: Some(survival),
+                ..status(2, Findings::default())
+            };
+            let verdict = verdict(&status(1, Findings::default()), &[newest]);
+            assert_eq!((verdict.healthy, verdict.warnings.len()), (true, warnings));
+            assert_eq!(verdict.survival.unwrap().risks, ["eu"]);
+        }
+    }
+
+    #[test]
+    fn timeouts_that_differ_are_named_unless_an_edge_has_them() {
+        let node = |id, timeouts: &str| StatusReply {
+            raft_timeouts: timeouts.to_owned(),
+            ..status(id, Findings::default())
+        };
+        let mut own = node(1, "short");
+        assert!(verdict(&own, &[node(2, "")]).warnings.is_empty());
+        assert_eq!(
+            verdict(&own, &[node(2, "long")]).warnings[1],
+            "[raft] differs: node 2 has long"
+        );
+        own.members[1].duty = "cache".to_owned();
+        assert!(verdict(&own, &[node(2, "long")]).warnings.is_empty());
     }
 
     #[test]

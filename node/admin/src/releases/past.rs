@@ -10,10 +10,10 @@ use metadata::command::{Publish, RestoreManifest, TagUpdate, TagUpdates};
 use metadata::ids::{LogIndex, Timestamp};
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, DeleteReason};
-use metadata::resource::Invalid;
+use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
-use proto::resource::{ReleasedTag, SkippedImage};
+use proto::resource::{ForgottenTags, ReleasedTag, SkippedImage};
 
 use super::since::{Since, Then};
 use crate::Result;
@@ -136,6 +136,7 @@ impl Past {
     ) -> Result<()> {
         let (mut moves, mut unmoved, mut first) = (Vec::new(), Vec::new(), since.first);
         let mut staying = BTreeSet::new();
+        self.note_forgotten(view, name, |through| unix_ms < through.through_unix_ms)?;
         query::tag_histories(view, name, |tag, changes| {
             let later = changes
                 .iter()
@@ -191,6 +192,23 @@ impl Past {
         )?;
         for digest in earlier.difference(&handled).filter(|_| since.is_partial) {
             self.skip(format!("{name}@{digest}"), "the audit log no longer shows when it was deleted; `manifest restore` brings it back");
+        }
+        Ok(())
+    }
+
+    fn note_forgotten(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        is_needed: impl Fn(&ForgottenTags) -> bool,
+    ) -> Result<()> {
+        if resource::get::<query::Forgotten>(view, name.as_str())?
+            .is_some_and(|stored| is_needed(&stored.body))
+        {
+            self.skip(
+                name.to_string(),
+                "too old: some tags that were deleted since are forgotten",
+            );
         }
         Ok(())
     }
@@ -269,6 +287,7 @@ impl Past {
         at: LogIndex,
     ) -> Result<()> {
         let mut moves = Vec::new();
+        self.note_forgotten(view, name, |through| at.0 <= through.through_index)?;
         query::tag_histories(view, name, |tag, changes| {
             if let [done, earlier @ ..] =
                 &changes[changes.partition_point(|change| change.index > at)..]

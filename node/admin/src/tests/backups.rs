@@ -100,7 +100,10 @@ async fn nothing_is_pruned_until_a_backup_has_verified() {
     let status = daily.admin.backup_schedule(OPERATOR).await.unwrap();
     assert_eq!(status.progress.unwrap().error, "the store is broken");
     *daily.runner.failing.lock().unwrap() = "";
-    assert_eq!(daily.after(DAY).await, "create verify delete");
+    daily.fixture.jump(DAY);
+    // The back-off is random, and can be nearly three minutes by now.
+    daily.fixture.pass(180).await;
+    assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
 }
 
 #[tokio::test(start_paused = true)]

@@ -68,3 +68,37 @@ async fn a_bearer_token_expires_although_its_login_never_does() {
     fixture.jump(36_500 * DAY);
     assert!(log_in(&admin, &token).await.is_some());
 }
+
+#[tokio::test]
+async fn token_keys_of_another_secret_are_an_obstacle_until_a_restore_has_replaced_them() {
+    let fixture = Fixture::default();
+    let stranger = trust::ClusterSecret::generate();
+    let vault = access::vault::Vault::new(fixture.log(), Arc::new(move || Some(stranger.clone())));
+    vault
+        .put("token-keys", b"", resource::ABSENT, "")
+        .await
+        .unwrap();
+    let admin = start(&fixture);
+    assert_eq!(
+        admin.access.token_obstacle(),
+        None,
+        "without logins, no keys are needed"
+    );
+
+    let logins =
+        resource::put::<resource::LoginRequired>(resource::SINGLETON, Default::default(), None);
+    fixture
+        .log()
+        .propose(logins.unwrap(), "", deadline())
+        .await
+        .unwrap();
+    assert!(
+        admin
+            .access
+            .token_obstacle()
+            .unwrap()
+            .contains("another cluster secret")
+    );
+    admin.adopt_secrets(OPERATOR, None).await.unwrap();
+    assert_eq!(admin.access.token_obstacle(), None);
+}

@@ -1,3 +1,5 @@
+mod regions;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -29,6 +31,14 @@ pub(crate) fn cluster(words: &str) -> Cluster {
                 .iter()
                 .find(|health| has(health.0))
                 .map_or(Health::Stable, |health| health.1),
+            reach: if has('>') {
+                Reach::More
+            } else if has('<') {
+                Reach::Fewer
+            } else {
+                Reach::Same
+            },
+            is_heard: has('h'),
             is_voter: has('V'),
             is_draining: has('d') || has('D'),
             is_retired: has('D'),
@@ -51,6 +61,7 @@ pub(crate) fn cluster(words: &str) -> Cluster {
         nodes: (1..).zip(words.split_whitespace()).map(node).collect(),
         is_changing: false,
         missing_copies: 0,
+        spreads_votes: false,
     }
 }
 
@@ -109,6 +120,9 @@ fn clusters_settle_as_the_manual_says() {
         ("Vd V V s", "2, 3, 4", 2, 4),
         ("V V V! sD", "1, 2, 4", 1, 3),
         ("V V V! sd", "1, 2, 3", 1, 4),
+        ("V V V!h s", "1, 2, 4", 1, 4),
+        ("Vr V> V?h", "1, 2, 3", 2, 3),
+        ("V Vr< V", "1, 2, 3", 1, 3),
         ("V- V V-?", "2", 2, 2),
         ("V V V? V- V-", "1, 2, 3", 1, 5),
         ("V- V- V- s", "4", 4, 4),

@@ -1,7 +1,8 @@
-//! Chooses the voters: an odd number, spread over the zones, with as few changes as that allows.
+//! Chooses the voters: an odd number, spread over the regions and zones, with as few changes as that allows.
 
 use std::collections::BTreeSet;
 
+use metadata::placement::REGIONS_FOR_QUORUM;
 use metadata::profile::BlobDuty;
 
 use super::{Action, Cluster, Health, Node, tolerance};
@@ -99,6 +100,38 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
+/// The largest number of voters among which no region has a majority and holders have one; `None` if there is none.
+/// Nodes without a region may all be in one.
+fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize> {
+    let usable = Vec::from_iter(candidates.iter().filter(|node| !is_unwanted(node)));
+    let regions = BTreeSet::from_iter(usable.iter().map(|node| &node.profile.region));
+    let labelled = regions.iter().filter(|region| !region.is_empty()).count();
+    if !cluster.spreads_votes || !cluster.settings.enabled || labelled < REGIONS_FOR_QUORUM {
+        return None;
+    }
+    let seats = |minority: usize, is_counted: fn(&Node) -> bool| -> usize {
+        let there = |region| {
+            usable
+                .iter()
+                .filter(|node| node.profile.region == region && is_counted(node))
+                .count()
+        };
+        regions
+            .iter()
+            .map(|region| there(region.as_str()).min(minority))
+            .sum()
+    };
+    let is_possible = |minority: &usize| {
+        seats(*minority, |_| true) > 2 * minority
+            && seats(*minority, |node| node.profile.blobs == BlobDuty::Hold) > *minority
+    };
+    let largest = usable.len().min(cluster.settings.max_voters as usize) / 2;
+    (1..=largest)
+        .rev()
+        .find(is_possible)
+        .map(|minority| 2 * minority + 1)
+}
+
 fn is_eligible(node: &Node) -> bool {
     node.profile.blobs != BlobDuty::Cache && !node.is_draining && !node.is_leaving
 }
@@ -114,7 +147,8 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
             .filter(|node| (node.is_voter && !goes(node)) || is_spare(node)),
     );
     let mut chosen: Vec<&Node> = Vec::new();
-    for _ in 0..count(cluster, &candidates) {
+    let spread = count_across_regions(cluster, &candidates);
+    for _ in 0..spread.unwrap_or_else(|| count(cluster, &candidates)) {
         candidates.sort_by_key(|node| {
             let neighbours = chosen
                 .iter()
@@ -124,11 +158,12 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
             });
             let is_witness = node.profile.blobs == BlobDuty::None;
             (
-                // A witness in place of a holder would lower the number of copies.
                 (
                     node.health.is_gone(),
                     node.is_draining,
-                    is_witness && !node.is_voter,
+                    spread.is_some_and(|count| neighbours.clone().count() >= count / 2),
+                    // A witness in place of a holder would lower the copies that a push waits for.
+                    is_witness && (!node.is_voter || spread.is_some()),
                 ),
                 in_zone.count(),
                 (

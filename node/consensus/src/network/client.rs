@@ -19,7 +19,9 @@ use proto::raft::raft_client::RaftClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::divergence::History;
 use crate::network::convert::{self, Malformed};
+use crate::network::pace::paced;
 use crate::network::peers::{Lane, Peers, Route};
 use crate::network::pipeline::Pipeline;
 use crate::quorum::QuorumContact;
@@ -37,6 +39,7 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes connections for openraft.
 pub(crate) struct Network {
+    pub(crate) history: History,
     pub(crate) peers: Arc<Peers>,
     pub(crate) outgoing: Arc<Outgoing>,
     pub(crate) quorum: Arc<QuorumContact>,
@@ -50,6 +53,7 @@ pub(crate) struct Connection {
     pub(super) outgoing: Arc<Outgoing>,
     pub(super) target: NodeId,
     quorum: Arc<QuorumContact>,
+    history: History,
     control_timeout: Duration,
     in_membership: String,
     pub(super) lane: Lane,
@@ -63,6 +67,7 @@ impl Network {
             peers: self.peers.clone(),
             outgoing: self.outgoing.clone(),
             quorum: self.quorum.clone(),
+            history: self.history.clone(),
             control_timeout: self.control_timeout,
             target: NodeId(target),
             in_membership: node.grpc_address.clone(),
@@ -77,6 +82,18 @@ impl Connection {
     pub(super) fn client(&self, lane: Lane) -> Rpc<RaftClient<Channel>> {
         let client = self.peers.client(lane, self.target, &self.route().address);
         client.map_err(failed)
+    }
+
+    /// Sends every append, as soon as the link has room.
+    pub(crate) fn pipeline(
+        &mut self,
+        input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+        option: RPCOption,
+    ) -> BoxStream<'_, Rpc<AppendResult<TypeConfig>>> {
+        let stopped = self.peers.stopped.clone().cancelled_owned();
+        Pipeline::run(self, input, option)
+            .take_until(stopped)
+            .boxed()
     }
 
     pub(super) fn route(&self) -> Route {
@@ -99,6 +116,10 @@ impl Connection {
         };
         let acknowledged = self.peers.acknowledged(self.target, sent.term);
         let mut message = convert::append_to_wire(request, acknowledged);
+        message.applied = self.history.latest();
+        if self.lane == Lane::Control {
+            message.sent_unix_ms = crate::clock_skew::unix_ms();
+        }
         if let Some(age) = self.quorum.acknowledged() {
             // The metrics forget it when this node is deposed.
             self.quorum.note(Some(age));
@@ -234,11 +255,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         if self.lane != Lane::Entries {
             return stream_append_sequential(self, input, option);
         }
-        let stopped = self.peers.stopped.clone().cancelled_owned();
-        let outcomes = Pipeline::run(self, input, option)
-            .take_until(stopped)
-            .boxed();
-        Box::pin(std::future::ready(Ok(outcomes)))
+        let (quorum, target) = (self.quorum.clone(), self.target);
+        let input = paced(input, self.peers.waiting.clone(), target, move || {
+            quorum.is_voter(target)
+        });
+        Box::pin(std::future::ready(Ok(
+            self.pipeline(Box::pin(input), option)
+        )))
     }
 
     async fn vote(

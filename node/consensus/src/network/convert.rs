@@ -154,6 +154,8 @@ pub(crate) fn append_to_wire(
         committed: optional_log_id(&request.leader_commit),
         acknowledged,
         quorum_age_ms: u64::MAX,
+        applied: None,
+        sent_unix_ms: 0,
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod convert;
+mod pace;
 pub(crate) mod peers;
 mod pipeline;
 mod reachability;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -16,6 +16,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Status};
 use trust::{Bearer, Dialer, link};
 
+use crate::clock_skew::ClockSkew;
+use crate::network::pace::Waiting;
 use crate::network::reachability::Reachability;
 use crate::options::{MAX_MESSAGE_BYTES, Member, RaftOptions};
 
@@ -72,6 +74,8 @@ pub(crate) struct Peers {
     /// With the edition of the credentials that they connect with.
     channels: Mutex<HashMap<Way, (u64, Channel)>>,
     pub(super) reachability: Reachability,
+    pub(super) waiting: Arc<Waiting>,
+    pub(crate) skew: ClockSkew,
     /// Cancelled once Raft has shut down. openraft would keep the stores open until every append in flight has ended.
     pub(crate) stopped: CancellationToken,
 }
@@ -99,6 +103,8 @@ impl Peers {
             acknowledged: Mutex::default(),
             channels: Mutex::default(),
             reachability: Reachability::default(),
+            waiting: Arc::default(),
+            skew: ClockSkew::default(),
             stopped: CancellationToken::new(),
         }
     }

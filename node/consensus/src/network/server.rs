@@ -47,10 +47,14 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("raft: {error}"))
 }
 
+fn diverged() -> Status {
+    Status::failed_precondition("this node has applied another history than the leader")
+}
+
 impl Service {
     /// A call must mean this node and come from its cluster: addresses get mixed up, and two clusters
     /// restored from one backup must never merge.
-    fn check<T>(&self, request: &Request<T>) -> Result<(), Status> {
+    fn check<T>(&self, request: &Request<T>, is_from_leader: bool) -> Result<(), Status> {
         let headers = request.metadata();
         let meant = headers
             .get(TARGET_HEADER)
@@ -79,7 +83,9 @@ impl Service {
             _ => {}
         }
         if other_disk.is_some() {
-            self.node.refuse_disk();
+            if self.node.believes_disk_claim(is_from_leader) {
+                self.node.refuse_disk();
+            }
             return Err(Status::failed_precondition(
                 "disk ID mismatch: this node is registered with another disk",
             ));
@@ -89,7 +95,10 @@ impl Service {
 
     /// Raft itself answers only after [`RaftNode::join`] found that this disk may take part.
     pub(super) fn check_joined<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        self.check(request)?;
+        self.check(request, false)?;
+        if self.node.history.has_diverged() {
+            return Err(diverged());
+        }
         match self.node.has_joined() {
             true => Ok(()),
             false => Err(Status::failed_precondition("this node has not joined yet")),
@@ -101,14 +110,23 @@ impl Service {
         request.extensions().get().copied()
     }
 
+    /// The caller will wait until it has applied what is committed now.
+    pub(super) fn note_waiting(&self, caller: Option<Bearer>) {
+        self.node.cluster.peers.waiting.note(caller);
+    }
+
     /// The request for Raft, and how long ago a quorum acknowledged its sender.
     pub(super) fn accept_append(
         &self,
         request: wire::AppendRequest,
         bearer: Option<Bearer>,
     ) -> Result<(AppendEntriesRequest<TypeConfig>, Duration), Status> {
-        let acknowledged = request.acknowledged;
+        let (acknowledged, checksum) = (request.acknowledged, request.applied);
         let quorum_age = Duration::from_millis(request.quorum_age_ms);
+        if request.sent_unix_ms > 0 {
+            let skew = &self.node.cluster.peers.skew;
+            skew.note(request.sent_unix_ms, crate::clock_skew::unix_ms());
+        }
         let request = convert::append_from_wire(request).map_err(malformed)?;
         speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
         let leader = request.vote.leader_id;
@@ -116,6 +134,13 @@ impl Service {
             return Err(Status::failed_precondition(
                 "this node lost acknowledged log entries",
             ));
+        }
+        if !self
+            .node
+            .shares_history(&request, checksum)
+            .map_err(stopped)?
+        {
+            return Err(diverged());
         }
         Ok((request, quorum_age))
     }
@@ -134,7 +159,7 @@ impl Service {
     pub(super) async fn own_standing(&self) -> Result<wire::StandingResponse, Status> {
         let standing = Standing::of(&self.node.cluster, &self.node.log).await;
         let standing = standing.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(standing.to_wire())
+        Ok(standing.to_wire(self.node.applied()))
     }
 
     fn not_leader(&self) -> wire::NotLeader {
@@ -171,6 +196,7 @@ fn check_entry(entry: &Bytes, bearer: Option<Bearer>) -> Result<(), Status> {
 #[tonic::async_trait]
 impl Raft for Service {
     async fn append(&self, request: Request<wire::AppendRequest>) -> Answer<wire::AppendResponse> {
+        self.check(&request, true)?;
         self.check_joined(&request)?;
         let bearer = Self::bearer(&request);
         let (request, quorum_age) = self.accept_append(request.into_inner(), bearer)?;
@@ -283,6 +309,7 @@ impl Raft for Service {
             Attempt::Unknown => Wire::Unknown(wire::Empty {}),
             Attempt::Stopped(error) => return Err(stopped(error)),
         };
+        self.note_waiting(bearer);
         hit("forward_before_answer").map_err(failed)?;
         Ok(Response::new(wire::ForwardResponse {
             result: Some(result),
@@ -295,6 +322,7 @@ impl Raft for Service {
     ) -> Answer<wire::ReadIndexResponse> {
         use wire::read_index_response::Result as Wire;
         self.check_joined(&request)?;
+        self.note_waiting(Self::bearer(&request));
         // A follower that believes this node leads must not be sent on: it would wait for two hops.
         if !self.node.cluster.is_leader() {
             let result = Wire::NotLeader(self.not_leader());
@@ -317,6 +345,7 @@ impl Raft for Service {
         request: Request<wire::StandingRequest>,
     ) -> Answer<wire::StandingResponse> {
         self.check_joined(&request)?;
+        self.note_waiting(Self::bearer(&request));
         self.own_standing().await.map(Response::new)
     }
 
@@ -331,7 +360,7 @@ impl Raft for Service {
     }
 
     async fn probe(&self, request: Request<wire::ProbeRequest>) -> Answer<wire::ProbeResponse> {
-        self.check(&request)?;
+        self.check(&request, false)?;
         let bearer = Self::bearer(&request);
         let request = request.into_inner();
         let asking = NodeId(request.node);

@@ -54,8 +54,9 @@ impl Service {
         &self,
         call: Request<Streaming<wire::StandingRequest>>,
     ) -> Responses<wire::StandingResponse> {
-        let service = self.clone();
+        let (service, bearer) = (self.clone(), Service::bearer(&call));
         let respond = move |_| {
+            service.note_waiting(bearer);
             let service = service.clone();
             async move { service.own_standing().await }
         };

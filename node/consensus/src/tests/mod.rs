@@ -1,6 +1,7 @@
 //! Clusters in one process, over real tonic on loopback, with a link that can be cut between every two nodes.
 
 mod cluster;
+mod divergence;
 mod edges;
 mod faults;
 mod forming;

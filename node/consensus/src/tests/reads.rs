@@ -136,3 +136,20 @@ async fn the_only_voter_reads_alone_until_another_is_promoted() {
             .is_err()
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_serves_its_own_state_only_once_that_has_its_record() {
+    let mut cluster = TestCluster::seats(3).await;
+    cluster.start_without_third().await;
+    put(cluster.node(1), "before").await.unwrap();
+    cluster.open(3).await.unwrap();
+    let third = cluster.node(3);
+    assert!(!third.may_answer_alone());
+    let mut registered = Box::pin(cluster.node(1).member_registered());
+    assert!(registered.as_mut().now_or_never().is_none());
+    third.join().await.unwrap();
+    eventually("it is registered", || third.may_answer_alone()).await;
+    assert!(has_tag(third, "before"));
+    tokio::time::timeout(PATIENCE, registered).await.unwrap();
+    assert!(cluster.node(1).member_registered().now_or_never().is_none());
+}

@@ -47,6 +47,13 @@ async fn what_is_left_of_a_cluster_goes_on_alone() {
     let now = facts::cluster(&*node.state).unwrap().unwrap();
     assert_eq!(now.cluster_id, new_name);
     assert_ne!(new_name, name.cluster_id);
+    let lineage = metadata::log::read(&*node, metadata::lineage::of)
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        [&lineage.registry_id, &lineage.ancestors[0].cluster_id],
+        [&name.cluster_id; 2]
+    );
     assert_eq!(node.status().members.len(), 1);
     let manifests = metadata::log::read(&*node, query::stats).unwrap().manifests;
     assert_eq!(manifests, 2, "what was acknowledged is there");

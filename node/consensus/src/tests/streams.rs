@@ -46,6 +46,7 @@ async fn front(
 
 async fn connect(node: &RaftNode, grpc_address: String, peers: Arc<Peers>) -> Connection {
     let mut network = Network {
+        history: node.history.clone(),
         peers,
         outgoing: node.outgoing.clone(),
         quorum: node.quorum.clone(),
@@ -104,8 +105,8 @@ async fn a_long_link_has_several_appends_in_flight() {
         let _dropped_with_the_stream = &all_sent;
         append
     });
-    let outcomes = connection.stream_append(appends, RPCOption::new(Duration::from_secs(60)));
-    let outcomes: Vec<_> = outcomes.await.unwrap().collect().await;
+    let outcomes = connection.pipeline(appends, RPCOption::new(Duration::from_secs(60)));
+    let outcomes: Vec<_> = outcomes.collect().await;
     assert_eq!(outcomes, vec![Ok(Ok(None)); 5]);
     assert!(!has_timed_out.load(Ordering::SeqCst));
 }

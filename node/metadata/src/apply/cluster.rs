@@ -1,12 +1,14 @@
 //! What is true for the whole cluster.
 
-use super::{Refusal, Scope, node};
+use super::{Refusal, Scope, node, resource};
 use crate::command::{
     InitializeCluster, RaiseFeatureLevel, RecoverCluster, SetNodeState, SetReplication,
 };
-use crate::feature_level::FIRST_LEVEL;
+use crate::feature_level::{FIRST_LEVEL, HISTORY_LEVEL, SURVIVAL_LEVEL, is_held_below};
 use crate::key::{self, Table};
+use crate::placement::{Goal, Goals};
 use crate::record::ClusterRecord;
+use crate::resource::SINGLETON;
 use crate::response::{Rejection, Response};
 
 pub(super) fn initialize(
@@ -92,6 +94,14 @@ pub(super) fn raise_feature_level(
         if !standing.profile.knows(command.level) {
             return Err(Rejection::NodeTooOld(node).into());
         }
+    }
+    // The hold may have overtaken this entry. Released versions apply the raises to their own levels without looking.
+    if command.level >= HISTORY_LEVEL && is_held_below(scope.state, command.level)? {
+        return Ok(Response::Done);
+    }
+    // Only a new cluster is at the first level: every release has raised it.
+    if cluster.feature_level <= FIRST_LEVEL && command.level >= SURVIVAL_LEVEL {
+        resource::save::<Goals>(scope, SINGLETON, &Goal::Region.body());
     }
     let record = ClusterRecord {
         feature_level: cluster.feature_level.max(command.level),

@@ -14,6 +14,7 @@ use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc, R
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::policy::Descriptions;
+use crate::query::Forgotten;
 use crate::record::{
     BlobRecord, Collected, DeleteReason, EdgeKind, GcRecord, LinkRecord, ReferrerReviewRecord,
     RepositoryStateRecord,
@@ -44,7 +45,7 @@ fn load(scope: &Scope<'_, '_>) -> Result<GcRecord, ApplyError> {
 }
 
 /// A step of an old leader, or one queued before a pause, must do nothing.
-fn check_epoch(scope: &Scope<'_, '_>, epoch: u64) -> Result<GcRecord, Refusal> {
+pub(super) fn check_epoch(scope: &Scope<'_, '_>, epoch: u64) -> Result<GcRecord, Refusal> {
     let gc = load(scope)?;
     if gc.epoch != epoch {
         return Err(Rejection::StaleEpoch { current: gc.epoch }.into());
@@ -330,7 +331,9 @@ impl Step {
                 continue;
             }
             scope.delete(key::repository(&before.name));
-            scope.delete(key::resource(Descriptions::NAME, before.name.as_str()));
+            for kind in [Descriptions::NAME, Forgotten::NAME] {
+                scope.delete(key::resource(kind, before.name.as_str()));
+            }
             scope.catalog_changed();
             scope.delete(key::of_repository(Table::TagList, repository));
             index::put_repository_state(scope, repository, &before, None);

@@ -9,7 +9,7 @@ use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept
 use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
 use crate::ids::LogTime;
 use crate::key::{self, Table};
-use crate::record::{ClusterRecord, RepositoryStateRecord};
+use crate::record::RepositoryStateRecord;
 use crate::resource::{Kind as _, SINGLETON};
 use crate::response::{CollectedManifest, Response};
 
@@ -41,8 +41,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
         return Ok(());
     }
     // Below this level some node would not write them, and the states would differ.
-    let cluster: Option<ClusterRecord> = scope.load(&key::single(Table::Cluster))?;
-    let level = cluster.map_or(0, |cluster| cluster.feature_level);
+    let level = scope.level()?;
     if level < RESOURCES_LEVEL {
         return Ok(());
     }
@@ -350,6 +349,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::RecountLinks(_)
         | Command::CountQuota(_)
         | Command::RemoveLinks(_)
+        | Command::ForgetTags(_)
         | Command::Tick(_)
         | Command::GcStep(_) => return None,
     })

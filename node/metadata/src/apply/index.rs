@@ -8,6 +8,7 @@ use oci::{Digest, Tag};
 use super::{ApplyError, Scope, review};
 use crate::codec::Record;
 use crate::command::TicketKind;
+use crate::feature_level::HISTORY_LEVEL;
 use crate::ids::{LogTime, NodeId, RepositoryId, RuleId, TicketId, Timestamp};
 use crate::key::{self, Table};
 use crate::record::{
@@ -328,7 +329,7 @@ pub(super) fn put_tag(
     move_key(scope, (old, after), |digest| {
         key::tag_of(repository, &digest, tag)
     });
-    remember_change(scope, repository, tag, after)?;
+    remember_change(scope, repository, tag, before, after)?;
     if old.is_none() || after.is_none() {
         let changed_at = scope.at;
         scope.save(
@@ -351,11 +352,17 @@ fn remember_change(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
     tag: &Tag,
+    before: Option<TagRecord>,
     digest: Option<Digest>,
 ) -> Result<(), ApplyError> {
     let history = key::tag_history(repository, tag);
     let decode = |key: &[u8], value: &[u8]| Ok(Some(<TagChange as Record>::decode(key, value)?));
-    let newest = scan::page(scope.state, &history, None, 1, decode)?.pop();
+    // A tag is where its history ends, and a lookup costs a fraction of a seek.
+    let known = before.map(|before| scope.load(&key::tag_change(repository, tag, before.index)));
+    let newest = match known.transpose()?.flatten() {
+        None => scan::page(scope.state, &history, None, 1, decode)?.pop(),
+        newest => newest,
+    };
     let change = TagChange {
         index: scope.at,
         digest,
@@ -363,6 +370,7 @@ fn remember_change(
         subject: scope.entry.subject.clone(),
         number: newest.map_or(0, |newest| newest.number) + 1,
         source_time: None,
+        log_time: (scope.level()? >= HISTORY_LEVEL).then_some(scope.now),
     };
     scope.save(key::tag_change(repository, tag, scope.at), &change);
     if change.number <= TAG_HISTORY_MAX as u64 || !change.number.is_multiple_of(TRIM_EVERY) {

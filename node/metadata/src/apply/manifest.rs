@@ -289,7 +289,7 @@ fn attach(
         review::edge_added(scope, repository, &named)?;
     }
     put_referrer(scope, repository, digest, stored);
-    quota::recount(scope, repository, digest, &stored.references.blobs)
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn put_referrer(
@@ -318,7 +318,7 @@ fn detach(
     if let Some(subject) = &stored.record.subject {
         scope.delete(key::referrer(repository, subject, digest));
     }
-    quota::recount(scope, repository, digest, &stored.references.blobs)
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn delete(
@@ -353,7 +353,7 @@ pub(super) fn hide(
     if let Some(subject) = &stored.record.subject {
         scope.delete(key::referrer(repository, subject, digest));
     }
-    quota::recount(scope, repository, digest, &stored.references.blobs)?;
+    quota::recount(scope, repository, &stored.references.blobs)?;
     for tag in &tags {
         let before: TagRecord =
             scope.load_promised(&key::tag(repository, tag), "every tag of a manifest exists")?;

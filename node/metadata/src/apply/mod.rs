@@ -9,6 +9,7 @@ mod cluster;
 mod collect;
 mod event;
 mod expire;
+mod forget;
 mod immutable;
 mod index;
 mod join;
@@ -49,6 +50,7 @@ pub use collect::{
     MAX_BLOBS_PER_COMMAND, MAX_GC_BUDGET, MAX_MANIFESTS_PER_COMMAND, MAX_REASON_BYTES,
 };
 pub use expire::MAX_EXPIRED_PER_COMMAND;
+pub use forget::MAX_FORGOTTEN_PER_COMMAND;
 pub use index::TAG_HISTORY_MAX;
 pub use placement::MAX_PLACEMENTS_PER_COMMAND;
 pub use quota::SCANNER;
@@ -96,6 +98,7 @@ pub fn apply_outcome(
         now: time.now,
         entry,
         totals: None,
+        level: None,
         new_repositories: 0,
     };
     if let Some(request) = entry.request {
@@ -185,6 +188,7 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
         Command::DeleteResource(command) => resource::delete(scope, command),
         Command::ChangeResources(command) => resource::change(scope, command),
         Command::RemoveLinks(command) => collect::remove_links(scope, command),
+        Command::ForgetTags(command) => forget::tags(scope, command),
         Command::LeaveBucket(leaves) => cluster::leave_bucket(scope, *leaves),
         Command::CountQuota(id) => quota::step(scope, id),
         Command::ExpireTags(command) => expire::expire(scope, command),
@@ -230,6 +234,8 @@ struct Scope<'s, 'v> {
     entry: &'s Entry,
     /// Read on first use, written once per entry.
     totals: Option<TotalsRecord>,
+    /// The feature level, read on first use.
+    level: Option<u32>,
     /// How many this entry has created.
     new_repositories: u64,
 }
@@ -247,6 +253,7 @@ impl Scope<'_, '_> {
             now: self.now,
             entry: self.entry,
             totals: None,
+            level: None,
             new_repositories: 0,
         };
         parts(&mut inner)?;
@@ -297,6 +304,14 @@ impl Scope<'_, '_> {
         if let Some(totals) = self.totals.take() {
             self.save(key::single(Table::Totals), &totals);
         }
+    }
+
+    fn level(&mut self) -> Result<u32, ApplyError> {
+        if self.level.is_none() {
+            let cluster: Option<ClusterRecord> = self.load(&key::single(Table::Cluster))?;
+            self.level = cluster.map(|cluster| cluster.feature_level);
+        }
+        Ok(self.level.unwrap_or(0))
     }
 
     fn cluster(&self) -> Result<ClusterRecord, Refusal> {

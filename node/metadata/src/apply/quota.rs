@@ -18,7 +18,6 @@ use crate::record::{BlobRecord, EdgeKind, RepositoryStateRecord};
 use crate::resource::{self, Kind as _, Stored};
 use crate::response::{Rejection, Response};
 use crate::scan;
-use crate::view::MetadataView as _;
 
 /// The scanner's reports are stored even over quota.
 pub const SCANNER: &str = "scanner";
@@ -108,11 +107,10 @@ pub(super) fn check_total(
     Ok(())
 }
 
-/// Call it after the edges from `manifest` to `blobs` have changed.
+/// Call it after a manifest's edges to `blobs` have changed.
 pub(super) fn recount(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
-    manifest: &Digest,
     blobs: &[Digest],
 ) -> Result<(), ApplyError> {
     if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
@@ -126,7 +124,7 @@ pub(super) fn recount(
         let id = policy::quota_id(&quota);
         let mut counted = usage(scope, &id)?;
         for digest in blobs {
-            let is_named = is_named_as_blob(scope, repository, digest, Some(manifest))?;
+            let is_named = is_named_as_blob(scope, repository, digest)?;
             count(scope, (&id, &mut counted), &state.name, digest, is_named)?;
         }
         save::<QuotaUsages>(scope, &id, &counted);
@@ -187,7 +185,7 @@ fn count_some(
                 Ok(key.get(links.len()..).and_then(Digest::from_key))
             })?;
             for digest in &page {
-                let is_named = is_named_as_blob(scope, repository, digest, None)?;
+                let is_named = is_named_as_blob(scope, repository, digest)?;
                 count(scope, (id, counted), &name, digest, is_named)?;
                 counted.digest = digest.to_key().into();
             }
@@ -240,29 +238,16 @@ fn count(
 }
 
 /// The same bytes may also be a manifest that an index names.
-///
-/// The search starts at the edge of the manifest that `changed`. From the first edge it would step over every deleted one,
-/// which is quadratic when many images of one base are deleted or restored.
 fn is_named_as_blob(
     scope: &Scope<'_, '_>,
     repository: RepositoryId,
     digest: &Digest,
-    changed: Option<&Digest>,
 ) -> Result<bool, ApplyError> {
     let (edges, as_child) = (key::edges_of(digest, repository), EdgeKind::Child.encode());
-    let is_blob = |kind: &[u8]| kind != as_child;
-    let any_after = |after: Option<&[u8]>| {
-        scan::page(scope.state, &edges, after, 1, |_, kind| {
-            Ok(is_blob(kind).then_some(()))
-        })
-        .map(|found| !found.is_empty())
-    };
-    if let Some(own) = changed.map(|manifest| key::edge(digest, repository, manifest))
-        && (scope.state.get(&own)?.is_some_and(|kind| is_blob(&kind)) || any_after(Some(&own))?)
-    {
-        return Ok(true);
-    }
-    Ok(any_after(None)?)
+    let found = scan::page(scope.state, &edges, None, 1, |_, kind| {
+        Ok((kind != as_child).then_some(()))
+    })?;
+    Ok(!found.is_empty())
 }
 
 fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {

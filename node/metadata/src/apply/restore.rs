@@ -122,7 +122,7 @@ fn bring_back(
         referrer: deleted.referrer.clone(),
     };
     manifest::put_referrer(scope, repository, digest, &stored);
-    quota::recount(scope, repository, digest, &stored.references.blobs)
+    quota::recount(scope, repository, &stored.references.blobs)
 }
 
 pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Response, Refusal> {

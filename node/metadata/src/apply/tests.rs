@@ -4,6 +4,7 @@ mod blobs;
 mod cluster;
 mod collect;
 mod cost;
+mod growth;
 mod join;
 mod manifests;
 mod node_states;

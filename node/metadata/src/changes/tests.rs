@@ -3,10 +3,12 @@ use std::ops::ControlFlow;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::{Changes, Overlay};
 use crate::ids::LogIndex;
 use crate::memory::MemoryView;
+use crate::testing::uncompacted::Uncompacted;
 use crate::view::MetadataView;
 
 /// Few bytes, so that keys collide and are prefixes of each other.
@@ -102,4 +104,34 @@ fn a_change_can_be_changed_again() {
         overlay.into_changes(),
         Changes::from([(vec![1], Some(vec![2]))])
     );
+}
+
+/// Mostly deletes, among enough keys that they pile up under the short prefixes.
+fn write() -> impl Strategy<Value = (Vec<u8>, Option<Vec<u8>>)> {
+    let value = prop_oneof![3 => Just(None), 1 => any::<u8>().prop_map(|byte| Some(vec![byte]))];
+    (vec(0..3_u8, 1..5), value)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(56), ..ProptestConfig::default() })]
+
+    #[test]
+    fn floors_change_no_result(
+        commits in vec(vec((write(), vec(0..3_u8, 0..3), proptest::option::of(vec(0..3_u8, 0..4)), 1_usize..4), 80), 8),
+    ) {
+        let (mut base, mut model) = (Uncompacted::default(), MemoryView::new());
+        for steps in commits {
+            let mut overlay = Overlay::new(&base);
+            for ((key, value), prefix, after, limit) in steps {
+                model.commit([(key.clone(), value.clone())].into(), LogIndex(1));
+                match value {
+                    Some(value) => overlay.put(key, value),
+                    None => overlay.delete(key),
+                }
+                let after = after.as_deref();
+                prop_assert_eq!(pairs(&overlay, &prefix, after, limit), pairs(&model, &prefix, after, limit));
+            }
+            base.commit(overlay.into_changes());
+        }
+    }
 }

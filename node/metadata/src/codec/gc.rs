@@ -4,8 +4,8 @@ use proto::log as pb;
 
 use super::{CodecError, digest, digest_bytes, repository, tag};
 use crate::command::{
-    CollectManifests, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, RemoveLinks, RestoreManifest,
-    RestoreTag, SetNodeState, UnneededManifest, UnreferencedLink,
+    CollectManifests, CondemnedBlob, DeleteBlobs, DeletedTag, ForgetTags, GcLimits, GcStep,
+    RemoveLinks, RestoreManifest, RestoreTag, SetNodeState, UnneededManifest, UnreferencedLink,
 };
 use crate::ids::{LogIndex, LogTime, NodeId, RepositoryId};
 
@@ -169,6 +169,36 @@ pub(super) fn decode_remove_links(message: &pb::RemoveLinks) -> Result<RemoveLin
             .links
             .iter()
             .map(link)
+            .collect::<Result<_, CodecError>>()?,
+    })
+}
+
+pub(super) fn encode_forget_tags(command: &ForgetTags) -> pb::ForgetTags {
+    let encode = |one: &DeletedTag| pb::DeletedTag {
+        repository: one.repository.0,
+        tag: one.tag.to_string(),
+        deleted_index: one.deleted_index.0,
+    };
+    pb::ForgetTags {
+        epoch: command.epoch,
+        tags: command.tags.iter().map(encode).collect(),
+    }
+}
+
+pub(super) fn decode_forget_tags(message: &pb::ForgetTags) -> Result<ForgetTags, CodecError> {
+    let decode = |one: &pb::DeletedTag| {
+        Ok(DeletedTag {
+            repository: RepositoryId(one.repository),
+            tag: tag(&one.tag)?,
+            deleted_index: LogIndex(one.deleted_index),
+        })
+    };
+    Ok(ForgetTags {
+        epoch: message.epoch,
+        tags: message
+            .tags
+            .iter()
+            .map(decode)
             .collect::<Result<_, CodecError>>()?,
     })
 }

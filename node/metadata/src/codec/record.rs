@@ -250,6 +250,7 @@ impl Record for TagChange {
             subject: self.subject.clone(),
             number: self.number,
             source_unix_ms: self.source_time.map(|time| time.0),
+            log_time_ms: self.log_time.map(|time| time.0),
         };
         message.encode_to_vec()
     }
@@ -266,6 +267,7 @@ impl Record for TagChange {
             subject: m.subject,
             number: m.number,
             source_time: m.source_unix_ms.map(Timestamp),
+            log_time: m.log_time_ms.map(LogTime),
         })
     }
 }

@@ -81,4 +81,9 @@ macro_rules! stored_as_message {
         }
     })* };
 }
-stored_as_message!(record::Resource, record::Event, record::EventChain);
+stored_as_message!(
+    record::Resource,
+    record::Event,
+    record::EventChain,
+    record::HistoryChecksum
+);

@@ -119,3 +119,23 @@ pub struct UnreferencedLink {
     /// The linked blob.
     pub digest: Digest,
 }
+
+/// Deletes the histories of tags that were deleted long ago.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForgetTags {
+    /// As in [`GcStep`].
+    pub epoch: u64,
+    /// One that has changed since keeps its history.
+    pub tags: Vec<DeletedTag>,
+}
+
+/// A tag whose last change deleted it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletedTag {
+    /// Where it was.
+    pub repository: RepositoryId,
+    /// Its name.
+    pub tag: Tag,
+    /// The entry that deleted it.
+    pub deleted_index: LogIndex,
+}

@@ -234,6 +234,13 @@ fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     })
 }
 
+fn has_forgotten_tags(checker: &Checker<'_>, repository: RepositoryId) -> Result<bool, ViewError> {
+    let Some(name) = crate::query::repository_name(checker.view, repository)? else {
+        return Ok(false);
+    };
+    Ok(crate::resource::get::<crate::query::Forgotten>(checker.view, name.as_str())?.is_some())
+}
+
 /// The revision of a list is the last entry after which a tag was there that had not been, or the reverse.
 fn tag_lists(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     // The change read last, and by repository the newest one that changed its list. The history of a tag comes
@@ -273,8 +280,9 @@ fn tag_lists(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<RevisionRecord>(Table::TagList, |checker, key, mut parts, record| {
         let repository = RepositoryId(parts.number()?);
         let changed_at = newest.get(&repository);
+        let has_gaps = trimmed.contains(&repository) || has_forgotten_tags(checker, repository)?;
         let is_right = changed_at == Some(&record.changed_at)
-            || trimmed.contains(&repository) && changed_at <= Some(&record.changed_at);
+            || has_gaps && changed_at <= Some(&record.changed_at);
         checker.expect(is_right, law, key);
         Ok(())
     })?;

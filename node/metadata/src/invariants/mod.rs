@@ -149,6 +149,7 @@ impl Checker<'_> {
         }
         self.load::<TimeRecord>(&key::single(Table::Time))?;
         self.load::<GcRecord>(&key::single(Table::Gc))?;
+        crate::history::checksum(self.view)?;
         Ok(())
     }
 

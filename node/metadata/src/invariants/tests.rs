@@ -5,7 +5,7 @@ use crate::command::{Command, RedeemToken, RemoveNode, TicketKind, UnlinkBlob};
 use crate::entry::Entry;
 use crate::ids::{LogTime, NodeId, RequestId, Timestamp};
 use crate::invariants::check;
-use crate::key::Table;
+use crate::key::{self, Table};
 use crate::memory::MemoryView;
 use crate::query;
 use crate::testing::{World, digest, manifest, only_in, place, register, repository, tag};
@@ -18,6 +18,12 @@ use crate::testing::upgraded;
 /// A state with something in every table that commands of today can fill.
 fn world() -> World {
     let mut world = World::new();
+    let checksum = crate::history::Checksum { index: 1, hash: 1 };
+    let history = [(
+        key::single(Table::History),
+        Some(prost::Message::encode_to_vec(&checksum)),
+    )];
+    world.view.commit(history.into(), world.view.applied());
     world.set_rules(&[("a*", only_in(&[]))]);
     world.recount(1);
     collected(&mut world);
@@ -148,6 +154,7 @@ fn every_key_that_disappears_is_missed() {
         Table::RedeemedToken,
         Table::Resource,
         Table::ResourceRevision,
+        Table::History,
     ]
     .map(|table| table as u8);
     for (key, _) in pairs(&world.view) {
@@ -161,9 +168,15 @@ fn every_key_that_disappears_is_missed() {
 fn every_key_that_should_not_be_there_is_seen() {
     let world = world();
     for (key, value) in pairs(&world.view) {
-        if [Table::Cluster, Table::Time, Table::Totals, Table::Gc]
-            .iter()
-            .any(|table| *table as u8 == key[0])
+        if [
+            Table::Cluster,
+            Table::Time,
+            Table::Totals,
+            Table::Gc,
+            Table::History,
+        ]
+        .iter()
+        .any(|table| *table as u8 == key[0])
         {
             continue;
         }

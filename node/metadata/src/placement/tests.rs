@@ -1,6 +1,8 @@
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
+mod regions;
+
 use super::*;
 use crate::testing::{DOWN, DRAINING, UP};
 
@@ -31,8 +33,7 @@ fn topology(places: &[(&str, &str)], terms: &[PlacementTerms]) -> Topology {
             rules: rules.collect(),
             ..PlacementRules::default()
         },
-        default: PlacementTerms::default(),
-        leaves_bucket: false,
+        ..Topology::default()
     }
 }
 
@@ -179,12 +180,13 @@ fn one_copy_may_serve_two_rules() {
 
 fn any_topology() -> impl Strategy<Value = Topology> {
     let state = prop::sample::select(vec![UP, UP, UP, DOWN, DRAINING]);
-    let region = prop::sample::select(vec!["", "eu", "us"]);
+    let region = prop::sample::select(vec!["", "eu", "us", "asia"]);
     let zone = prop::sample::select(vec!["", "a", "b"]);
     let nodes = vec((state, region, zone), 1..8);
     let regions = btree_set(prop::sample::select(vec!["eu", "us"]), 0..3);
     let rules = vec((regions, 0_u32..5, 0_u8..3), 2);
-    (nodes, rules, 1_u32..4).prop_map(|(nodes, rules, copies)| {
+    let goal = prop::sample::select(vec![None, Some(Goal::Region)]);
+    (nodes, rules, 1_u32..4, goal).prop_map(|(nodes, rules, copies, goal)| {
         let rules: Vec<PlacementTerms> = rules
             .into_iter()
             .map(|(regions, copies, acknowledgement)| {
@@ -200,6 +202,7 @@ fn any_topology() -> impl Strategy<Value = Topology> {
         let nodes = nodes.into_iter().zip(1..);
         Topology {
             copies,
+            goal,
             nodes: nodes
                 .map(|((state, region, zone), id)| (NodeId(id), node(state, region, zone)))
                 .collect(),

@@ -90,6 +90,25 @@ pub fn manifest_digests(
     name: &RepositoryName,
     subject: Option<&Digest>,
 ) -> Result<Vec<Digest>, ViewError> {
+    digests(view, name, subject, usize::MAX)
+}
+
+/// Up to `limit` referrers of `subject`, without reading what they say.
+pub fn referrer_digests(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    subject: &Digest,
+    limit: usize,
+) -> Result<Vec<Digest>, ViewError> {
+    digests(view, name, Some(subject), limit)
+}
+
+fn digests(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    subject: Option<&Digest>,
+    limit: usize,
+) -> Result<Vec<Digest>, ViewError> {
     let Some(repository) = repository(view, name)? else {
         return Ok(Vec::new());
     };
@@ -97,7 +116,7 @@ pub fn manifest_digests(
         Some(subject) => key::referrers(repository, subject),
         None => key::of_repository(Table::Manifest, repository),
     };
-    scan::page(view, &prefix, None, usize::MAX, |key, _| {
+    scan::page(view, &prefix, None, limit, |key, _| {
         let digest = key.get(prefix.len()..).and_then(Digest::from_key);
         Ok(Some(digest.ok_or(codec::CodecError::Key)?))
     })

@@ -65,6 +65,13 @@ pub struct BlobGroup {
     pub held: BlobGroupRecord,
 }
 
+impl BlobGroup {
+    /// The copies that its blobs lack, together.
+    pub fn missing_copies(&self, topology: &Topology) -> u64 {
+        u64::from(topology.missing(&self.rules, &self.holders)) * self.held.blobs
+    }
+}
+
 /// Every group of blobs that are not condemned.
 ///
 /// # Errors
@@ -247,10 +254,10 @@ pub fn stats(view: &dyn MetadataView) -> Result<Stats, ViewError> {
         missing_copies: 0,
     };
     for group in blob_groups(view)? {
-        let missing = u64::from(topology.missing(&group.rules, &group.holders));
+        let missing = group.missing_copies(&topology);
         if missing > 0 {
             stats.under_replicated_blobs += group.held.blobs;
-            stats.missing_copies += group.held.blobs * missing;
+            stats.missing_copies += missing;
         }
     }
     Ok(stats)

@@ -8,7 +8,7 @@ use super::copies::blob_groups;
 use super::{blob, repository_name};
 use crate::ids::{NodeId, RepositoryId, RuleId};
 use crate::key::{self, Reader, Table};
-use crate::placement::{PlacementRules, Standing, Topology};
+use crate::placement::{Domain, PlacementRules, Topology};
 use crate::record::{BlobGroupRecord, BlobRecord};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -74,13 +74,8 @@ pub fn placement_status(view: &dyn MetadataView) -> Result<PlacementStatus, View
             status.missing_copies += missing * held.blobs;
             status.misplaced_copies += misplaced * held.blobs;
         }
-        let live = holders.iter().filter_map(|node| topology.nodes.get(node));
-        let live: Vec<_> = live.filter(|node| !node.state.is_down).collect();
         for place in &mut places {
-            if !live.is_empty()
-                && !holders.contains(&NodeId::BUCKET)
-                && live.iter().all(|node| place.has(node))
-            {
+            if topology.is_only_in(holders, place.domain()) {
                 add(&mut place.only_here, held);
             }
         }
@@ -119,7 +114,10 @@ fn places(topology: &Topology) -> Vec<PlaceStatus> {
             zone: zone.to_owned(),
             ..PlaceStatus::default()
         };
-        let nodes = topology.nodes.values().filter(|node| place.has(node));
+        let nodes = topology
+            .nodes
+            .iter()
+            .filter(|(id, node)| place.domain().contains(**id, &node.profile));
         place.nodes = nodes.count() as u64;
         place
     };
@@ -127,9 +125,12 @@ fn places(topology: &Topology) -> Vec<PlaceStatus> {
 }
 
 impl PlaceStatus {
-    fn has(&self, node: &Standing) -> bool {
-        self.region == node.profile.region
-            && (self.zone.is_empty() || self.zone == node.profile.zone)
+    fn domain(&self) -> Domain<'_> {
+        if self.zone.is_empty() {
+            Domain::Region(&self.region)
+        } else {
+            Domain::Zone(&self.region, &self.zone)
+        }
     }
 }
 

@@ -163,8 +163,11 @@ impl Cache {
                 repository,
                 mut stage,
             } = self.join_fill(target, digest)?;
+            // A client that retries at once finds the download that has just failed it, and needs a new one.
+            let has_failed =
+                matches!(&*stage.borrow(), Stage::Arriving(_, spool) if spool.has_failed());
             // Another repository's download shows nothing about this one; the next round mounts it after a HEAD.
-            let is_own = repository == target.local;
+            let is_own = repository == target.local && !has_failed;
             let streams = is_own && reader.is_some();
             let reached = stage.wait_for(|stage| {
                 matches!(stage, Stage::Done(..))

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::age::{Now, Stamp};
 use metadata::apply::try_out;
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
+use metadata::ids::LogTime;
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
 use metadata::response::{Rejection, Response};
@@ -30,14 +32,18 @@ struct Item {
     record: Stored<CachedManifest>,
     repository: RepositoryName,
     digest: Digest,
-    /// The last pull of itself, of an index that lists it, or of what it is attached to.
-    used_unix_ms: u64,
+    /// Since the last pull of itself, of an index that lists it, or of what it is attached to.
+    idle_ms: u64,
     /// Of this manifest and all that were used later, each blob counted once.
     running_bytes: u64,
 }
 
 /// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
-fn items(view: &dyn MetadataView, upstream: &str) -> std::result::Result<Vec<Item>, ViewError> {
+fn items(
+    view: &dyn MetadataView,
+    upstream: &str,
+    now: Now,
+) -> std::result::Result<Vec<Item>, ViewError> {
     let records =
         resource::list::<Cached>(view, &format!("{upstream}/"), None, usize::MAX)?.into_iter();
     let mut items = Vec::from_iter(records.filter_map(|record| {
@@ -45,12 +51,15 @@ fn items(view: &dyn MetadataView, upstream: &str) -> std::result::Result<Vec<Ite
         Some(Item {
             repository: RepositoryName::parse(name).ok()?,
             digest: Digest::parse(digest).ok()?,
-            used_unix_ms: record.body.used_unix_ms,
+            idle_ms: now.age_ms(Stamp {
+                unix_ms: record.body.used_unix_ms,
+                log_time: record.body.used_log_time_ms.map(LogTime),
+            }),
             running_bytes: 0,
             record,
         })
     }));
-    items.sort_by_key(|item| Reverse(item.used_unix_ms));
+    items.sort_by_key(|item| (item.idle_ms, Reverse(item.record.revision)));
     let (mut placed, mut counted, mut running_bytes) = (HashMap::new(), HashSet::new(), 0);
     for item in &items {
         let key = (item.repository.clone(), item.digest);
@@ -80,28 +89,29 @@ fn items(view: &dyn MetadataView, upstream: &str) -> std::result::Result<Vec<Ite
         }
         placed.extend(
             new.into_iter()
-                .map(|key| (key, (item.used_unix_ms, running_bytes))),
+                .map(|key| (key, (item.idle_ms, running_bytes))),
         );
     }
     for item in &mut items {
-        (item.used_unix_ms, item.running_bytes) = placed[&(item.repository.clone(), item.digest)];
+        (item.idle_ms, item.running_bytes) = placed[&(item.repository.clone(), item.digest)];
     }
     items.sort_by_key(|item| item.running_bytes);
     Ok(items)
 }
 
 impl Item {
-    fn exceeds(&self, limits: &Upstream, now_ms: u64) -> bool {
+    fn exceeds(&self, limits: &Upstream) -> bool {
         let exceeds = |value: u64, limit: u64| limit > 0 && value > limit;
-        exceeds(self.running_bytes, limits.max_bytes)
-            || exceeds(now_ms.saturating_sub(self.used_unix_ms), limits.max_idle_ms)
+        exceeds(self.running_bytes, limits.max_bytes) || exceeds(self.idle_ms, limits.max_idle_ms)
     }
 }
 
 impl Cache {
     async fn items(&self, upstream: &str) -> Result<Vec<Item>> {
-        let upstream = upstream.to_owned();
-        self.local.scan(move |view| items(view, &upstream)).await
+        let (upstream, unix_ms) = (upstream.to_owned(), self.now_ms());
+        self.local
+            .scan(move |view| items(view, &upstream, Now::read(view, unix_ms)?))
+            .await
     }
 
     /// Every upstream with what is cached of it.
@@ -148,9 +158,15 @@ impl Cache {
             if limits.max_bytes == 0 && limits.max_idle_ms == 0 {
                 continue;
             }
-            let (mut items, now) = (self.items(&entry.name).await?, self.now_ms());
+            let mut items = self.items(&entry.name).await?;
             *scanning += started.elapsed();
-            items.retain(|item| item.exceeds(limits, now));
+            if items
+                .iter()
+                .any(|item| item.record.body.used_log_time_ms.is_none())
+            {
+                self.local.now(self.now_ms()).await?;
+            }
+            items.retain(|item| item.exceeds(limits));
             self.evict_all(&entry.name, items).await?;
         }
         Ok(())
@@ -230,7 +246,7 @@ mod tests {
             let cache = |put: metadata::command::PutManifest, used_unix_ms| {
                 let digest = put.digest;
                 images.push(put);
-                images.apply(resource::put::<Cached>(&format!("hub/app@{digest}"), CachedManifest { used_unix_ms }, None).unwrap());
+                images.apply(resource::put::<Cached>(&format!("hub/app@{digest}"), CachedManifest { used_unix_ms, used_log_time_ms: None }, None).unwrap());
                 digest
             };
             let mut wholes = Vec::new();
@@ -242,8 +258,8 @@ mod tests {
                 wholes.push((index, parts, used_ms + 1));
             }
             let limits = Upstream { max_bytes, max_idle_ms, ..Upstream::default() };
-            let mut items = items(&images.log.snapshot(), "hub").unwrap();
-            items.retain(|item| !item.exceeds(&limits, 100));
+            let mut items = items(&images.log.snapshot(), "hub", Now { unix_ms: 100, ..Now::default() }).unwrap();
+            items.retain(|item| !item.exceeds(&limits));
             assert!(max_bytes == 0 || items.iter().all(|item| item.running_bytes <= max_bytes));
             let left = BTreeSet::from_iter(items.iter().map(|item| item.digest));
             for (index, parts, used_ms) in wholes {

@@ -417,6 +417,7 @@ impl Cache {
     async fn record_use(&self, target: &Target, digest: &Digest) -> Result<()> {
         let used = CachedManifest {
             used_unix_ms: self.now_ms(),
+            used_log_time_ms: Some(self.local.look(metadata::query::time)?.0.0),
         };
         let put = resource::put::<Cached>(&format!("{}@{digest}", target.local), used, None)?;
         self.writer(&target.upstream.name)

@@ -67,6 +67,13 @@ impl Spool {
         }))
     }
 
+    /// Whether its readers get an error.
+    pub(super) fn has_failed(&self) -> bool {
+        let is_over = self.progress.has_changed().is_err();
+        let progress = self.progress.borrow();
+        progress.outcome.as_ref().map_or(is_over, Result::is_err)
+    }
+
     pub(super) fn read(self) -> ByteStream {
         futures::stream::try_unfold((self, 0), |(mut spool, offset)| async move {
             let left = {
@@ -144,4 +151,36 @@ pub(super) fn verified(digest: Digest, bytes: ByteStream) -> ByteStream {
     chunks
         .try_filter(|chunk| std::future::ready(!chunk.is_empty()))
         .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use oci::Algorithm;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn it_has_failed_whenever_a_reader_would_get_an_error() {
+        let mut hasher = Hasher::new(Algorithm::Sha256);
+        hasher.update(b"right");
+        let digest = hasher.finish();
+        for (body, is_cancelled, fails) in [
+            ("right", false, false),
+            ("wrong", false, true),
+            ("right", true, true),
+        ] {
+            let bytes = futures::stream::iter([Ok(Bytes::from(body))]).boxed();
+            let made = Spool::new(std::env::temp_dir(), digest, bytes).await;
+            let (spool, download) = made.unwrap();
+            assert!(!spool.has_failed());
+            if is_cancelled {
+                drop(download);
+            } else {
+                drop(download.await);
+            }
+            assert_eq!(spool.has_failed(), fails);
+            let read: Result<Vec<Bytes>> = spool.read().try_collect().await;
+            assert_eq!(read.is_err(), fails);
+        }
+    }
 }

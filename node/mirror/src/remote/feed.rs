@@ -25,6 +25,14 @@ pub(crate) struct Feed {
     /// Version 0.2.0 lacks it, and so cannot be followed without loss.
     pub(crate) omits_tags: bool,
     pub(crate) scope: String,
+    #[serde(default)]
+    predecessors: Vec<Predecessor>,
+}
+
+#[derive(Deserialize)]
+struct Predecessor {
+    cluster_id: String,
+    last_event: u64,
 }
 
 #[derive(Deserialize)]
@@ -36,6 +44,19 @@ struct Change {
 }
 
 impl Feed {
+    /// The position in this feed for one in that of `cluster_id`; `None` if this cluster may lack images of that one.
+    pub(crate) fn continued(&self, cluster_id: &str, cursor: u64) -> Option<u64> {
+        if cluster_id == self.cluster_id {
+            return Some(cursor).filter(|cursor| *cursor <= self.latest);
+        }
+        let known = self
+            .predecessors
+            .iter()
+            .find(|one| one.cluster_id == cluster_id)?;
+        // Later events of the predecessor were never acknowledged, and their sequences are used again.
+        Some(cursor.min(known.last_event))
+    }
+
     pub(crate) fn take_events(&mut self) -> Vec<Event> {
         let event = |Change {
                          action,
@@ -97,5 +118,26 @@ impl Remote {
             "{} has no event feed at /api/v1/events; only Argosy 0.3.0 or later can be followed, so use --every for other registries",
             self.base.authority()
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_carries_over_only_from_a_predecessor_without_loss() {
+        let feed = r#"{"events": [], "next": 0, "latest": 20, "cluster_id": "new", "omits_tags": false, "scope": "",
+            "predecessors": [{"cluster_id": "old", "last_event": 9}]}"#;
+        let feed: Feed = serde_json::from_str(feed).unwrap();
+        let continued = [
+            ("new", 20),
+            ("new", 21),
+            ("old", 5),
+            ("old", 12),
+            ("lossy", 5),
+        ]
+        .map(|(cluster, cursor)| feed.continued(cluster, cursor));
+        assert_eq!(continued, [Some(20), None, Some(5), Some(9), None]);
     }
 }

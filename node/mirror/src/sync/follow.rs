@@ -71,24 +71,24 @@ impl Worker {
             Err(MirrorError::Invalid(_)) if !self.rule.on_events => return self.pause().await,
             source => source?,
         };
-        if !is_new
-            && (source.cluster_id != progress.source_cluster_id
-                || source.latest < progress.event_cursor)
-        {
-            return self.pause().await;
-        }
+        let cursor = match source.continued(&progress.source_cluster_id, progress.event_cursor) {
+            Some(cursor) => cursor,
+            None if is_new => source.latest,
+            None => return self.pause().await,
+        };
         // A resumed run does not repeat what has changed behind it.
         let covers_all = progress.current.is_none();
         let skips_events = is_new
             || !self.rule.on_events
-            || (covers_all && self.lacks_events(remote, progress.event_cursor).await?);
-        if skips_events || (covers_all && source.scope != progress.source_scope) {
+            || (covers_all && self.lacks_events(remote, cursor).await?);
+        let takes_scope = skips_events || (covers_all && source.scope != progress.source_scope);
+        if takes_scope || source.cluster_id != progress.source_cluster_id {
             self.update(|progress| {
-                progress.source_scope = source.scope.clone();
-                if skips_events {
-                    (progress.source_cluster_id, progress.event_cursor) =
-                        (source.cluster_id.clone(), source.latest);
+                if takes_scope {
+                    progress.source_scope = source.scope.clone();
                 }
+                progress.source_cluster_id = source.cluster_id.clone();
+                progress.event_cursor = if skips_events { source.latest } else { cursor };
             })
             .await?;
         }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use metadata::age::{Now, Stamp};
 use metadata::ids::LogIndex;
 use metadata::query::{self, TagRecord};
 use metadata::view::{MetadataView, ViewError};
@@ -25,7 +26,7 @@ pub(super) struct Aged {
     pub(super) tag: Tag,
     pub(super) record: TagRecord,
     /// When it was set in this cluster.
-    pub(super) arrived_ms: u64,
+    pub(super) arrived: Stamp,
     origin: Origin,
     /// Greater is newer.
     key: (u64, LogIndex),
@@ -41,6 +42,7 @@ impl Aged {
     ) -> Result<Aged, ViewError> {
         let last = mirror::last_change(view, name, &tag)?;
         let arrived_ms = last.as_ref().map_or(now_ms, |change| change.proposed_at.0);
+        let log_time = last.as_ref().and_then(|change| change.log_time);
         let origin = match last.map(|last| last.source_time.map(|time| time.0)) {
             None | Some(Some(0)) => Origin::Unknown,
             Some(Some(time_ms)) => Origin::Dated(time_ms.min(arrived_ms)),
@@ -49,17 +51,26 @@ impl Aged {
         Ok(Aged {
             tag,
             record,
-            arrived_ms,
+            arrived: Stamp {
+                unix_ms: arrived_ms,
+                log_time,
+            },
             origin,
             key: (arrived_ms, record.index),
         })
     }
 
+    /// At least. An imported tag arrives with the age that it had at its source.
+    pub(super) fn age_ms(&self, now: Now) -> u64 {
+        now.age_ms(self.arrived)
+            .saturating_add(self.arrived.unix_ms - self.pushed_ms())
+    }
+
     /// At the latest.
-    pub(super) fn pushed_ms(&self) -> u64 {
+    fn pushed_ms(&self) -> u64 {
         match self.origin {
             Origin::Dated(time_ms) => time_ms,
-            Origin::Here | Origin::Unknown => self.arrived_ms,
+            Origin::Here | Origin::Unknown => self.arrived.unix_ms,
         }
     }
 }
@@ -81,7 +92,7 @@ pub(super) fn newest_first(
     others.sort_by_key(|one| one.record.index);
     let mut latest_ms = 0;
     for one in &mut others {
-        latest_ms = one.arrived_ms.max(latest_ms);
+        latest_ms = one.arrived.unix_ms.max(latest_ms);
         one.key.0 = latest_ms;
     }
     dated.sort_by_key(|one| Reverse(one.pushed_ms()));

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
 use metadata::policy::{self, Immutables, Pulls};
 use metadata::query::{self, Attachments};
@@ -51,24 +52,24 @@ pub(super) struct Plan {
     pub(super) freed_bytes: u64,
 }
 
-/// In Unix milliseconds.
 #[derive(Clone, Copy)]
 pub(super) struct Times {
-    pub(super) now_ms: u64,
+    pub(super) now: Now,
     /// Earlier pulls were not recorded.
-    pub(super) pulls_known_since_ms: u64,
+    pub(super) pulls_known_since: Stamp,
 }
 
-/// Of a manifest or any that it lists: a node may pull a platform by its own digest.
-fn last_pull_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> Read<u64> {
-    let mut last_ms = 0;
+/// Since the last pull of a manifest or of any that it lists: a node may pull a platform by its own digest.
+fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: Now) -> Read<u64> {
+    let mut idle_ms = u64::MAX;
     for (digest, ..) in
         query::closure(view, name, [digest], Attachments::None, usize::MAX)?.manifests
     {
-        let pull = resource::get::<Pulls>(view, &policy::image_name(name, &digest))?;
-        last_ms = pull.map_or(0, |pull| pull.body.unix_ms).max(last_ms);
+        if let Some(pull) = resource::get::<Pulls>(view, &policy::image_name(name, &digest))? {
+            idle_ms = idle_ms.min(now.age_ms(crate::pulls::stamp(pull.body)));
+        }
     }
-    Ok(last_ms)
+    Ok(idle_ms)
 }
 
 /// Why a rule keeps a tag, which is the `rank`th newest that it covers.
@@ -79,8 +80,8 @@ fn kept_by(
     (tag, rank): (&Aged, u64),
     times: Times,
 ) -> Read<Option<String>> {
-    let within = |what: &str, then_ms: u64, window_ms: u64| {
-        let is_recent = window_ms > 0 && times.now_ms.saturating_sub(then_ms) <= window_ms;
+    let within = |what: &str, age_ms: u64, window_ms: u64| {
+        let is_recent = window_ms > 0 && age_ms <= window_ms;
         is_recent.then(|| {
             format!(
                 "{what} within {}",
@@ -98,20 +99,25 @@ fn kept_by(
         return Ok(Some(format!("matches {pattern}")));
     }
     // Its pulls before it arrived here are unknown.
-    let kept = within("pushed", tag.pushed_ms(), rule.pushed_within_ms)
-        .or_else(|| within("pulled or pushed", tag.arrived_ms, rule.pulled_within_ms));
+    let kept = within("pushed", tag.age_ms(times.now), rule.pushed_within_ms).or_else(|| {
+        within(
+            "pulled or pushed",
+            times.now.age_ms(tag.arrived),
+            rule.pulled_within_ms,
+        )
+    });
     if kept.is_some() || rule.pulled_within_ms == 0 {
         return Ok(kept);
     }
     Ok(within(
         "pulled or pushed",
-        last_pull_ms(view, name, tag.record.digest)?,
+        idle_ms(view, name, tag.record.digest, times.now)?,
         rule.pulled_within_ms,
     )
     .or_else(|| {
         within(
             "pulls have only been recorded",
-            times.pulls_known_since_ms,
+            times.now.age_ms(times.pulls_known_since),
             rule.pulled_within_ms,
         )
     }))
@@ -125,7 +131,7 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
     let tags = if rules.is_empty() {
         Vec::new()
     } else {
-        age::newest_first(view, name, times.now_ms)?
+        age::newest_first(view, name, times.now.unix_ms)?
     };
     let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
     let binding = Vec::from_iter(immutable.iter().filter(|rule| !rule.body.by_owner).cloned());
@@ -209,9 +215,7 @@ fn untagged(
         old.extend(since.map(|since| (digest, since)));
     })?;
     for (digest, since) in old {
-        if times
-            .now_ms
-            .saturating_sub(last_pull_ms(view, name, digest)?.max(times.pulls_known_since_ms))
+        if idle_ms(view, name, digest, times.now)?.min(times.now.age_ms(times.pulls_known_since))
             > period_ms
         {
             doomed.push((digest, since));

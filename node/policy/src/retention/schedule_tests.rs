@@ -53,13 +53,13 @@ async fn a_tag_goes_once_its_age_has_passed_and_only_on_the_leader() {
     };
     start(&fixture, rule);
     fixture.push("old");
-    fixture.jump(3 * DAY);
+    fixture.age(3 * DAY);
     fixture.push("new");
-    fixture.jump(4 * DAY - Duration::from_secs(60));
+    fixture.age(4 * DAY - Duration::from_secs(60));
     assert_eq!(left(&fixture, &["old", "new"]).await, ["old", "new"]);
 
     fixture.images.log.set_leader(NodeId(2));
-    fixture.jump(Duration::from_secs(60));
+    fixture.age(Duration::from_secs(60));
     assert_eq!(left(&fixture, &["old", "new"]).await, ["old", "new"]);
     fixture.images.log.set_leader(NodeId(1));
     assert_eq!(left(&fixture, &["old", "new"]).await, ["new"]);
@@ -76,7 +76,7 @@ async fn a_pull_keeps_a_tag_for_as_long_as_the_rule_says() {
     tags.iter().for_each(|tag| fixture.push(tag));
     assert_eq!(left(&fixture, &tags).await, tags);
 
-    fixture.jump(5 * DAY);
+    fixture.age(5 * DAY);
     let pull = Pull {
         repository: &fixture.images.name,
         digest: Images::digest("used"),
@@ -84,8 +84,23 @@ async fn a_pull_keeps_a_tag_for_as_long_as_the_rule_says() {
     };
     policies.admit(&pull).await.unwrap();
     assert_eq!(left(&fixture, &tags).await, tags);
-    fixture.jump(5 * DAY);
+    fixture.age(5 * DAY);
     assert_eq!(left(&fixture, &tags).await, ["used"]);
-    fixture.jump(5 * DAY);
+    fixture.age(5 * DAY);
     assert_eq!(left(&fixture, &tags).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_jumps_ahead_deletes_nothing() {
+    let fixture = Fixture::default();
+    let rule = RetentionRule {
+        pushed_within_ms: WEEK_MS,
+        ..RetentionRule::default()
+    };
+    start(&fixture, rule);
+    fixture.push("v1");
+    fixture.jump(400 * DAY);
+    assert_eq!(left(&fixture, &["v1"]).await, ["v1"]);
+    fixture.age(8 * DAY);
+    assert_eq!(left(&fixture, &["v1"]).await, [""; 0]);
 }

@@ -24,6 +24,19 @@ fn on(day: u64, images: &Images) -> &Images {
     images
 }
 
+/// Log time is so far on that the wall clock decides.
+fn today() -> Times {
+    let now = Now {
+        unix_ms: TODAY * DAY_MS,
+        log_time: metadata::ids::LogTime(u64::MAX),
+        offset_ms: 0,
+    };
+    Times {
+        now,
+        pulls_known_since: Stamp::default(),
+    }
+}
+
 fn push(images: &Images, day: u64, name: &str) {
     on(day, images).push(images.image(name, &[], &[name]));
 }
@@ -56,6 +69,7 @@ fn pull(images: &Images, day: u64, body: &str) {
             LastPull {
                 unix_ms: day * DAY_MS,
                 count: 1,
+                log_time_ms: Some(day * DAY_MS),
             },
             None,
         )
@@ -74,10 +88,7 @@ fn rule(keep_last: u64, pushed_days: u64, pulled_days: u64) -> RetentionRule {
 
 fn deleted(images: &Images, rule: RetentionRule) -> Vec<String> {
     images.apply(resource::put::<Retentions>("app *", rule, None).unwrap());
-    let times = Times {
-        now_ms: TODAY * DAY_MS,
-        pulls_known_since_ms: 0,
-    };
+    let times = today();
     let decisions = plan(&images.log.snapshot(), &images.name, times)
         .unwrap()
         .decisions;
@@ -93,10 +104,7 @@ fn deleted(images: &Images, rule: RetentionRule) -> Vec<String> {
 
 /// Carries out the plan, and returns the tags that are left.
 fn run(images: &Images) -> Vec<Tag> {
-    let times = Times {
-        now_ms: TODAY * DAY_MS,
-        pulls_known_since_ms: 0,
-    };
+    let times = today();
     for command in commands(
         &images.name,
         &plan(&images.log.snapshot(), &images.name, times).unwrap(),
@@ -158,10 +166,7 @@ fn untagged_images_expire_with_their_platforms_unless_they_are_in_use() {
         previous_sequence: 0,
         elapsed_ms: 2000,
     }));
-    let times = Times {
-        now_ms: TODAY * DAY_MS,
-        pulls_known_since_ms: 0,
-    };
+    let times = today();
     let stale = commands(
         &images.name,
         &plan(&images.log.snapshot(), &images.name, times).unwrap(),

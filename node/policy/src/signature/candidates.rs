@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use mirror::Result;
-use oci::{Digest, MediaType, Reference, RepositoryName, Tag};
+use oci::{Algorithm, Digest, Hasher, MediaType, Reference, RepositoryName, Tag};
 
 use super::READS_MAX;
 use super::formats::COSIGN_PREDICATE;
@@ -15,6 +15,8 @@ const INDEXES_MAX: usize = 1024;
 /// Each costs two requests there.
 const UPSTREAM_INDEXES_MAX: usize = 16;
 const PAGE: usize = 256;
+/// Keys that are listed on an async thread.
+const LISTED_MAX: usize = 4 * READS_MAX;
 const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
 const SIGNATURE_TYPES: [&str; 3] = [
     "application/vnd.dev.sigstore.bundle",
@@ -81,6 +83,37 @@ impl Policies {
                 next += 1;
             }
             Ok(found)
+        })
+    }
+
+    /// A digest of all that may sign one of `signable`. `None` if an upstream has that, or there is too much to list.
+    pub(super) fn attachments(
+        &self,
+        pull: &Pull<'_>,
+        signable: &[Digest],
+    ) -> Result<Option<Digest>> {
+        if pull.upstream.is_some() {
+            return Ok(None);
+        }
+        self.local.look(|view| {
+            let (mut hasher, mut left) = (Hasher::new(Algorithm::Sha256), LISTED_MAX);
+            for signed in signable {
+                let tagged = query::tag(view, pull.repository, &Tag::attached(signed, "sig"))?;
+                let referrers = query::referrer_digests(view, pull.repository, signed, left)?;
+                left -= referrers.len();
+                hasher.update(
+                    format!(
+                        "{signed} {:?} {}",
+                        tagged.map(|tag| tag.index),
+                        referrers.len()
+                    )
+                    .as_bytes(),
+                );
+                referrers
+                    .iter()
+                    .for_each(|referrer| hasher.update(&referrer.to_key()));
+            }
+            Ok((left > 0).then(|| hasher.finish()))
         })
     }
 

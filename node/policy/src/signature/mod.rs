@@ -18,6 +18,8 @@ pub use formats::check_any;
 const READS_MAX: usize = 1000;
 const UPSTREAM_READS_MAX: usize = 128;
 const ENVELOPE_MAX_BYTES: usize = 256 << 10;
+/// A certificate may become valid while no attachment changes.
+const UNSIGNED_MS: u64 = 60_000;
 
 metadata::plain_kind! {
     /// Signature rules, by repository pattern.
@@ -48,6 +50,14 @@ pub(crate) struct Verified {
     until_unix_ms: u64,
 }
 
+/// An image for which no signature was found. A client that retries would have all its referrers read each time.
+#[derive(Clone, Copy)]
+pub(crate) struct Unsigned {
+    /// Of the places where one may be.
+    attachments: Digest,
+    until_unix_ms: u64,
+}
+
 impl Policies {
     /// A signature of an index also covers its platforms.
     pub(crate) async fn verify(
@@ -68,28 +78,27 @@ impl Policies {
             .verified
             .get(&key(pull.digest))
             .filter(|known| self.clock.unix_ms() < known.until_unix_ms)
+            && (pull.upstream.is_some() || self.is_still_there(pull, &known)?)
         {
-            // A deleted signature stops counting at once.
-            let exists = |digest| {
-                self.local
-                    .look(|view| query::manifest(view, pull.repository, digest))
-                    .map(|found| found.is_some())
-            };
-            let tag = Tag::attached(&known.signed, "sig");
-            let tagged = self
-                .local
-                .look(|view| query::tag(view, pull.repository, &tag))?
-                .map(|record| record.digest);
-            let is_reachable = !known.is_tagged || tagged == Some(known.signature);
-            if pull.upstream.is_some()
-                || (is_reachable && exists(&known.signature)? && exists(&known.signed)?)
-            {
-                return Ok(Some(known));
-            }
+            return Ok(Some(known));
+        }
+        let (signable, now_ms) = (self.signable(pull)?, self.clock.unix_ms());
+        let attachments = self.attachments(pull, &signable)?;
+        if self
+            .gates
+            .unsigned
+            .get(&key(pull.digest))
+            .is_some_and(|known| {
+                let is_recent =
+                    (1..=UNSIGNED_MS).contains(&known.until_unix_ms.saturating_sub(now_ms));
+                is_recent && Some(known.attachments) == attachments
+            })
+        {
+            return Ok(None);
         }
         let keys = TrustedKeys::parse(&rule.body.keys_pem).map_err(MirrorError::Invalid)?;
         let mut reads_left = pull.upstream.map_or(READS_MAX, |_| UPSTREAM_READS_MAX);
-        for signed in self.signable(pull)? {
+        for signed in signable {
             let Some(verified) = self.find(pull, signed, &keys, &mut reads_left).await? else {
                 continue;
             };
@@ -106,7 +115,30 @@ impl Policies {
                 .for_each(|digest| self.gates.verified.insert(key(digest), verified));
             return Ok(Some(verified));
         }
+        if let Some(attachments) = attachments {
+            let until_unix_ms = now_ms.saturating_add(UNSIGNED_MS);
+            self.gates.unsigned.insert(
+                key(pull.digest),
+                Unsigned {
+                    attachments,
+                    until_unix_ms,
+                },
+            );
+        }
         Ok(None)
+    }
+
+    /// A deleted signature stops counting at once.
+    fn is_still_there(&self, pull: &Pull<'_>, known: &Verified) -> Result<bool> {
+        self.local.look(|view| {
+            let exists = |digest| {
+                query::manifest(view, pull.repository, digest).map(|found| found.is_some())
+            };
+            let tagged = query::tag(view, pull.repository, &Tag::attached(&known.signed, "sig"))?;
+            let is_reachable =
+                !known.is_tagged || tagged.is_some_and(|tag| tag.digest == known.signature);
+            Ok(is_reachable && exists(&known.signature)? && exists(&known.signed)?)
+        })
     }
 
     async fn find(

@@ -18,6 +18,7 @@ mod admin;
 mod claims;
 mod error;
 mod explain;
+mod histories;
 mod immediate;
 mod restore;
 pub(crate) mod stepper;

@@ -39,6 +39,7 @@ pub(crate) struct Memory {
     verified_at: Option<Instant>,
     /// Where the search for untagged manifests goes on, rule by rule.
     unneeded_after: Vec<Option<UnneededManifest>>,
+    histories: super::histories::Pass,
 }
 
 pub(super) fn start(registry: &Arc<Registry>, mut requests: mpsc::Receiver<Reply>) {
@@ -124,6 +125,8 @@ impl Registry {
         self.steps(&self.options.gc, gc.epoch, is_wanted, &mut round)
             .await?;
         self.delete_condemned(&self.options.gc, gc.epoch, memory, is_wanted, &mut round)
+            .await?;
+        self.forget_deleted_tags(gc.epoch, &mut memory.histories, is_wanted)
             .await?;
         if round != GcRound::default() {
             tracing::info!(

@@ -103,6 +103,9 @@ impl Registry {
 
     /// Whether there is more to do at once.
     async fn sweep_once(&self, progress: &mut Progress) -> Result<bool, GcError> {
+        if self.awaits_offer().await {
+            return Ok(false);
+        }
         if self.follow_history(progress).await? {
             return Ok(true);
         }
@@ -196,6 +199,9 @@ impl Registry {
     ///
     /// An edge keeps more than the rule asks for.
     pub(crate) async fn unlink_if_unneeded(&self, digest: &Digest) -> Result<Unlink, GcError> {
+        if self.awaits_offer().await {
+            return Ok(Unlink::Needed);
+        }
         self.see_newest_state().await?;
         match self.replication.cache().keeps(digest).await? {
             true => Ok(Unlink::Needed),

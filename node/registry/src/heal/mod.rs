@@ -3,6 +3,8 @@
 //!
 //! ```text
 //! watch    leader: nodes that stay silent become Down, nodes that answer again become Up
+//! regions  leader: records the regions of which it reaches no holder
+//! offer    a node that has rejoined: has the blobs that it kept counted again
 //! repair   every node: fetches the missing copies that are its own to make (planner decides)
 //! trim     every node: drops its copies that are too many for a while, or where they must not be
 //! rebalance  every node, on request: takes over copies until it holds its share
@@ -18,9 +20,11 @@
 mod check;
 mod damage;
 mod loss;
+mod offer;
 mod planner;
 mod rebalance;
 mod recount;
+mod regions;
 mod repair;
 mod scrub;
 mod status;
@@ -28,6 +32,7 @@ mod trim;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -56,12 +61,16 @@ pub(crate) struct Heal {
     listing: tokio::sync::Mutex<()>,
     scrub_pacer: Pacer,
     inspections: Semaphore,
+    /// Saves asking the blob store once it has nothing left to offer.
+    has_offered: AtomicBool,
 }
 
 #[derive(Default)]
 struct Memory {
     planner: Planner,
     watch: Watch,
+    /// As this leader found them at its last look.
+    lost_regions: Option<Vec<String>>,
     counts: HealCounts,
     running: BTreeSet<Digest>,
     /// Copies being looked at because a read failed.
@@ -93,6 +102,7 @@ impl Heal {
             listing: tokio::sync::Mutex::default(),
             scrub_pacer: Pacer::new(options.scrub_bytes_per_second),
             inspections: Semaphore::new(INSPECTIONS_AT_ONCE),
+            has_offered: AtomicBool::new(false),
         }
     }
 
@@ -112,6 +122,10 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     every(registry, "node states", round, |registry| {
         Box::pin(async move { registry.watch_nodes().await })
     });
+    every(registry, "lost regions", regions::INTERVAL, |registry| {
+        Box::pin(async move { registry.watch_regions().await })
+    });
+    offer::start(registry);
     every(registry, "surplus copies", round, |registry| {
         Box::pin(async move { registry.trim_surplus().await })
     });

@@ -1,7 +1,8 @@
 //! Moves copies onto a node that holds less than its share, typically a new one.
 //!
 //! The node only adds copies, of blobs for which rendezvous order prefers it. Each then has one copy too many, and trimming
-//! drops that from another holder. So no blob ever has fewer copies than before.
+//! drops that from another holder. So no blob ever has fewer copies than before. A blob's only copy stays where it is: the new node
+//! is the least proven one.
 
 use std::sync::Arc;
 
@@ -94,7 +95,7 @@ impl Registry {
     }
 
     pub(super) async fn rebalance_if_wanted(self: &Arc<Self>) {
-        if !self.is_rebalancing().await.unwrap_or(false) {
+        if !self.is_rebalancing().await.unwrap_or(false) || self.awaits_offer().await {
             return;
         }
         if let Err(error) = self.rebalance().await {
@@ -173,6 +174,8 @@ fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
     let nodes = topology.lasting(&group.rules, &topology.up());
     if !nodes.contains(&node) {
         return 0;
+    } else if has_one_copy(topology, group) {
+        return group.held.bytes * u64::from(group.holders.contains(&node));
     }
     let capacity = |node: &NodeId| {
         let known = topology.nodes.get(node);
@@ -187,6 +190,10 @@ fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
+fn has_one_copy(topology: &Topology, group: &BlobGroup) -> bool {
+    topology.choose(&group.rules, &[], &topology.up()).len() < 2
+}
+
 type Candidates = (Vec<(Digest, BlobRecord)>, Option<Digest>);
 
 /// The blobs of one page that belong on `me` and are not there, and where the next page starts. Those that lack copies are
@@ -198,6 +205,7 @@ fn candidates(
 ) -> std::result::Result<Candidates, ViewError> {
     let page = query::blobs_of_groups_after(view, after.as_ref(), PAGE, |topology, group| {
         !group.holders.contains(&me)
+            && !has_one_copy(topology, group)
             && topology.is_lasting(&group.rules, me)
             && topology.is_complete(&group.rules, &group.holders)
     })?;

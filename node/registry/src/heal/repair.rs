@@ -40,17 +40,29 @@ const SMALL_MAX: usize = 32;
 impl Registry {
     /// One look at what is missing, and the copies that are this node's to make.
     pub(crate) async fn repair_round(self: &Arc<Self>) {
-        if !self.is_writable().await {
+        if !self.is_writable().await || self.awaits_offer().await {
             return;
         }
         self.look_again_at_damaged().await;
-        let (blobs, topology) = match self.look(|view| missing(view, self.log.node_id())) {
+        let (mut blobs, topology) = match self.look(|view| missing(view, self.log.node_id())) {
             Ok(found) => found.value,
             Err(error) => {
                 tracing::warn!(error = %error, "failed to list under-replicated blobs");
                 return;
             }
         };
+        // The node whose turn it is may have no source for these.
+        let cache = self.replication.cache();
+        for blob in blobs
+            .iter()
+            .filter(|blob| blob.live == 0 && cache.contains(&blob.digest))
+        {
+            self.repair(blob).await;
+        }
+        if self.neighbour_awaits_offer(&topology) {
+            // A last copy cannot wait.
+            blobs.retain(|blob| blob.live < 2);
+        }
         let width = Width::of(self.options.heal.repair_parallel, topology.up().len());
         let mut peers = self.peers.reachable();
         peers.retain(|node| !self.peers.refuses_copies(*node));
@@ -187,7 +199,7 @@ impl Registry {
     }
 
     /// Counts a copy that is on this disk already, recorded or not; false when there is none that is whole.
-    async fn adopt(&self, digest: &Digest) -> Result<bool> {
+    pub(super) async fn adopt(&self, digest: &Digest) -> Result<bool> {
         let me = self.log.node_id();
         // Without one nothing is known of the copy: it may be the last, and must not be taken for garbage.
         let ticket = self.replication.repair_ticket().await;

@@ -382,36 +382,33 @@ async fn what_was_deleted_and_forgotten_while_a_node_slept_goes_without_waiting_
 #[tokio::test]
 async fn the_disk_has_its_space_back_when_the_time_in_the_trash_is_over() {
     const SIZE: usize = 4 << 20;
-    let mut cluster = Cluster::on_disk_with(0, 1, 1, at_once());
-    cluster.log = metadata::memory::MemoryLog::with_nodes(&[NodeId(1)], 1, 1).unwrap();
-    let options = storage::blob::BlobOptions {
-        trash_min_free_bytes: Some(0),
-        ..storage::blob::BlobOptions::default()
-    };
-    let blobs = cluster.open_directory_with(NodeId(1), options);
-    cluster.start(NodeId(1), blobs);
-    let registry = cluster.registry(1);
-    let used = || cluster.allocated_bytes(NodeId(1));
-    let before = used();
-    push(registry, &repository(), &pattern(SIZE, 1))
-        .await
-        .unwrap();
-    assert!(used() >= before + SIZE as u64);
-    assert_eq!(registry.gc_run().await.unwrap().deleted_blobs, 1);
-    let blobs = &cluster.nodes[0].blobs;
-    eventually("it is in the trash", || async {
-        blobs.trash_usage().await.unwrap().bytes == SIZE as u64
-    })
-    .await;
-    assert!(used() >= before + SIZE as u64, "and can be had back");
-    let trash = cluster.root().join("1/blobs/trash");
-    for entry in std::fs::read_dir(trash).unwrap() {
-        let file = std::fs::File::open(entry.unwrap().path()).unwrap();
-        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    for is_over in [false, true] {
+        let mut cluster = Cluster::on_disk_with(0, 1, 1, at_once());
+        cluster.log = metadata::memory::MemoryLog::with_nodes(&[NodeId(1)], 1, 1).unwrap();
+        let options = storage::blob::BlobOptions {
+            trash_min_free_bytes: Some(0),
+            trash_ttl: std::time::Duration::from_millis(if is_over { 100 } else { 86_400_000 }),
+            ..storage::blob::BlobOptions::default()
+        };
+        let blobs = cluster.open_directory_with(NodeId(1), options);
+        cluster.start(NodeId(1), blobs);
+        let registry = cluster.registry(1);
+        let used = || cluster.allocated_bytes(NodeId(1));
+        let before = used();
+        push(registry, &repository(), &pattern(SIZE, 1))
+            .await
+            .unwrap();
+        assert!(used() >= before + SIZE as u64);
+        assert_eq!(registry.gc_run().await.unwrap().deleted_blobs, 1);
+        let blobs = &cluster.nodes[0].blobs;
+        eventually("it is in the trash, or gone", || async {
+            let left = blobs.trash_usage().await.unwrap();
+            if is_over {
+                used() < before + SIZE as u64 / 2 && left.files == 0
+            } else {
+                used() >= before + SIZE as u64 && left.bytes == SIZE as u64
+            }
+        })
+        .await;
     }
-    eventually("it is gone", || async {
-        let left = blobs.trash_usage().await.unwrap();
-        used() < before + SIZE as u64 / 2 && left.files == 0
-    })
-    .await;
 }

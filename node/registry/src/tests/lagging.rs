@@ -21,6 +21,8 @@ pub(super) struct LaggingLog {
     pub(super) failing: AtomicU64,
     /// The node does not belong to the cluster any more.
     pub(super) is_removed: AtomicBool,
+    /// While it is set, waiting does not help.
+    pub(super) behind: Mutex<Option<metadata::log::Behind>>,
 }
 
 impl LaggingLog {
@@ -31,6 +33,7 @@ impl LaggingLog {
             barriers: AtomicU64::new(0),
             failing: AtomicU64::new(0),
             is_removed: AtomicBool::new(false),
+            behind: Mutex::default(),
         })
     }
 
@@ -72,6 +75,9 @@ impl MetadataLog for LaggingLog {
             return Err(LogError::QuorumLost);
         }
         let index = self.inner.barrier(deadline).await?;
+        if self.behind().is_some() {
+            return Err(LogError::Lagging);
+        }
         self.catch_up();
         Ok(index)
     }
@@ -82,6 +88,9 @@ impl MetadataLog for LaggingLog {
         deadline: Instant,
     ) -> std::result::Result<(), LogError> {
         self.inner.wait_applied(index, deadline).await?;
+        if self.behind().is_some() {
+            return Err(LogError::Lagging);
+        }
         self.catch_up();
         Ok(())
     }
@@ -106,6 +115,10 @@ impl MetadataLog for LaggingLog {
 
     fn committed(&self) -> Option<LogIndex> {
         self.inner.committed()
+    }
+
+    fn behind(&self) -> Option<metadata::log::Behind> {
+        *self.behind.lock().unwrap()
     }
 
     fn may_answer_alone(&self) -> bool {

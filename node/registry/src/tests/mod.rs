@@ -13,6 +13,7 @@ mod fixture;
 mod gc;
 mod gc_races;
 mod heal;
+mod histories;
 mod kept;
 mod lagging;
 mod lists;

@@ -1,5 +1,7 @@
 //! How new answers are at each level, on a node that is behind, cut off, or no longer a member.
 
+mod stalled;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -130,3 +130,105 @@ async fn a_rule_that_no_push_could_satisfy_is_refused() {
     let rules = registry.placement_status().await.unwrap().0.rules;
     assert_eq!(rules.rules, [], "nothing was changed");
 }
+
+#[tokio::test]
+async fn a_node_that_rejoins_has_its_blobs_counted_before_any_is_swept_or_fetched() {
+    let mut cluster = cluster();
+    set(&cluster, "us", 2).await;
+    let blobs = cluster.open_directory(NodeId(6));
+    let [kept, damaged, deleted] = [1, 2, 3].map(|seed| pattern(2 << 20, seed));
+    let keep = async |blob: &bytes::Bytes| {
+        let mut staged = blobs.stage("kept").await.unwrap();
+        staged.append(blob.clone()).await.unwrap();
+        blobs
+            .commit(staged, &sha256(blob), metadata::ids::TicketId::NEVER_OPEN)
+            .await
+            .map_err(|(error, _)| error)
+            .unwrap();
+    };
+    keep(&damaged).await;
+    cluster.damage_files(NodeId(6));
+    keep(&kept).await;
+    keep(&deleted).await;
+    for blob in [&kept, &damaged] {
+        push(cluster.registry(4), &repository(), blob)
+            .await
+            .unwrap();
+    }
+    blobs.save_awaits_offer(true).await.unwrap();
+    cluster.start(NodeId(6), blobs.clone());
+    let registry = cluster.registry(6);
+    for blob in [&kept, &deleted] {
+        registry.unlink(&sha256(blob)).await;
+    }
+    assert_eq!(
+        cluster.blob_files(NodeId(6)).len(),
+        3,
+        "nothing goes before it is registered"
+    );
+
+    let profile = NodeProfile {
+        region: "us".to_owned(),
+        ..NodeProfile::default()
+    };
+    cluster.log.register(NodeId(6), profile).unwrap();
+    eventually("it has offered them", async || {
+        !registry.awaits_offer().await
+    })
+    .await;
+    assert_eq!(
+        [&kept, &damaged].map(|blob| cluster.holders(&sha256(blob))),
+        [vec![4, 5, 6], vec![4, 5]]
+    );
+    registry.unlink(&sha256(&deleted)).await;
+    assert_eq!(
+        (cluster.blob_files(NodeId(6)).len(), registry.transfers()),
+        (1, 0)
+    );
+}
+
+#[tokio::test]
+async fn a_cached_blob_becomes_a_copy_when_no_other_is_left() {
+    let mut cluster = cluster();
+    cluster.cache_max_bytes = 1 << 30;
+    let blobs = cluster.open_directory(NodeId(6));
+    let profile = NodeProfile {
+        region: "asia".to_owned(),
+        ..NodeProfile::default()
+    };
+    cluster.log.register(NodeId(6), profile).unwrap();
+    cluster.start(NodeId(6), blobs);
+    let mut rules = only_in("us", 1);
+    rules[0].1.regions.clear();
+    cluster
+        .registry(1)
+        .set_placement_rules(LogIndex(0), rules, "")
+        .await
+        .unwrap();
+    let (far, pushed) = (
+        cluster.registry(6),
+        [1, 2, 3, 4].map(|seed| pattern(5 * SMALL_BYTES, seed)),
+    );
+    for blob in &pushed {
+        push(cluster.registry(4), &repository(), blob)
+            .await
+            .unwrap();
+        read(far, &repository(), &sha256(blob)).await.unwrap();
+        eventually("it is cached", async || {
+            far.replication.cache().contains(&sha256(blob))
+        })
+        .await;
+    }
+    (1..=6).for_each(|node| cluster.network.cut(NodeId(node), NodeId(4)));
+    let down = metadata::command::SetNodeState::down(NodeId(4), true);
+    cluster
+        .log
+        .apply(metadata::command::Command::SetNodeState(down))
+        .unwrap();
+    far.repair_round().await;
+    assert!(
+        pushed
+            .iter()
+            .all(|blob| cluster.holders(&sha256(blob)).contains(&6))
+    );
+}

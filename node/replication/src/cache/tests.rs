@@ -239,3 +239,33 @@ async fn a_witness_passes_bytes_on_and_keeps_none() {
     assert!(!cluster.has(ONE, &digest).await);
     stop(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_keeps_what_came_from_another_region_without_counting_it() {
+    let cluster = cluster(BlobDuty::Hold, 2 * MIB);
+    let place = |node, region: &str| {
+        let profile = NodeProfile {
+            region: region.to_owned(),
+            ..NodeProfile::default()
+        };
+        cluster.log.register(node, profile).unwrap();
+    };
+    [(ONE, "asia"), (TWO, "eu"), (THREE, "us")]
+        .into_iter()
+        .for_each(|(node, region)| place(node, region));
+    let mut digests = Vec::new();
+    for seed in 70..73 {
+        let (body, digest) = put(&cluster, MIB, seed).await;
+        pull(&cluster, &body, &digest).await;
+        assert_eq!(cluster.holders(&digest), [TWO, THREE]);
+        digests.push(digest);
+    }
+    let cache = cluster.replication.cache();
+    assert!(!cluster.has(ONE, &digests[0]).await && cache.keeps(&digests[2]).await.unwrap());
+    place(TWO, "asia");
+    assert!(
+        !cache.keeps(&digests[2]).await.unwrap(),
+        "a neighbour holds it"
+    );
+    stop(cluster).await;
+}

@@ -1,7 +1,6 @@
 //! One peer: its channels and its health.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -9,6 +8,7 @@ use striping::{Budget, Direction, Link, Striped};
 use tonic::transport::Channel;
 use trust::{Dialer, link};
 
+use crate::contact::Contact;
 use crate::peers::{BlobPart, Flow};
 use crate::transport::{self, Client};
 
@@ -31,10 +31,7 @@ pub(super) struct Connection {
     control: Channel,
     stripes: Arc<Link>,
     health: Mutex<Health>,
-    /// As of its last ping.
-    serves_clients: AtomicBool,
-    /// The same.
-    refuses_copies: AtomicBool,
+    contact: Mutex<Contact>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -65,8 +62,7 @@ impl Connection {
             stripes: Link::new(budget, move || link::connect_lazy(&endpoint)),
             address,
             health: Mutex::default(),
-            serves_clients: AtomicBool::new(false),
-            refuses_copies: AtomicBool::new(false),
+            contact: Mutex::new(Contact::new()),
         })
     }
 
@@ -119,6 +115,10 @@ impl Connection {
         });
     }
 
+    pub(super) fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn failed(&self) {
         self.with_health(|health| health.failures = health.failures.saturating_add(1));
     }
@@ -136,21 +136,13 @@ impl Connection {
         })
     }
 
-    pub(super) fn set_serves_clients(&self, serves: bool) {
-        self.serves_clients.store(serves, Ordering::Relaxed);
-    }
-
     /// A peer that does not answer serves nobody.
     pub(super) fn serves_clients(&self) -> bool {
-        self.is_reachable() && self.serves_clients.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_refuses_copies(&self, refuses: bool) {
-        self.refuses_copies.store(refuses, Ordering::Relaxed);
+        self.is_reachable() && self.contact().report().serves_clients
     }
 
     pub(super) fn refuses_copies(&self) -> bool {
-        self.refuses_copies.load(Ordering::Relaxed)
+        self.contact().report().refuses_copies
     }
 
     fn with_health<T>(&self, body: impl FnOnce(&mut Health) -> T) -> T {
@@ -198,7 +190,10 @@ mod tests {
         )
         .unwrap();
         assert!(!peer.serves_clients());
-        peer.set_serves_clients(true);
+        peer.contact().hear(proto::blob::PingReply {
+            serves_clients: true,
+            ..Default::default()
+        });
         assert!(peer.serves_clients());
         peer.failed();
         peer.failed();

@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 use trust::Dialer;
 
 use self::connection::Connection;
+use crate::contact::Contact;
 use crate::error::PeerError;
 use crate::peers::{
     BlobPart, BlobPeers, Fetched, Flow, OnMiss, PushEnd, Relays, UploadAnswer, UploadRequest,
@@ -36,6 +37,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A ping that takes longer has failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For this much longer, its response still shows that the peer is there: a slow link is no loss.
+const LATE_PING_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How long a peer may take to store, sync and pin a small blob.
 const SMALL_PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -190,17 +194,24 @@ impl GrpcPeers {
         };
         let started = Instant::now();
         let mut client = connection.control();
-        match timeout(PING_TIMEOUT, client.ping(wire::PingRequest {})).await {
-            Ok(Ok(reply)) => {
+        let pinged = connection.clone();
+        let mut ping = Box::pin(async move {
+            let reply = client.ping(wire::PingRequest {}).await?.into_inner();
+            pinged.contact().hear(reply);
+            Ok::<_, Status>(())
+        });
+        match timeout(PING_TIMEOUT, &mut ping).await {
+            Ok(Ok(())) => {
                 if connection.round_trip_us().is_none() {
                     connection.preconnect();
                 }
                 connection.answered(started.elapsed());
-                let reply = reply.into_inner();
-                connection.set_serves_clients(reply.serves_clients);
-                connection.set_refuses_copies(reply.refuses_copies);
             }
-            Ok(Err(_)) | Err(_) => connection.failed(),
+            Ok(Err(_)) => connection.failed(),
+            Err(_) => {
+                connection.failed();
+                tokio::spawn(timeout(LATE_PING_TIMEOUT, ping));
+            }
         }
     }
 }
@@ -367,6 +378,10 @@ impl BlobPeers for GrpcPeers {
 
     fn refuses_copies(&self, node: NodeId) -> bool {
         self.known(node).is_some_and(|known| known.refuses_copies())
+    }
+
+    fn contact(&self, node: NodeId) -> Option<Contact> {
+        Some(self.known(node)?.contact().clone())
     }
 
     fn reachable(&self) -> Vec<NodeId> {

@@ -6,7 +6,7 @@
 //!
 //! **What becomes of the bytes.** A copy that is missing (this node is named as a holder, or fewer than R nodes are)
 //! is committed under a repair ticket and counted by the log; such a transfer goes on when its readers leave.
-//! An edge keeps the others in its cache, and such a transfer goes on, too. Any other copy is not kept: it is discarded some
+//! The [cache](crate::cache) keeps those of the others that it wants, and such a transfer goes on, too. Any other copy is not kept: it is discarded some
 //! seconds after its last reader left, and a transfer that nobody reads any more is stopped. A witness writes no blobs: each of
 //! its readers has a stream of its own.
 
@@ -353,14 +353,14 @@ impl Replication {
         self.fetches.suspects.remove(node, digest);
     }
 
-    /// Holders by round trip; unreachable ones and suspects last. Those that became holders meanwhile count as well.
+    /// Holders of this region, then the others, by round trip; unreachable ones and suspects last. Those that became holders meanwhile count as well.
     fn nearest_first(&self, digest: &Digest, holders: &[NodeId]) -> Vec<NodeId> {
         let mut nodes = holders.to_vec();
         nodes.extend(state::holders(self.log.as_ref(), digest).unwrap_or_default());
         nodes.sort_unstable();
         nodes.dedup();
         nodes.retain(|&node| node != self.log.node_id());
-        nodes.sort_by_key(|&node| {
+        nodes.sort_by_cached_key(|&node| {
             let suspect = self.fetches.suspects.contains(node, digest);
             // The bucket comes after the nodes that respond, and before those that do not.
             let round_trip_us = if node == NodeId::BUCKET {
@@ -368,7 +368,8 @@ impl Replication {
             } else {
                 self.peers.round_trip_us(node)
             };
-            (suspect, round_trip_us.unwrap_or(u64::MAX))
+            let is_near = round_trip_us.is_some() && self.is_in_region(node);
+            (suspect, !is_near, round_trip_us.unwrap_or(u64::MAX))
         });
         nodes
     }

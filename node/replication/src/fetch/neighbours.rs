@@ -34,7 +34,8 @@ pub(super) struct Neighbour {
     pub(super) fills_at: Option<LogIndex>,
 }
 
-/// The nodes that share a fetch with `me`, which may be among them. `usable` includes `me`.
+/// The nodes that share a fetch with `me`, which may be among them: those that repair gives a copy, the other holders, and then
+/// the edges. `usable` includes `me`.
 fn ranked(
     topology: &Topology,
     me: NodeId,
@@ -58,15 +59,17 @@ fn ranked(
     {
         return Vec::new();
     }
-    let mut nodes = usable.to_vec();
-    nodes.retain(|node| profile(node).is_some_and(|other| other.blobs == own.blobs));
-    if own.blobs != BlobDuty::Cache {
-        // Those that repair gives a copy.
-        nodes = topology.choose(rules, holders, &placement::order(key, topology, &nodes));
-    }
-    nodes.retain(is_near);
+    let is_edge = |node: &NodeId| profile(node).is_some_and(|other| other.blobs == BlobDuty::Cache);
+    let makers = topology.lasting(rules, usable);
+    let repairs = topology.choose(rules, holders, &placement::order(key, topology, &makers));
+    let nodes = usable
+        .iter()
+        .copied()
+        .filter(|node| is_near(node) && (is_edge(node) || makers.contains(node)));
     // Without weights, two nodes have the same order whoever else is in the list.
-    placement::order(key, &Topology::default(), &nodes)
+    let mut nodes = placement::order(key, &Topology::default(), &Vec::from_iter(nodes));
+    nodes.sort_by_key(|node| (!repairs.contains(node), is_edge(node)));
+    nodes
 }
 
 impl Replication {
@@ -179,14 +182,16 @@ mod tests {
 
     use super::*;
 
-    /// Holders 1 in eu, 2 and 3 in us; edges 4 to 6 in asia, 7 in us, 8 and 9 nowhere.
+    /// Holders 1 in eu, 2 and 3 in us; edges 4 to 6 in asia, 7 in us, 8 and 9 nowhere; holders 10 and 11 in eu.
     fn rank(me: u64, holders: &[u64], unusable: u64) -> Vec<u64> {
         let mut topology = Topology::default();
         topology.copies = 3;
-        for (node, region) in (1..).zip(["eu", "us", "us", "asia", "asia", "asia", "us", "", ""]) {
+        for (node, region) in (1..).zip([
+            "eu", "us", "us", "asia", "asia", "asia", "us", "", "", "eu", "eu",
+        ]) {
             let mut standing = Standing::default();
             standing.profile.region = region.to_owned();
-            standing.profile.blobs = if node > 3 {
+            standing.profile.blobs = if (4..=9).contains(&node) {
                 BlobDuty::Cache
             } else {
                 BlobDuty::Hold
@@ -217,8 +222,15 @@ mod tests {
     #[test]
     fn repairs_in_one_region_share_a_fetch() {
         let mut order = rank(2, &[1], 0);
-        order.sort_unstable();
-        assert_eq!(order, [2, 3]);
+        order[..2].sort_unstable();
+        assert_eq!(order, [2, 3, 7]);
+    }
+
+    #[test]
+    fn holders_that_only_cache_share_a_fetch_and_an_edge_reads_from_them() {
+        let order = rank(2, &[1, 10, 11], 0);
+        assert!(order.len() == 3 && order[2] == 7);
+        assert_eq!(rank(7, &[1, 10, 11], 0), order);
     }
 
     #[test]

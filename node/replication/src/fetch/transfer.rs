@@ -47,7 +47,7 @@ pub(super) enum Purpose {
 pub(super) enum Keep {
     /// They are a copy that is missing.
     Counted,
-    /// This node is an edge.
+    /// Its cache wants them.
     Cached,
 }
 
@@ -124,7 +124,7 @@ impl Transfer {
         let mut staged = self
             .replication
             .blobs
-            .stage(&name)
+            .stage_new(&name)
             .await
             .map_err(|error| self.local_failure(&error))?;
         staged.set_algorithm(self.digest.algorithm());

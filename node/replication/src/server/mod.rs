@@ -9,7 +9,7 @@ mod upload;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -90,6 +90,8 @@ struct Shared {
     clients: Clients,
     /// The blobs here could not be written when that was last looked at.
     refuses_copies: AtomicBool,
+    /// The other parts of a ping's response that take a read, as last looked at.
+    report: Mutex<wire::PingReply>,
     shutdown: Shutdown,
     pushes: Mutex<HashMap<String, push::Running>>,
     push_turns: Arc<Semaphore>,
@@ -121,6 +123,7 @@ impl BlobServer {
             options,
             clients,
             refuses_copies: AtomicBool::new(false),
+            report: Mutex::default(),
             shutdown,
         }));
         let shared = server.0.clone();
@@ -133,6 +136,10 @@ impl BlobServer {
             .0
             .shutdown
             .spawn("blob health", shared.watch_health());
+        server
+            .0
+            .shutdown
+            .background("report contacts", server.0.clone().keep_report());
         server
     }
 
@@ -166,6 +173,34 @@ impl Shared {
         self.replication.get()?.upgrade()
     }
 
+    fn report(&self) -> MutexGuard<'_, wire::PingReply> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn keep_report(self: Arc<Self>) {
+        let mut awaits_offer = true;
+        loop {
+            let contacts = self
+                .replication()
+                .and_then(|own| own.connectivity().0.remove(&own.log.node_id()));
+            self.report().contacts = contacts.as_ref().map(convert::contacts_to_wire);
+            // It never becomes true while the node runs.
+            awaits_offer = awaits_offer && self.blobs.awaits_offer().await.unwrap_or(false);
+            self.report().awaits_offer = awaits_offer;
+            sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    /// Cached blobs give way to those that are pushed.
+    async fn make_room(&self, offset_bytes: u64, added_bytes: usize) {
+        if let Some(replication) = self.replication() {
+            replication
+                .cache
+                .make_room_to_append(offset_bytes, added_bytes)
+                .await;
+        }
+    }
+
     /// A blob could not be read. Whether this node should have it is for the handler to find out.
     fn unreadable(&self, digest: &Digest) {
         if let Some(handler) = self.damage.get() {
@@ -187,6 +222,7 @@ impl Shared {
                     () = stop.cancelled() => return,
                 }
             };
+            self.report().is_full = matches!(health, Ok(BlobHealth::Full));
             let is_writable = health.is_ok_and(BlobHealth::is_writable);
             self.refuses_copies.store(!is_writable, Ordering::Relaxed);
             tokio::select! {
@@ -339,6 +375,7 @@ impl BlobService for BlobServer {
         Ok(Response::new(wire::PingReply {
             serves_clients: self.0.clients.are_here(),
             refuses_copies: self.0.refuses_copies.load(Ordering::Relaxed),
+            ..self.0.report().clone()
         }))
     }
 }

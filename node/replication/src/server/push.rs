@@ -203,6 +203,9 @@ impl Push {
                             "bytes out of order",
                         )));
                     }
+                    self.shared
+                        .make_room(received_bytes, data.bytes.len())
+                        .await;
                     received_bytes += data.bytes.len() as u64;
                     staged
                         .append(data.bytes)
@@ -328,10 +331,11 @@ pub(super) async fn store_small(shared: &Shared, end: PushEnd, body: Bytes) -> R
     if body.len() as u64 != end.size_bytes {
         return Err(malformed("size"));
     }
+    shared.make_room(0, body.len()).await;
     let name = format!("{SMALL_PREFIX}{:032x}", rand::random::<u128>());
     let mut staged = shared
         .blobs
-        .stage(&name)
+        .stage_new(&name)
         .await
         .map_err(|error| blob_status(&error))?;
     if let Err(error) = staged.append(body).await {

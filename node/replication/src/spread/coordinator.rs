@@ -25,13 +25,15 @@ use crate::state::{self, Target};
 use crate::{Replication, placement};
 
 /// How often a spread that has too few peers looks for more.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
+pub(super) const LOOK_AROUND: Duration = Duration::from_secs(1);
 
 /// What [`super::Spread`] sees of its coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     /// Peers whose copy is durable and pinned.
     pub(super) durable: Vec<NodeId>,
+    /// Peers whose copy has failed, and whose disks are full.
+    pub(super) full: Vec<NodeId>,
     /// Copies on their way.
     pub(super) running: u32,
     /// When one of them last took bytes.
@@ -378,8 +380,13 @@ impl Coordinator {
             .filter_map(Lane::last_progress)
             .max()
             .max(self.publish.borrow().moved_at);
+        let failed = self.failures.iter().filter(|(_, all)| all.attempts > 0);
+        let full = failed
+            .map(|(node, _)| *node)
+            .filter(|node| !self.durable.contains(node) && self.replication.peers.is_full(*node));
         self.publish.send_replace(Progress {
             durable,
+            full: full.collect(),
             running,
             moved_at,
         });

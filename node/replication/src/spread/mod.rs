@@ -18,6 +18,7 @@ mod relay;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use storage::blob::StagedReader;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::coordinator::{Coordinator, Progress, Settlement};
+use self::coordinator::{Coordinator, LOOK_AROUND, Progress, Settlement};
 use self::copy::Source;
 use crate::Replication;
 use crate::error::ReplicationError;
@@ -148,14 +149,14 @@ impl Spread {
     /// Cancel safe.
     ///
     /// # Errors
-    /// [`ReplicationError::TooFewCopies`] after `ReplicationOptions::copies_timeout`, [`ReplicationError::NodesDown`] at
-    /// once.
+    /// [`ReplicationError::TooFewCopies`] after `ReplicationOptions::copies_timeout`, [`ReplicationError::NodesDown`]
+    /// and [`ReplicationError::NodesFull`] at once.
     pub async fn finish(&mut self, end: PushEnd) -> Result<Copies, ReplicationError> {
         let target = state::target(self.replication.log.as_ref(), &self.repository)?;
         self.end.send_replace(Some(end));
         // A node that came back meanwhile counts its copy, too: it is pinned. One that left meanwhile counts it still.
         self.counts_own |= target.counts_own();
-        self.wait_for_enough(&target).await?;
+        let target = self.wait_for_enough(target).await?;
         let linger = self.replication.options.linger;
         let mut progress = self.progress.clone();
         let missing = |now: &Progress| target.missing(&self.with_own(&now.durable));
@@ -192,45 +193,59 @@ impl Spread {
         }
     }
 
-    async fn wait_for_enough(&self, target: &Target) -> Result<(), ReplicationError> {
+    /// Whether the push would have too few copies even if every node that is not full made one.
+    fn lacks_space(&self, target: &Target, now: &Progress) -> bool {
+        if now.full.is_empty() {
+            return false;
+        }
+        let mut possible = BTreeSet::from_iter(target.topology.up());
+        possible.retain(|node| !now.full.contains(node));
+        possible.extend(self.with_own(&now.durable));
+        !target.acknowledged(&Vec::from_iter(possible)).is_met()
+    }
+
+    async fn wait_for_enough(&self, mut target: Target) -> Result<Target, ReplicationError> {
         let limit = self.replication.options.copies_timeout;
         let mut progress = self.progress.clone();
-        let tally = |now: &Progress| {
-            // A copy may be on a node that registered during this wait.
-            let is_known = |node: &NodeId| target.topology.nodes.contains_key(node);
-            let newer = (!now.durable.iter().all(is_known))
-                .then(|| state::target(self.replication.log.as_ref(), &self.repository).ok());
-            let holders = self.with_own(&now.durable);
-            newer
-                .flatten()
-                .as_ref()
-                .unwrap_or(target)
-                .acknowledged(&holders)
-        };
-        if !tally(&self.progress.borrow()).is_met() {
+        let tally =
+            |target: &Target, now: &Progress| target.acknowledged(&self.with_own(&now.durable));
+        if !tally(&target, &self.progress.borrow()).is_met() {
             // A node is held to be down after minutes: nobody waits for it. The copies that can be made go on.
             let down = target.needed_and_down();
             if !down.is_empty() {
                 return Err(ReplicationError::NodesDown(down));
             }
-        }
-        // A client beside this node is done long before a slow link is, so the timeout counts from the last progress.
-        let mut deadline = Instant::now() + limit;
-        while Instant::now() < deadline {
-            match timeout_at(deadline, progress.wait_for(|now| tally(now).is_met())).await {
-                Ok(Ok(_)) => return Ok(()),
-                Ok(Err(_)) if self.settle.is_some() => return Err(ReplicationError::ShuttingDown),
-                Ok(Err(_)) => break,
-                Err(_) => {
-                    deadline = self
-                        .progress
-                        .borrow()
-                        .moved_at
-                        .map_or(deadline, |moved| moved + limit)
-                }
+            // The record of a lost region outlasts its return by a few seconds.
+            let lost = target.needed_and_lost();
+            if !lost.is_empty()
+                && !self
+                    .replication
+                    .peers
+                    .reachable()
+                    .iter()
+                    .any(|node| lost.contains(node))
+            {
+                return Err(ReplicationError::NodesDown(lost));
             }
         }
-        let Tally { reached, wanted } = tally(&self.progress.borrow());
+        let mut deadline = Instant::now() + limit;
+        while Instant::now() < deadline {
+            let enough = progress
+                .wait_for(|now| tally(&target, now).is_met() || self.lacks_space(&target, now));
+            let waited = timeout_at(deadline.min(Instant::now() + LOOK_AROUND), enough).await;
+            match waited.map(|seen| seen.map(|now| now.clone())) {
+                Ok(Ok(now)) if tally(&target, &now).is_met() => return Ok(target),
+                Ok(Ok(now)) => return Err(ReplicationError::NodesFull(now.full)),
+                Ok(Err(_)) if self.settle.is_some() => return Err(ReplicationError::ShuttingDown),
+                Ok(Err(_)) => break,
+                // Nodes register and regions are lost during this wait.
+                Err(_) => target = state::target(self.replication.log.as_ref(), &self.repository)?,
+            }
+            // A client beside this node is done long before a slow link is, so the timeout counts from the last progress.
+            let moved_at = self.progress.borrow().moved_at;
+            deadline = moved_at.map_or(deadline, |moved| deadline.max(moved + limit));
+        }
+        let Tally { reached, wanted } = tally(&target, &self.progress.borrow());
         Err(ReplicationError::TooFewCopies { reached, wanted })
     }
 }

@@ -150,6 +150,34 @@ impl DirectoryBlobs {
         .await
     }
 
+    async fn start_staging(&self, name: &str, resumes: bool) -> Result<StagedBlob, BlobError> {
+        let target = Arc::new(SpoolTarget {
+            path: self.shelf.files.upload(name)?,
+            disk: Arc::clone(&self.shelf.disk),
+            write_back_bytes: self.options.write_back_bytes,
+            direct_after_bytes: self.options.direct_after_bytes,
+            is_replica: AtomicBool::new(false),
+            _claim: self.names.claim(name)?,
+        });
+        let (feed, mut resumed) = (Arc::new(Feed::new()), None);
+        let has_room = self.shelf.disk.admit_by_sample();
+        if resumes || !has_room {
+            let (target, feed) = (Arc::clone(&target), Arc::clone(&feed));
+            let job = move |shelf: &Shelf| {
+                if !has_room {
+                    shelf.check_room()?;
+                }
+                Spool::resume(target, feed)
+            };
+            resumed = self.blocking(job).await?;
+        }
+        let memory = self.memory.share(self.options.inline_limit());
+        let batches = self
+            .batches
+            .share(self.options.batch_bytes as u64 * direct::BATCHES);
+        Ok(StagedBlob::spilling(target, feed, memory, batches, resumed))
+    }
+
     /// Makes bytes in memory durable with one synced batch; see `Shelf::commit_file` for large blobs.
     async fn commit_inline(
         &self,
@@ -194,30 +222,11 @@ impl DirectoryBlobs {
 #[async_trait]
 impl BlobStore for DirectoryBlobs {
     async fn stage(&self, name: &str) -> Result<StagedBlob, BlobError> {
-        let target = Arc::new(SpoolTarget {
-            path: self.shelf.files.upload(name)?,
-            disk: Arc::clone(&self.shelf.disk),
-            write_back_bytes: self.options.write_back_bytes,
-            direct_after_bytes: self.options.direct_after_bytes,
-            is_replica: AtomicBool::new(false),
-            _claim: self.names.claim(name)?,
-        });
-        let feed = Arc::new(Feed::new());
-        let (job_target, job_feed) = (Arc::clone(&target), Arc::clone(&feed));
-        let job = move |shelf: &Shelf| {
-            shelf.check_room()?;
-            Spool::resume(job_target, job_feed)
-        };
-        let resumed = self.blocking(job).await?;
-        let memory = self.memory.share(self.options.inline_limit());
-        Ok(StagedBlob::spilling(
-            target,
-            feed,
-            memory,
-            self.batches
-                .share(self.options.batch_bytes as u64 * direct::BATCHES),
-            resumed,
-        ))
+        self.start_staging(name, true).await
+    }
+
+    async fn stage_new(&self, name: &str) -> Result<StagedBlob, BlobError> {
+        self.start_staging(name, false).await
     }
 
     async fn commit(
@@ -341,6 +350,9 @@ impl BlobStore for DirectoryBlobs {
     }
 
     async fn check_room(&self) -> Result<(), BlobError> {
+        if self.shelf.disk.admit_by_sample() {
+            return Ok(());
+        }
         self.ask(Shelf::check_room).await
     }
 

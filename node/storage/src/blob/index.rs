@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metadata::ids::TicketId;
 use oci::Digest;
-use rocksdb::{Direction, IteratorMode};
+use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 
 use super::BlobStat;
 use super::options::BlobOptions;
@@ -40,6 +40,11 @@ use mark::IndexMark;
 pub(super) use record::{Place, Record};
 use writer::Writer;
 pub(super) use writer::Written;
+
+/// The note that says that all tables have partitioned filters.
+const PARTITIONED: &str = "partitioned";
+/// The filters of smaller tables fit into the cache whole.
+const WHOLE_FILTERS_MAX_BYTES: u64 = 8 << 20;
 
 /// Takes a key and a value of a family, and says whether to go on.
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StorageError> + 'a;
@@ -71,13 +76,32 @@ impl LocalIndex {
         let owner = owner_of(mark, &database)?;
         let mark = IndexMark::start(mark, &database)?;
         let keeping = Some((mark, owner));
-        let writer = Writer::start(Arc::clone(&database), keeping, disk, options)?;
-        Ok(LocalIndex {
+        let writer = Writer::start(Arc::clone(&database), keeping, disk.clone(), options)?;
+        let index = LocalIndex {
             database,
             writer,
             alarm: Alarm::new(),
             hot: hot::HotBodies::new(),
-        })
+        };
+        index.partition_old_filters(&disk)?;
+        Ok(index)
+    }
+
+    /// Version 0.3.0 wrote whole filters, and a table that no write touches is never compacted.
+    fn partition_old_filters(&self, disk: &Disk) -> Result<(), StorageError> {
+        let bytes = database::table_bytes(&self.database);
+        if bytes < WHOLE_FILTERS_MAX_BYTES
+            || self.note(PARTITIONED)?.is_some()
+            || !disk.index_has_room_for(bytes)
+        {
+            return Ok(());
+        }
+        tracing::info!(bytes, "compacting the local index once");
+        database::rewrite_tables(&self.database);
+        if let Err(error) = self.write_alone(Edit::default().put_note(PARTITIONED, Vec::new())) {
+            tracing::warn!(%error, "failed to record the compaction of the local index");
+        }
+        Ok(())
     }
 
     /// Opens the index in `directory` to be read only: every write fails.
@@ -102,7 +126,7 @@ impl LocalIndex {
     /// Pins of all blobs together.
     pub(super) fn pin_count(&self) -> Result<u64, StorageError> {
         let mut count = 0;
-        self.scan(Family::Pins, &[], &mut |_, _| {
+        self.scan(Family::Pins, &[], &[], &mut |_, _| {
             count += 1;
             Ok(ControlFlow::Continue(()))
         })?;
@@ -139,11 +163,8 @@ impl LocalIndex {
     pub(super) fn pins(&self, digest: &Digest) -> Result<Vec<TicketId>, StorageError> {
         let prefix = digest.to_key();
         let mut pins = Vec::new();
-        self.scan(Family::Pins, &prefix, &mut |key, _| {
-            let Some(ticket) = key.strip_prefix(prefix.as_slice()) else {
-                return Ok(ControlFlow::Break(()));
-            };
-            let ticket = ticket
+        self.scan(Family::Pins, &prefix, &prefix, &mut |key, _| {
+            let ticket = key[prefix.len()..]
                 .try_into()
                 .map_err(|_| self.damaged("malformed pin"))?;
             pins.push(TicketId::from_u64(u64::from_be_bytes(ticket)));
@@ -160,7 +181,7 @@ impl LocalIndex {
     ) -> Result<Vec<BlobStat>, StorageError> {
         let after = after.map(Digest::to_key).unwrap_or_default();
         let mut found = Vec::new();
-        self.scan(Family::Blobs, &after, &mut |key, value| {
+        self.scan(Family::Blobs, &[], &after, &mut |key, value| {
             if found.len() >= limit {
                 return Ok(ControlFlow::Break(()));
             }
@@ -181,7 +202,7 @@ impl LocalIndex {
     /// Digests under which a file may lie that no record knows.
     pub(super) fn strays(&self) -> Result<Vec<Digest>, StorageError> {
         let mut strays = Vec::new();
-        self.scan(Family::Strays, &[], &mut |key, _| {
+        self.scan(Family::Strays, &[], &[], &mut |key, _| {
             strays.push(
                 Digest::from_key(key).ok_or_else(|| self.damaged("malformed stray file key"))?,
             );
@@ -247,12 +268,20 @@ impl LocalIndex {
         self.writer.sync_count()
     }
 
-    /// Visits a family in key order from `from` on.
-    fn scan(&self, which: Family, from: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
+    /// Visits the keys under `prefix` in order, from `from` on. The bound keeps it out of the deleted keys behind them.
+    fn scan(
+        &self,
+        which: Family,
+        prefix: &[u8],
+        from: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
         let mode = IteratorMode::From(from, Direction::Forward);
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(PrefixRange(prefix));
         for item in self
             .database
-            .iterator_cf(&family(&self.database, which), mode)
+            .iterator_cf_opt(&family(&self.database, which), options, mode)
         {
             let (key, value) = item.map_err(self.unreadable("scan the local index"))?;
             if visit(&key, &value)?.is_break() {
@@ -262,3 +291,6 @@ impl LocalIndex {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

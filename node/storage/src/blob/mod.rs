@@ -57,6 +57,8 @@ pub const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Name of the note that lists the damaged copies.
 const DAMAGED: &str = "damaged";
+/// Name of the note behind [`BlobStore::awaits_offer`].
+const OFFER: &str = "offer";
 
 /// A committed blob of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +99,11 @@ pub trait BlobStore: Send + Sync + 'static {
     /// inline limit, or until all of them together outgrow theirs; a resumed one of those starts at 0. A name is staged once at a time
     /// (`BlobError::InUse`).
     async fn stage(&self, name: &str) -> Result<StagedBlob, BlobError>;
+
+    /// [`BlobStore::stage`] under a name that was never used, so that nothing needs to be looked for.
+    async fn stage_new(&self, name: &str) -> Result<StagedBlob, BlobError> {
+        self.stage(name).await
+    }
 
     /// Makes a staged blob durable under its digest and pins it with `ticket`. Refuses a digest that the
     /// bytes do not have (`BlobError::DigestMismatch`, and the staged blob is given back). A blob that is
@@ -210,6 +217,17 @@ pub trait BlobStore: Send + Sync + 'static {
     async fn save_damaged(&self, damaged: &BTreeSet<Digest>) -> Result<(), BlobError> {
         let lines: Vec<String> = damaged.iter().map(Digest::to_string).collect();
         self.save_note(DAMAGED, lines.join("\n").into_bytes()).await
+    }
+
+    /// Whether these blobs were kept from a former node ID, and have yet to be offered to the cluster. None is garbage until then.
+    async fn awaits_offer(&self) -> Result<bool, BlobError> {
+        Ok(self.note(OFFER).await?.is_some_and(|note| !note.is_empty()))
+    }
+
+    /// Remembers it, durably.
+    async fn save_awaits_offer(&self, awaits: bool) -> Result<(), BlobError> {
+        self.save_note(OFFER, Vec::from_iter(awaits.then_some(1)))
+            .await
     }
 
     /// Compares the blobs that should be here, ordered by digest, with those that are, in the range after

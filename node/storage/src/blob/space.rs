@@ -4,6 +4,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use rustix::fs::{StatVfs, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -17,6 +19,14 @@ const MIN_FREE_INODES: u64 = 64;
 /// The floor nobody configured.
 const DEFAULT_MIN_FREE_BYTES: u64 = 256 << 20;
 
+/// How long a look at the free space is believed. The blob server looks every second.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(2);
+/// Nearer to the floor, every upload asks the disk. Other programs may write this much within a sample's lifetime.
+const SAMPLE_MARGIN_BYTES: u64 = 1 << 30;
+const SAMPLE_MARGIN_INODES: u64 = 16_384;
+/// What an upload is charged. One that writes more asks the disk as it goes.
+const ADMITTED_BYTES: u64 = 1 << 20;
+
 /// State of the disk that all parts of a blob store share.
 pub(super) struct Disk {
     directory: PathBuf,
@@ -26,6 +36,8 @@ pub(super) struct Disk {
     /// Where the index is, which may be another file system, and what uploads must leave there.
     index: (PathBuf, u64),
     failed: AtomicBool,
+    /// When the disk last had plenty of room, and how many more uploads that admits.
+    sample: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Disk {
@@ -45,6 +57,7 @@ impl Disk {
             min_free_bytes: floor(directory)?,
             index: (index.to_owned(), floor(index)?),
             failed: AtomicBool::new(false),
+            sample: Mutex::default(),
         })
     }
 
@@ -95,6 +108,7 @@ impl Disk {
     pub(super) fn check_room(&self) -> Result<(), BlobError> {
         self.check_writable()?;
         let (index, index_min_free_bytes) = &self.index;
+        let (asked, mut uploads) = (Instant::now(), u64::MAX);
         for (directory, min_free_bytes) in [
             (&self.directory, self.min_free_bytes),
             (index, *index_min_free_bytes),
@@ -103,10 +117,40 @@ impl Disk {
             // Some file systems have as many inodes as there is space, and count none.
             let lacks_inodes = stat.f_files > 0 && stat.f_favail < MIN_FREE_INODES;
             if lacks_inodes || free_bytes(&stat) < min_free_bytes {
+                *self.sample() = None;
                 return Err(BlobError::NoSpace);
             }
+            let spare_bytes =
+                (free_bytes(&stat) - min_free_bytes).saturating_sub(SAMPLE_MARGIN_BYTES);
+            uploads = uploads.min(spare_bytes / ADMITTED_BYTES);
+            if stat.f_files > 0 {
+                uploads = uploads.min(stat.f_favail.saturating_sub(SAMPLE_MARGIN_INODES));
+            }
         }
+        *self.sample() = Some((asked, uploads));
         Ok(())
+    }
+
+    /// Whether [`Disk::check_room`] is known to pass, without a system call.
+    pub(super) fn admit_by_sample(&self) -> bool {
+        match &mut *self.sample() {
+            Some((at, uploads @ 1..)) if at.elapsed() < SAMPLE_LIFETIME => {
+                *uploads -= 1;
+                self.check_writable().is_ok()
+            }
+            _ => false,
+        }
+    }
+
+    fn sample(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {
+        self.sample.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the index can write so much without filling its disk.
+    pub(super) fn index_has_room_for(&self, bytes: u64) -> bool {
+        let (directory, min_free_bytes) = &self.index;
+        statvfs(directory)
+            .is_ok_and(|stat| free_bytes(&stat) >= min_free_bytes.saturating_add(bytes))
     }
 
     /// Ends all writing: after a failed sync nobody knows what is on the disk, and asking again may answer
@@ -159,4 +203,34 @@ fn place(directory: &Path) -> Result<(u64, u64), BlobError> {
 
 fn statvfs(directory: &Path) -> Result<StatVfs, BlobError> {
     rustix::fs::statvfs(directory).map_err(|error| BlobError::io("stat", directory)(error.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sample_admits_uploads_until_it_is_used_up_or_old_and_never_near_the_floor() {
+        let directory = std::env::temp_dir();
+        let disk = |floor| Disk::new(&directory, &directory, Some(floor)).unwrap();
+        let roomy = disk(0);
+        assert!(!roomy.admit_by_sample());
+        *roomy.sample() = Some((Instant::now() + 60 * SAMPLE_LIFETIME, 2));
+        assert_eq!(
+            [(); 3].map(|()| roomy.admit_by_sample()),
+            [true, true, false]
+        );
+        *roomy.sample() = Some((Instant::now() - SAMPLE_LIFETIME, 2));
+        assert!(!roomy.admit_by_sample());
+
+        let near = disk(
+            roomy
+                .usage()
+                .unwrap()
+                .free_bytes
+                .saturating_sub(SAMPLE_MARGIN_BYTES / 64),
+        );
+        drop(near.check_room());
+        assert!(!near.admit_by_sample());
+    }
 }

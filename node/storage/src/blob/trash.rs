@@ -4,12 +4,13 @@
 //! modification is when a file came in. Nothing here is promised to anybody: it is a second chance after a mistake
 //! (and saves a repair its copy), and it goes when it is old, too much, or in the way.
 
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use oci::Digest;
 
@@ -26,6 +27,18 @@ pub(super) const DIRECTORY: &str = "trash";
 /// More files than this are not kept: emptying lists them all.
 const MAX_FILES: u64 = 100_000;
 
+impl Entry {
+    /// `None` if it was moved out meanwhile.
+    fn of(path: PathBuf) -> Option<Entry> {
+        let metadata = std::fs::symlink_metadata(&path).ok()?;
+        Some(Entry {
+            path,
+            size_bytes: metadata.len(),
+            since: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
+        })
+    }
+}
+
 /// The trash of one blob directory.
 pub(super) struct Trash {
     directory: PathBuf,
@@ -34,10 +47,15 @@ pub(super) struct Trash {
     min_free_bytes: u64,
     files: AtomicU64,
     bytes: AtomicU64,
-    /// Held while files leave, so that two calls do not count one twice.
-    emptying: Mutex<()>,
+    /// What is left of the last listing when a call reached its limit, the oldest last. Held while files leave, so that two
+    /// calls do not count one twice.
+    listed: Mutex<Vec<Entry>>,
+    opened: Instant,
+    /// The files that this process has put here. A wall clock that jumps ahead must not expire them.
+    arrivals: Mutex<HashMap<PathBuf, Instant>>,
 }
 
+#[derive(PartialEq)]
 struct Entry {
     path: PathBuf,
     size_bytes: u64,
@@ -62,7 +80,9 @@ impl Trash {
             min_free_bytes: options.trash_min_free_bytes.unwrap_or(default_bytes),
             files: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
-            emptying: Mutex::new(()),
+            listed: Mutex::default(),
+            opened: Instant::now(),
+            arrivals: Mutex::default(),
         };
         for entry in trash.entries()? {
             trash.count(entry.size_bytes);
@@ -118,7 +138,12 @@ impl Trash {
             self.uncount(replaced.len());
         }
         self.count(size_bytes);
+        self.arrivals().insert(place, Instant::now());
         Ok(true)
+    }
+
+    fn arrivals(&self) -> MutexGuard<'_, HashMap<PathBuf, Instant>> {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The file of a blob in the trash, if it is there.
@@ -140,17 +165,30 @@ impl Trash {
         limit: usize,
         disk: &Disk,
     ) -> Result<TrashUsage, BlobError> {
-        let _emptying = self.emptying.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.usage().files == 0 {
-            return Ok(TrashUsage::default());
-        }
-        let mut entries = self.entries()?;
-        entries.sort_by_key(|entry| entry.since);
+        let mut kept = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut listed, mut is_fresh) = (std::mem::take(&mut *kept), false);
+        // A caller asks about a later time to empty the trash early.
+        let ahead = now.duration_since(SystemTime::now()).unwrap_or_default();
         let mut gone = TrashUsage::default();
-        for entry in entries.into_iter().take(limit) {
+        while self.usage().files > 0 {
+            if gone.files >= limit as u64 {
+                *kept = listed;
+                break;
+            } else if listed.is_empty() && !is_fresh {
+                (listed, is_fresh) = (self.oldest_last()?, true);
+            }
+            let Some(entry) = listed.pop() else { break };
+            if Entry::of(entry.path.clone()).as_ref() != Some(&entry) {
+                continue;
+            }
             // A clock that went back makes a file look new: its bytes still count.
             let age = now.duration_since(entry.since).unwrap_or_default();
-            if age < self.ttl
+            let arrived = self
+                .arrivals()
+                .get(&entry.path)
+                .copied()
+                .unwrap_or(self.opened);
+            if age.min(arrived.elapsed().saturating_add(ahead)) < self.ttl
                 && self.usage().bytes <= self.max_bytes
                 && disk.usage()?.free_bytes >= self.min_free_bytes
             {
@@ -159,10 +197,21 @@ impl Trash {
             failpoints::hit("trash_before_remove").map_err(BlobError::io("remove", &entry.path))?;
             files::remove(&entry.path)?;
             self.uncount(entry.size_bytes);
+            self.arrivals().remove(&entry.path);
             gone.files += 1;
             gone.bytes += entry.size_bytes;
         }
         Ok(gone)
+    }
+
+    fn oldest_last(&self) -> Result<Vec<Entry>, BlobError> {
+        let listed = Instant::now();
+        let mut entries = self.entries()?;
+        let present = HashSet::<&PathBuf>::from_iter(entries.iter().map(|entry| &entry.path));
+        self.arrivals()
+            .retain(|path, at| *at >= listed || present.contains(path));
+        entries.sort_by_key(|entry| std::cmp::Reverse(entry.since));
+        Ok(entries)
     }
 
     fn has_room(&self, disk: &Disk) -> Result<bool, BlobError> {
@@ -179,16 +228,7 @@ impl Trash {
             listed => listed.map_err(fail)?,
         };
         for entry in listed {
-            let entry = entry.map_err(fail)?;
-            // One that was moved out meanwhile is not there any more.
-            let Ok(metadata) = entry.metadata() else {
-                continue;
-            };
-            entries.push(Entry {
-                path: entry.path(),
-                size_bytes: metadata.len(),
-                since: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
-            });
+            entries.extend(Entry::of(entry.map_err(fail)?.path()));
         }
         Ok(entries)
     }
@@ -216,4 +256,35 @@ impl Trash {
 /// A digest as the name of one file: a colon means something to some tools.
 pub(super) fn file_name(digest: &Digest) -> String {
     format!("{}-{}", digest.algorithm(), digest.hex())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_share_one_listing_and_pass_over_what_has_left() {
+        let blobs = tempfile::tempdir().unwrap();
+        let directory = blobs.path().join(DIRECTORY);
+        std::fs::create_dir(&directory).unwrap();
+        let add = |name: u64| {
+            let file = File::create(directory.join(name.to_string())).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(name))
+                .unwrap();
+        };
+        (1..=5).for_each(add);
+        let disk = Disk::new(blobs.path(), blobs.path(), None).unwrap();
+        let trash = Trash::open(blobs.path(), &BlobOptions::default(), &disk).unwrap();
+        let later = SystemTime::now() + Duration::from_secs(u32::MAX.into());
+        let left_after = |limit| {
+            trash.empty(later, limit, &disk).unwrap();
+            Vec::from_iter((0..=5).filter(|name| directory.join(name.to_string()).exists()))
+        };
+        assert_eq!(left_after(2), [3, 4, 5]);
+        // A new listing would begin with this one.
+        add(0);
+        std::fs::remove_file(directory.join("3")).unwrap();
+        assert_eq!(left_after(1), [0, 5]);
+        assert_eq!((left_after(2), trash.usage().files), (vec![], 0));
+    }
 }

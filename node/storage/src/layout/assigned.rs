@@ -4,14 +4,22 @@ use std::path::Path;
 
 use metadata::ids::NodeId;
 
-use super::{DataDir, FORMAT_FILE, KEPT, SNAPSHOTS, has_format, lock, read_identity};
+use super::{
+    BLOBS, DataDir, FORMAT_FILE, KEPT, RAFT, SNAPSHOTS, STATE, UPLOADS, has_format, lock,
+    read_identity,
+};
 use crate::durable;
 use crate::error::StorageError;
+use crate::identity::Identity;
 
 /// The node found all listed members empty, and bootstraps the cluster with them.
 const FOUNDER: &str = "founder";
 /// The cluster needs nothing of this directory. Removed last, so that a crash does not leave half of it.
 const DISCARD: &str = "discard";
+/// Autopilot has removed the node, which waits for a new ID.
+const REMOVED: &str = "removed";
+/// It has one, and its blob store does not know yet that the blobs are from before.
+const RETURNED: &str = "returned";
 
 /// Its node, and whether that has joined a cluster; `None` if the directory is empty.
 pub fn owner(root: &Path) -> Result<Option<(NodeId, bool)>, StorageError> {
@@ -50,6 +58,45 @@ pub fn is_founder(root: &Path) -> bool {
     root.join(FOUNDER).exists()
 }
 
+/// Makes the next start ask for a new node ID. Nothing is erased until it has one.
+pub fn mark_removed(root: &Path) -> Result<(), StorageError> {
+    durable::write_file(&root.join(REMOVED), b"")
+}
+
+/// From [`mark_removed`] until [`renew`] has finished.
+pub fn is_removed(root: &Path) -> bool {
+    root.join(REMOVED).exists()
+}
+
+/// Gives a marked directory to `node`, with its blobs and without its log, vote and state. It may be repeated after a crash.
+pub fn renew(root: &Path, node: NodeId) -> Result<(), StorageError> {
+    let _lock = lock(root)?;
+    durable::remove_file(&root.join(FORMAT_FILE))?;
+    empty(root, &[RAFT, STATE, SNAPSHOTS, UPLOADS])?;
+    for name in KEPT {
+        durable::create_dir(&root.join(name))?;
+    }
+    durable::remove_file(&root.join(FOUNDER))?;
+    durable::write_file(&root.join(RETURNED), b"")?;
+    // The index of the blobs is bound to the disk ID.
+    let mut identity = Identity::new(node);
+    if let Some(old) = Identity::load(&root.join(BLOBS))? {
+        identity.disk_id = old.disk_id;
+    }
+    super::finish_creating(root, &identity)?;
+    durable::remove_file(&root.join(REMOVED))
+}
+
+/// From [`renew`] until [`forget_return`].
+pub fn has_returned(root: &Path) -> bool {
+    root.join(RETURNED).exists()
+}
+
+/// Once the blob store has taken note.
+pub fn forget_return(root: &Path) -> Result<(), StorageError> {
+    durable::remove_file(&root.join(RETURNED))
+}
+
 /// Makes [`finish_discarding`] empty the directory.
 pub fn mark_discarded(root: &Path) -> Result<(), StorageError> {
     durable::write_file(&root.join(DISCARD), b"")
@@ -67,9 +114,14 @@ pub fn finish_discarding(root: &Path) -> Result<(), StorageError> {
 pub fn discard(root: &Path) -> Result<(), StorageError> {
     let _lock = lock(root)?;
     durable::remove_file(&root.join(FORMAT_FILE))?;
-    for directory in KEPT
+    empty(root, &[&KEPT[..], &[SNAPSHOTS]].concat())?;
+    super::fence::lift(root)?;
+    durable::remove_file(&root.join(DISCARD))
+}
+
+fn empty(root: &Path, names: &[&str]) -> Result<(), StorageError> {
+    for directory in names
         .iter()
-        .chain(&[SNAPSHOTS])
         .map(|name| root.join(name))
         .filter(|path| path.is_dir())
     {
@@ -82,12 +134,47 @@ pub fn discard(root: &Path) -> Result<(), StorageError> {
             }
         }
     }
-    durable::remove_file(&root.join(DISCARD))
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removed_node_keeps_everything_until_it_is_renewed_and_then_its_blobs() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        create(root, NodeId(2), true).unwrap();
+        let old = DataDir::open(root, NodeId(2)).unwrap();
+        old.bind_cluster("cluster").unwrap();
+        let files = [
+            "raft/log",
+            "state/current",
+            "blobs/uploads/half",
+            "blobs/layer",
+            "local/index",
+        ]
+        .map(|name| root.join(name));
+        files
+            .iter()
+            .for_each(|file| std::fs::write(file, "").unwrap());
+        mark_removed(root).unwrap();
+        finish_discarding(root).unwrap();
+        renew(root, NodeId(5)).unwrap_err();
+        assert!(is_removed(root) && files.iter().all(|file| file.exists()));
+
+        let old_disk = old.disk_id();
+        drop(old);
+        renew(root, NodeId(5)).unwrap();
+        assert_eq!(
+            files.map(|file| file.exists()),
+            [false, false, false, true, true]
+        );
+        assert_eq!(owner(root).unwrap(), Some((NodeId(5), false)));
+        assert!(has_returned(root) && !is_removed(root) && !is_founder(root));
+        assert_eq!(DataDir::open(root, NodeId(5)).unwrap().disk_id(), old_disk);
+    }
 
     #[test]
     fn only_a_marked_directory_that_is_not_in_use_is_emptied() {

@@ -1,5 +1,7 @@
 //! The Raft log in RocksDB.
 
+mod recent;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rocksdb::{ColumnFamilyDescriptor, ReadOptions, WriteBatch, WriteOptions};
 
+use self::recent::Recent;
 use super::hwm::{HighWater, Mark};
 use super::owner::Owner;
 use super::sync::LogSync;
@@ -75,6 +78,7 @@ pub(super) struct Tail {
     purged: Option<(u64, Bytes)>,
     /// Indexes of the entries. Empty at 0 for a log that never had any: it takes any first index.
     entries: Range<u64>,
+    recent: Recent,
 }
 
 impl RocksLog {
@@ -170,6 +174,8 @@ impl LogStore for RocksLog {
             let existing = range.start.max(tail.entries.start)..range.end.min(tail.entries.end);
             if existing.is_empty() {
                 return Ok(Vec::new());
+            } else if let Some(found) = tail.recent.read(&existing, max_bytes) {
+                return Ok(found);
             }
             let mut options = ReadOptions::default();
             options.set_iterate_range(existing.start.to_be_bytes()..existing.end.to_be_bytes());
@@ -215,6 +221,9 @@ impl LogStore for RocksLog {
                 .and_then(|()| self.database.write(batch).map_err(std::io::Error::other))
                 .map_err(StorageError::database("append to the log"))?;
             tail.entries = appended;
+            entries
+                .into_iter()
+                .for_each(|(index, entry)| tail.recent.push(index, entry));
         }
         self.sync.append(tail.end(), synced)
     }
@@ -360,7 +369,11 @@ impl Tail {
         iterator
             .status()
             .map_err(StorageError::database("read the log"))?;
-        Ok(Tail { purged, entries })
+        Ok(Tail {
+            purged,
+            entries,
+            ..Tail::default()
+        })
     }
 
     /// The index after the last entry, purged ones included.
@@ -397,6 +410,7 @@ impl Tail {
 
     fn truncate(&mut self, index: u64) {
         self.entries.end = index;
+        self.recent = Recent::default();
         if self.entries.is_empty() && self.purged.is_none() {
             self.entries = 0..0;
         }

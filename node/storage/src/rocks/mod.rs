@@ -73,6 +73,8 @@ const SMALL_WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Tables go to the disk in parts of this size while they are written. All at once would hold up every sync of the log behind
 /// hundreds of megabytes.
 const WRITEBACK_BYTES: u64 = 1 << 20;
+/// Deleted keys in a row that are worth a compaction. More than the closed tickets in one write buffer, or every flush would be.
+const PILE_OF_DELETES: usize = 16_384;
 /// Size of the parts of an index or a filter.
 const METADATA_BLOCK_BYTES: usize = 4 << 10;
 
@@ -140,15 +142,8 @@ impl StorageOptions {
         table.set_block_cache(cache);
         table.set_bloom_filter(10.0, false);
         table.set_whole_key_filtering(true);
-        // Indexes and filters count against the cache, so memory does not grow with the state. They are in small parts:
-        // a whole filter of a large table is larger than the cache takes, and would be read from the file and
-        // checked again for each key.
-        table.set_cache_index_and_filter_blocks(true);
+        partition_filters(&mut table);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_partition_filters(true);
-        table.set_metadata_block_size(METADATA_BLOCK_BYTES);
-        table.set_pin_top_level_index_and_filter(true);
         let mut options = self.column_family(
             self.state_write_buffer_bytes,
             DBCompressionType::Lz4,
@@ -163,7 +158,7 @@ impl StorageOptions {
         options.set_blob_file_size(64 << 20);
         options.set_blob_compression_type(DBCompressionType::Zstd);
         options.set_enable_blob_gc(true);
-        options
+        compacting_deletes(options)
     }
 
     fn column_family(
@@ -179,6 +174,24 @@ impl StorageOptions {
         options.set_block_based_table_factory(table);
         options
     }
+}
+
+/// Indexes and filters count against the cache, so memory does not grow with the data. They are in small parts: a whole
+/// filter of a large table is larger than the cache takes, and would be read from the file and checked again for each key.
+pub(crate) fn partition_filters(table: &mut BlockBasedOptions) {
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_metadata_block_size(METADATA_BLOCK_BYTES);
+    table.set_pin_top_level_index_and_filter(true);
+}
+
+/// Flushes and compacts after a mass delete. On a quiet node, scans would otherwise step over the deleted keys for weeks.
+pub(crate) fn compacting_deletes(mut options: Options) -> Options {
+    options.add_compact_on_deletion_collector_factory(2 * PILE_OF_DELETES, PILE_OF_DELETES, 0.0);
+    // The binding has no setter for it.
+    let flush = format!("memtable_op_scan_flush_trigger={PILE_OF_DELETES}");
+    options.get_options_from_string(flush).unwrap_or(options)
 }
 
 /// Opens a database with exactly these column families, creating what is missing.

@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
 use metadata::changes::Changes;
+use metadata::floors::{Floors, Stepping, Visit};
 use metadata::ids::LogIndex;
 use metadata::view::{MetadataView, ViewError};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BoundColumnFamily, Cache, PrefixRange, ReadOptions, SnapshotWithThreadMode, WriteBatch,
 };
@@ -113,20 +115,33 @@ impl RocksState {
         let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
         let version = match slot.take() {
             Some(version) => version,
-            None => Arc::new(Version::of(self.generation())?),
+            None => Arc::new(Version::of(self.generation(), Floors::default())?),
         };
         Ok(Arc::clone(slot.insert(version)))
     }
 
+    /// The current version's floors, as they will be after `changes`. To be called under the writer's lock.
+    fn floors_after(&self, changes: &Changes) -> Floors {
+        let version = self.version.read().unwrap_or_else(PoisonError::into_inner);
+        let mut floors = version
+            .as_ref()
+            .map(|one| one.floors.take())
+            .unwrap_or_default();
+        drop(version);
+        let written = changes.iter().filter(|(_, value)| value.is_some());
+        written.for_each(|(key, _)| floors.lower(key));
+        floors
+    }
+
     /// To be called under the writer's lock, after `changes` were written.
-    fn advance_version(&self, changes: Option<Changes>) {
-        let next =
-            changes.and_then(|changes| Some((Version::of(self.generation()).ok()?, changes)));
+    fn advance_version(&self, changes: Option<Changes>, floors: Floors) {
+        let next = Version::of(self.generation(), floors).ok();
         let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
         let outdated = slot.take();
-        *slot = next
-            .zip(outdated.as_ref())
-            .map(|((next, changes), previous)| Arc::new(next.after(previous, changes)));
+        *slot = next.map(|next| match outdated.as_ref().zip(changes) {
+            Some((previous, changes)) => Arc::new(next.after(previous, changes)),
+            None => Arc::new(next),
+        });
         drop(slot);
         drop(outdated);
     }
@@ -163,7 +178,7 @@ impl RocksState {
         drop(current);
         // Readers in flight keep it until they are done.
         previous.set_obsolete(true);
-        self.advance_version(None);
+        self.advance_version(None, Floors::default());
         Ok(())
     }
 }
@@ -191,7 +206,7 @@ impl StateStore for RocksState {
         let generation = self.generation();
         let database = generation.database();
         let keys = family(database, KEYS);
-        let mut batch = WriteBatch::default();
+        let (floors, mut batch) = (self.floors_after(&changes), WriteBatch::default());
         let mut add = |key: &[u8], value: Option<&[u8]>| match value {
             Some(value) => batch.put_cf(&keys, key, value),
             None => batch.delete_cf(&keys, key),
@@ -211,7 +226,7 @@ impl StateStore for RocksState {
         self.owner.sign(database, &mut batch);
         failpoints::hit("apply_before_batch")
             .and_then(|()| database.write(batch).map_err(std::io::Error::other))
-            .inspect(|()| self.advance_version(kept))
+            .map(|()| self.advance_version(kept, floors))
             .and_then(|()| failpoints::hit("apply_after_batch"))
             .map_err(StorageError::database("commit to the state"))
     }
@@ -322,12 +337,27 @@ impl MetadataView for RocksView<'_> {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
+        self.step(prefix, after, visit).map(drop)
+    }
+
+    fn applied(&self) -> LogIndex {
+        self.applied
+    }
+}
+
+impl Stepping for RocksView<'_> {
+    fn step(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<u64, ViewError> {
         let mut options = ReadOptions::default();
         // Bounds keep the iterator from reading its way through deleted keys of the next prefix.
         options.set_iterate_range(PrefixRange(prefix));
         options.fill_cache(self.fill_cache);
         let mut iterator = self.snapshot.raw_iterator_cf_opt(&self.keys, options);
-        match after {
+        let skipped = deleted_keys_passed(|| match after {
             Some(after) if after >= prefix => {
                 iterator.seek(after);
                 if iterator.key() == Some(after) {
@@ -335,19 +365,25 @@ impl MetadataView for RocksView<'_> {
                 }
             }
             _ => iterator.seek_to_first(),
-        }
+        });
         while let Some((key, value)) = iterator.item() {
             if visit(key, value).is_break() {
-                return Ok(());
+                return Ok(skipped);
             }
             iterator.next();
         }
-        iterator.status().map_err(view_error)
+        iterator.status().map(|()| skipped).map_err(view_error)
     }
+}
 
-    fn applied(&self) -> LogIndex {
-        self.applied
-    }
+/// How many deleted keys RocksDB steps over during `work`, on this thread.
+pub(crate) fn deleted_keys_passed(work: impl FnOnce()) -> u64 {
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let counters = PerfContext::default();
+    let passed = || counters.metric(PerfMetric::InternalDeleteSkippedCount);
+    let before = passed();
+    work();
+    passed() - before
 }
 
 fn view_error(source: rocksdb::Error) -> ViewError {

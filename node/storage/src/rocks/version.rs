@@ -8,6 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use metadata::changes::Changes;
+use metadata::floors::Floors;
 use metadata::ids::LogIndex;
 use metadata::view::{MetadataView, ViewError};
 use quick_cache::DefaultHashBuilder;
@@ -35,6 +36,7 @@ self_cell::self_cell!(
 pub(super) struct Version {
     snapshot: Snapshot,
     lookups: RwLock<Lookups>,
+    pub(super) floors: Floors,
 }
 
 #[derive(Default)]
@@ -96,10 +98,11 @@ impl Lookups {
 }
 
 impl Version {
-    pub(super) fn of(generation: Arc<Generation>) -> Result<Version, ViewError> {
+    pub(super) fn of(generation: Arc<Generation>, floors: Floors) -> Result<Version, ViewError> {
         Ok(Version {
             snapshot: Snapshot::try_new(generation, |held| RocksView::new(held.database()))?,
             lookups: RwLock::default(),
+            floors,
         })
     }
 
@@ -155,7 +158,7 @@ impl MetadataView for Version {
     ) -> Result<(), ViewError> {
         let view = self.snapshot.borrow_dependent();
         if after.is_some() {
-            return view.scan(prefix, after, visit);
+            return self.floors.scan(view, prefix, after, visit);
         }
         let known = self
             .lookups
@@ -167,7 +170,7 @@ impl MetadataView for Version {
             return Ok(());
         }
         let (mut rows, mut bytes) = (Some(Vec::new()), size_of_entry(prefix, None));
-        view.scan(prefix, None, &mut |key, value| {
+        self.floors.scan(view, prefix, None, &mut |key, value| {
             let flow = visit(key, value);
             bytes += size_of_entry(key, Some(value));
             match &mut rows {
@@ -222,7 +225,11 @@ mod tests {
         )
             .prop_map(|(byte, len)| vec![byte; len]);
         (
-            btree_map(vec(0..3_u8, 1..4), proptest::option::of(value), 0..4),
+            btree_map(
+                vec(0..3_u8, 1..5),
+                proptest::option::weighted(0.3, value),
+                0..4,
+            ),
             vec((vec(0..3_u8, 0..4), 1..9_usize), 0..9),
         )
     }

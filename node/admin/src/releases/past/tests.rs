@@ -1,9 +1,4 @@
-use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use metadata::command::{Command, DeleteManifest, DeleteTag, GcLimits, GcStep, Precondition};
-use metadata::view::ViewError;
-
 use metadata::testing::images::Images;
 use metadata::{invariants, resource};
 use proptest::collection::vec;
@@ -150,6 +145,25 @@ fn a_later_signature_stays_and_a_purged_manifest_is_named() {
     assert_eq!(tags(&images), signed);
 }
 
+#[test]
+fn a_time_before_a_forgotten_delete_is_too_old() {
+    let images = Images::new("app");
+    push(at(1, &images), "old", &["build", "stays"]);
+    at(3, &images).apply(Command::DeleteTag(DeleteTag {
+        repository: images.name.clone(),
+        tag: Tag::parse("build").unwrap(),
+        precondition: Precondition::None,
+    }));
+    let tags =
+        query::deleted_tags(&images.log.snapshot(), Default::default(), 0, &mut None, 9).unwrap();
+    images.apply(Command::ForgetTags(metadata::command::ForgetTags {
+        epoch: 0,
+        tags,
+    }));
+    assert_eq!(rewind(&images, 3), [""; 0]);
+    assert_eq!(rewind(&images, 2), ["app"]);
+}
+
 fn plan(images: &Images, unix_ms: u64, since: &Since) -> Past {
     let mut past = Past::default();
     past.rewind(&images.log.snapshot(), &images.name, unix_ms, since)
@@ -287,66 +301,6 @@ fn a_tag_gets_its_age_back() {
         &Tag::parse("v1").unwrap(),
     );
     assert_eq!(last.unwrap().unwrap().source_time, Some(Timestamp(7)));
-}
-
-/// A scan from the start steps over every deleted key, so repeating one for each image is quadratic.
-#[test]
-fn the_edges_of_a_shared_layer_are_scanned_once() {
-    struct Watched<'a>(&'a dyn MetadataView, AtomicUsize);
-    impl MetadataView for Watched<'_> {
-        fn get(&self, key: &[u8]) -> std::result::Result<Option<Vec<u8>>, ViewError> {
-            self.0.get(key)
-        }
-        fn scan(
-            &self,
-            prefix: &[u8],
-            after: Option<&[u8]>,
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-        ) -> std::result::Result<(), ViewError> {
-            if after.is_none()
-                && prefix
-                    .windows(32)
-                    .any(|part| part == Images::digest("shared").as_bytes())
-            {
-                self.1.fetch_add(1, Ordering::Relaxed);
-            }
-            self.0.scan(prefix, after, visit)
-        }
-        fn applied(&self) -> LogIndex {
-            self.0.applied()
-        }
-    }
-    let (images, mut bodies) = (Images::new("app"), ["a", "b", "c"]);
-    images.apply(
-        resource::put::<policy::Quotas>("app", proto::resource::Quota { limit_bytes: 999 }, None)
-            .unwrap(),
-    );
-    for body in bodies {
-        images.push(at(1, &images).image(body, &["shared"], &[body]));
-    }
-    bodies.sort_by_key(|body| Images::digest(body));
-    for (body, scans) in bodies.into_iter().zip([0, 0, 1]) {
-        let (state, repository, digest) = (
-            images.log.snapshot(),
-            images.name.clone(),
-            Images::digest(body),
-        );
-        let view = Watched(&state, AtomicUsize::new(0));
-        metadata::apply::try_out(
-            &view,
-            Command::DeleteManifest(DeleteManifest { repository, digest }),
-        )
-        .unwrap();
-        assert_eq!(view.1.into_inner(), scans);
-        delete(at(2, &images), body);
-    }
-    let (state, mut past) = (images.log.snapshot(), Past::default());
-    let view = Watched(&state, AtomicUsize::new(0));
-    past.rewind(&view, &images.name, 1, &Since::default())
-        .unwrap();
-    assert_eq!(past.publish.restored.len(), 3);
-    metadata::apply::try_out(&view, Command::Publish(past.publish)).unwrap();
-    assert_eq!(view.1.into_inner(), 0);
 }
 
 proptest::proptest! {

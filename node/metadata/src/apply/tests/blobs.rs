@@ -312,6 +312,7 @@ fn condemn(world: &mut World, content: &str) {
         now: LogTime(0),
         entry: &entry,
         totals: None,
+        level: None,
     };
     index::put_blob(&mut scope, &digest(content), Some(&before), &after).unwrap();
     scope.save_totals();

@@ -144,3 +144,49 @@ fn a_tick_that_does_not_follow_the_last_one_is_nothing() {
     }));
     assert_eq!(query::time(&world.view).unwrap(), (LogTime(1000), 1));
 }
+
+#[test]
+fn a_hold_keeps_the_level_until_it_is_deleted() {
+    use crate::feature_level::{GUARDS_LEVEL, HISTORY_LEVEL, Hold};
+    use crate::resource::{self, SINGLETON};
+    let mut world = World::new();
+    for node in query::nodes(&world.view).unwrap() {
+        world.done(upgraded(node.node.0, HISTORY_LEVEL));
+    }
+    let hold = proto::resource::UpgradeHold {
+        level: GUARDS_LEVEL,
+    };
+    let raise = |level| Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
+    for (command, expected) in [
+        (raise(GUARDS_LEVEL), GUARDS_LEVEL),
+        (
+            resource::put::<Hold>(SINGLETON, hold, None).unwrap(),
+            GUARDS_LEVEL,
+        ),
+        (raise(HISTORY_LEVEL), GUARDS_LEVEL),
+        (resource::delete::<Hold>(SINGLETON, None), GUARDS_LEVEL),
+        (raise(HISTORY_LEVEL), HISTORY_LEVEL),
+    ] {
+        world.apply(command);
+        assert_eq!(
+            query::cluster(&world.view).unwrap().unwrap().feature_level,
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_new_cluster_gets_the_goal_region_and_an_upgraded_one_none() {
+    use crate::placement::Goal;
+
+    assert_eq!(
+        Goal::load(&World::at_level(5).view).unwrap(),
+        Some(Goal::Region)
+    );
+    let mut old = World::at_level(4);
+    (1..=3).for_each(|node| old.done(upgraded(node, 5)));
+    old.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 5 }));
+    assert_eq!(Goal::load(&old.view).unwrap(), None);
+    old.done(Goal::Zone.command().unwrap());
+    assert_eq!(Goal::load(&old.view).unwrap(), Some(Goal::Zone));
+}

@@ -382,6 +382,7 @@ fn repository_records() -> Vec<(&'static str, Vec<u8>)> {
         manifests: vec![child],
     };
     let change = TagChange {
+        log_time: None,
         index: LogIndex(4),
         digest: None,
         proposed_at: Timestamp(5),

@@ -120,3 +120,82 @@ async fn a_push_outlasts_its_timeout_while_a_slow_link_takes_bytes() {
     assert_eq!(push(&cluster, 47).await.unwrap().holders, [TWO]);
     stop(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_push_that_waits_for_a_second_region_goes_on_when_that_is_lost() {
+    let cluster = cluster(PlacementTerms::default());
+    let witness = NodeProfile {
+        region: "asia".to_owned(),
+        blobs: metadata::profile::BlobDuty::None,
+        ..NodeProfile::default()
+    };
+    cluster.log.register(NodeId(5), witness).unwrap();
+    cluster
+        .log
+        .apply(metadata::placement::Goal::Region.command().unwrap())
+        .unwrap();
+    let copies = push(&cluster, 50).await.unwrap();
+    assert!(copies.holders.iter().all(|node| node.0 > 2), "{copies:?}");
+
+    for node in [THREE, NodeId(4)] {
+        cluster.network.cut(crate::testing::ONE, node);
+    }
+    assert!(matches!(
+        push(&cluster, 51).await,
+        Err(ReplicationError::TooFewCopies { .. })
+    ));
+    let lose = async {
+        tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+        cluster
+            .log
+            .apply(metadata::placement::set_lost_regions(vec!["us".to_owned()]).unwrap())
+            .unwrap();
+    };
+    let (copies, ()) = tokio::join!(push(&cluster, 52), lose);
+    assert_eq!(copies.unwrap().holders, [TWO]);
+    stop(cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_push_that_needs_a_lost_region_names_its_nodes_until_they_respond() {
+    let cluster = cluster(regions(&["eu", "us"], Acknowledgement::PerRegion));
+    for command in [
+        metadata::placement::Goal::Region.command(),
+        metadata::placement::set_lost_regions(vec!["us".to_owned()]),
+    ] {
+        cluster.log.apply(command.unwrap()).unwrap();
+    }
+    push(&cluster, 53).await.unwrap();
+    for node in [THREE, NodeId(4)] {
+        cluster.network.cut(crate::testing::ONE, node);
+    }
+    let refused = push(&cluster, 54).await;
+    assert!(
+        matches!(&refused, Err(ReplicationError::NodesDown(nodes)) if nodes == &[THREE, NodeId(4)]),
+        "{refused:?}"
+    );
+    stop(cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_push_fails_at_once_when_a_region_that_it_needs_is_full() {
+    let cluster = cluster(regions(&["eu", "us"], Acknowledgement::PerRegion));
+    cluster.network.refuse_pushes(THREE, true);
+    assert!(
+        push(&cluster, 55)
+            .await
+            .unwrap()
+            .holders
+            .contains(&NodeId(4))
+    );
+
+    cluster.network.refuse_pushes(NodeId(4), true);
+    let started = tokio::time::Instant::now();
+    let refused = push(&cluster, 56).await;
+    assert!(
+        matches!(&refused, Err(ReplicationError::NodesFull(nodes)) if nodes == &[THREE, NodeId(4)]),
+        "{refused:?}"
+    );
+    assert!(started.elapsed() < Duration::from_secs(1));
+    stop(cluster).await;
+}

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Options,
+    BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache, ColumnFamilyDescriptor,
+    CompactOptions, DBCompressionType, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Options,
 };
 
 use crate::blob::options::BlobOptions;
@@ -75,6 +75,31 @@ fn families(options: &BlobOptions) -> Vec<ColumnFamilyDescriptor> {
     families
 }
 
+/// The size of the sorted tables, without the files of bodies.
+pub(super) fn table_bytes(database: &Database) -> u64 {
+    let size = |which| {
+        database.property_int_value_cf(&family(database, which), "rocksdb.live-sst-files-size")
+    };
+    Family::ALL
+        .into_iter()
+        .filter_map(|which| size(which).ok()?)
+        .sum()
+}
+
+/// Writes every sorted table again, with today's options.
+pub(super) fn rewrite_tables(database: &Database) {
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+    for which in Family::ALL {
+        database.compact_range_cf_opt(
+            &family(database, which),
+            None::<&[u8]>,
+            None::<&[u8]>,
+            &options,
+        );
+    }
+}
+
 pub(super) fn family(database: &Database, which: Family) -> Arc<BoundColumnFamily<'_>> {
     crate::rocks::family(database, which.name())
 }
@@ -95,7 +120,7 @@ fn whole(options: &BlobOptions) -> Options {
 fn table(which: Family, options: &BlobOptions, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    blocks.set_cache_index_and_filter_blocks(true);
+    crate::rocks::partition_filters(&mut blocks);
     blocks.set_bloom_filter(10.0, false);
     let mut table = Options::default();
     table.set_compression_type(DBCompressionType::None);
@@ -112,5 +137,5 @@ fn table(which: Family, options: &BlobOptions, cache: &Cache) -> Options {
         table.set_enable_blob_gc(false);
     }
     table.set_block_based_table_factory(&blocks);
-    table
+    crate::rocks::compacting_deletes(table)
 }

@@ -232,6 +232,11 @@ fn a_hole_is_an_error() {
         .delete_cf(&family(&log.database, ENTRIES), 4_u64.to_be_bytes())
         .expect("deleted");
     assert_eq!(
+        log.read(0..10, usize::MAX).expect("in memory"),
+        entries(0..10, 1)
+    );
+    log.tail().recent = Recent::default();
+    assert_eq!(
         log.read(0..4, usize::MAX).expect("readable"),
         entries(0..4, 1)
     );

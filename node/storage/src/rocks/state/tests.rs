@@ -1,3 +1,4 @@
+mod deletes;
 mod replay;
 
 use super::*;

@@ -14,6 +14,24 @@ use crate::resource;
 use crate::response::{Rejection, Response};
 use crate::testing::{commit, digest, manifest, repository, tag};
 
+fn remove_links() -> Command {
+    let links = vec![UnreferencedLink {
+        since: crate::ids::LogTime(5),
+        repository: crate::ids::RepositoryId(3),
+        digest: digest("l"),
+    }];
+    Command::RemoveLinks(RemoveLinks { epoch: 2, links })
+}
+
+fn forget_tags() -> Command {
+    let tags = vec![crate::command::DeletedTag {
+        repository: crate::ids::RepositoryId(3),
+        tag: tag("v1"),
+        deleted_index: LogIndex(7),
+    }];
+    Command::ForgetTags(crate::command::ForgetTags { epoch: 2, tags })
+}
+
 pub(super) fn commands() -> Vec<(&'static str, Command)> {
     let expected = Some(LogIndex(7));
     let put = resource::put::<EventRetention>("n", event::DEFAULT_RETENTION, expected);
@@ -55,17 +73,8 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                 }],
             }),
         ),
-        (
-            "remove_links",
-            Command::RemoveLinks(RemoveLinks {
-                epoch: 2,
-                links: vec![UnreferencedLink {
-                    since: crate::ids::LogTime(5),
-                    repository: crate::ids::RepositoryId(3),
-                    digest: crate::testing::digest("l"),
-                }],
-            }),
-        ),
+        ("remove_links", remove_links()),
+        ("forget_tags", forget_tags()),
         ("leave_bucket", Command::LeaveBucket(true)),
         (
             "authorized",

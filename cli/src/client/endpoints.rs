@@ -1,0 +1,206 @@
+//! Connections to nodes: to the first that responds, or to one member, directly or through another.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use proto::admin::StatusRequest;
+use proto::admin::admin_client::AdminClient;
+use tokio::time::{Instant, timeout};
+use tonic::transport::{Channel, Endpoint};
+use trust::{ANY_NODE, Credentials, Dialer};
+
+use super::{CommandError, STATUS_TIME, request_until, status};
+use crate::invocation::Invocation;
+
+/// Time to connect to one node. A busy one may miss the first attempts: the system makes others after one and three seconds.
+const CONNECT_TIME: Duration = Duration::from_secs(5);
+/// How long a member's own address is tried alone.
+const RELAY_DELAY: Duration = Duration::from_secs(1);
+/// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
+const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Streams that wait for their turn must leave most of the connection's window to the one that is read.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+
+/// Where nodes are, and how they are told who asks.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoints {
+    pub(super) addresses: Vec<String>,
+    /// Which one is asked first: the one that answered last, or the one behind it when that did not help.
+    first: Arc<AtomicUsize>,
+    credentials: Credentials,
+    dialer: Dialer,
+    /// The name that their certificates must have.
+    name: String,
+    invocation: Invocation,
+    /// For one member: its ID, and the nodes that relay to it if its address is out of reach.
+    relay: Option<(u64, Box<Endpoints>)>,
+}
+
+impl Endpoints {
+    /// `addresses` are `host:port`.
+    pub(crate) fn new(
+        addresses: Vec<String>,
+        credentials: Credentials,
+        invocation: Invocation,
+    ) -> Endpoints {
+        Endpoints {
+            addresses,
+            first: Arc::default(),
+            dialer: Dialer::new(&credentials),
+            name: ANY_NODE.to_owned(),
+            credentials,
+            invocation,
+            relay: None,
+        }
+    }
+
+    /// A command for the same cluster, to be typed as it is printed.
+    pub(crate) fn command(&self, words: &str) -> String {
+        self.invocation.command(words)
+    }
+
+    /// Who asks.
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Whichever node of the same cluster is at `address`.
+    pub(crate) fn at(&self, address: &str) -> Endpoints {
+        let mut one = self.clone();
+        one.addresses = vec![address.to_owned()];
+        one.first = Arc::default();
+        one.invocation.has_default_endpoints = false;
+        one.relay = None;
+        one
+    }
+
+    /// That member only, not a successor at its address.
+    pub(crate) fn of(&self, member: &proto::admin::Member) -> Endpoints {
+        self.of_node(member.id, &member.grpc_address)
+    }
+
+    /// [`Endpoints::of`] by ID and address.
+    pub(crate) fn of_node(&self, id: u64, address: &str) -> Endpoints {
+        let through = self.relay.as_ref().map_or(self, |(_, through)| through);
+        Endpoints {
+            name: trust::Bearer::Node(id).name(),
+            relay: Some((id, Box::new(through.clone()))),
+            ..self.at(address)
+        }
+    }
+
+    /// These nodes, and after them the other members.
+    pub(crate) async fn with_members(&self) -> Result<Endpoints, CommandError> {
+        let mut all = self.clone();
+        let members = status(self)
+            .await?
+            .members
+            .into_iter()
+            .map(|member| member.grpc_address);
+        all.addresses
+            .extend(members.filter(|address| !self.addresses.contains(address)));
+        Ok(all)
+    }
+
+    /// The same nodes, asked by somebody else.
+    pub(crate) fn with(&self, credentials: &Credentials) -> Endpoints {
+        let mut others = self.clone();
+        others.dialer = Dialer::new(credentials);
+        others.credentials = credentials.clone();
+        others.relay = others
+            .relay
+            .map(|(id, through)| (id, Box::new(through.with(credentials))));
+        others
+    }
+
+    /// Another one is asked next: a node that takes connections may be cut off from the others, or hang.
+    pub(crate) fn pass_over(&self) {
+        self.first.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Connects to the first that answers.
+    pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
+        let mut direct = Box::pin(self.connect(None));
+        let Some((id, through)) = &self.relay else {
+            return direct.await;
+        };
+        let relayed = Box::pin(through.relayed(*id));
+        let (direct, relayed) = match timeout(RELAY_DELAY, &mut direct).await {
+            Ok(Ok(channel)) => return Ok(channel),
+            Ok(Err(error)) => (error, relayed.await),
+            Err(_) => match select(direct, relayed).await {
+                Either::Left((Ok(channel), _)) | Either::Right((Ok(channel), _)) => {
+                    return Ok(channel);
+                }
+                Either::Left((Err(error), relayed)) => (error, relayed.await),
+                Either::Right((relayed, direct)) => match direct.await {
+                    Ok(channel) => return Ok(channel),
+                    Err(error) => (error, relayed),
+                },
+            },
+        };
+        // A refusal says what is wrong with the member. Any other failure says less than the direct one.
+        relayed.map_err(|error| {
+            if matches!(error, CommandError::Refused(_)) {
+                error
+            } else {
+                direct
+            }
+        })
+    }
+
+    async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {
+        let channel = self.connect(Some(id)).await?;
+        let request = request_until(StatusRequest {}, Instant::now() + STATUS_TIME);
+        // A node older than 0.4.0 relays nothing, and responds itself.
+        if AdminClient::new(channel.clone())
+            .status(request)
+            .await?
+            .get_ref()
+            .node_id
+            != id
+        {
+            return Err(CommandError::Unreachable(
+                "the node is too old to relay".to_owned(),
+            ));
+        }
+        Ok(channel)
+    }
+
+    async fn connect(&self, relay_to: Option<u64>) -> Result<Channel, CommandError> {
+        let mut failures = Vec::new();
+        let in_turn = self.addresses.iter().enumerate().cycle();
+        let in_turn = in_turn.skip(self.first.load(Ordering::Relaxed));
+        for (number, address) in in_turn.take(self.addresses.len()) {
+            match self.endpoint(address, relay_to)?.connect().await {
+                Ok(channel) => {
+                    self.first.store(number, Ordering::Relaxed);
+                    return Ok(channel);
+                }
+                Err(error) => failures.push(format!("{address}: {}", trust::no_connection(&error))),
+            }
+        }
+        if self.invocation.has_default_endpoints {
+            failures.push("set node addresses with --endpoints or CLUSTERCTL_ENDPOINTS".to_owned());
+        }
+        Err(CommandError::Unreachable(failures.join("; ")))
+    }
+
+    fn endpoint(&self, address: &str, relay_to: Option<u64>) -> Result<Endpoint, CommandError> {
+        let mut endpoint = self
+            .dialer
+            .endpoint(address, &self.name)
+            .map_err(|error| {
+                CommandError::Usage(format!("{address:?} is not host:port ({error})"))
+            })?
+            .connect_timeout(CONNECT_TIME)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_keep_alive_interval(ALIVE_INTERVAL);
+        if let Some(origin) = relay_to.and_then(|id| trust::relay_origin(id).parse().ok()) {
+            endpoint = endpoint.origin(origin);
+        }
+        Ok(endpoint)
+    }
+}

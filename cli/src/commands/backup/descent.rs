@@ -1,0 +1,157 @@
+//! The order of backups: by the descent of their clusters and by log index, never by a clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::layout::Summary;
+
+impl Summary {
+    /// Whether `later` was made of the same history, further on.
+    fn precedes(&self, later: &Summary) -> bool {
+        if self.cluster_id == later.cluster_id {
+            return (self.log_index, &self.id) < (later.log_index, &later.id);
+        }
+        later
+            .fork_from(&self.cluster_id)
+            .is_some_and(|fork| self.log_index <= fork)
+    }
+
+    fn fork_from(&self, cluster_id: &str) -> Option<u64> {
+        let ancestor = self
+            .ancestors
+            .iter()
+            .find(|one| one.cluster_id == cluster_id);
+        ancestor.map(|ancestor| ancestor.log_index)
+    }
+
+    /// Whether `cluster_id` is this backup's cluster, or one that only restarted as it.
+    fn continues(&self, cluster_id: &str) -> bool {
+        let mut ended = self.ancestors.iter().rev().take_while(|one| one.has_ended);
+        self.cluster_id == cluster_id || ended.any(|one| one.cluster_id == cluster_id)
+    }
+
+    /// The first cluster of a registry gave it its ID.
+    pub(super) fn registry(&self) -> &str {
+        self.registry_id.as_ref().unwrap_or(&self.cluster_id)
+    }
+}
+
+/// The last backup of each line of descent.
+pub(super) fn tips(all: &[Summary]) -> Vec<&Summary> {
+    let is_tip = |one: &&Summary| !all.iter().any(|later| one.precedes(later));
+    all.iter().filter(is_tip).collect()
+}
+
+/// `tip` and the backups that lead to it, newest first. A successor continues the log index of its parent.
+fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
+    let mut line = Vec::from_iter(
+        all.iter()
+            .filter(|one| one.id == tip.id || one.precedes(tip)),
+    );
+    line.sort_by_key(|one| Reverse((one.log_index, &one.id)));
+    line
+}
+
+/// What `--keep` does.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Pruning<'a> {
+    pub(super) deleted: BTreeSet<&'a str>,
+    /// Clusters that went on after a restore or recovery forked from them, and that exceed the count.
+    pub(super) spared: Vec<&'a str>,
+}
+
+/// Keeps the newest `count` backups of every line. It prunes all lines but those of clusters that have a successor. With
+/// `cluster` it prunes only that one's backups: it may be a drill, whose parent still relies on its own.
+pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>) -> Pruning<'a> {
+    let (mut pruning, mut kept) = (Pruning::default(), BTreeSet::new());
+    for tip in tips(all) {
+        let line = line(all, tip);
+        let (newest, older) = line.split_at(count.min(line.len()));
+        kept.extend(newest.iter().map(|one| &*one.id));
+        let has_successor = all
+            .iter()
+            .any(|other| other.fork_from(&tip.cluster_id).is_some());
+        if cluster.map_or(!has_successor, |cluster| cluster == tip.cluster_id) {
+            let own = older
+                .iter()
+                .filter(|one| cluster.is_none() || tip.continues(&one.cluster_id));
+            pruning.deleted.extend(own.map(|one| &*one.id));
+        } else if cluster.is_none() && !older.is_empty() {
+            pruning.spared.push(&tip.cluster_id);
+        }
+    }
+    pruning.deleted.retain(|id| !kept.contains(id));
+    pruning
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::layout::Ancestor;
+    use super::*;
+
+    /// `b7<a2` is a backup of cluster b at index 7, which descends from a at index 2. A dot says that a has ended.
+    fn store(words: &str) -> Vec<Summary> {
+        let backup = |(number, word): (usize, &str)| {
+            let parse = |part: &str| Ancestor {
+                cluster_id: part[..1].to_owned(),
+                log_index: part[1..2].parse().unwrap(),
+                has_ended: part.ends_with('.'),
+            };
+            let mut ancestors = Vec::from_iter(word.rsplit('<').map(parse));
+            let own = ancestors.pop().unwrap();
+            Summary {
+                id: word[..2].to_owned(),
+                created_at_unix_ms: 100 - number as u64,
+                ancestors,
+                ..Summary::new(own.cluster_id, own.log_index)
+            }
+        };
+        words.split(' ').enumerate().map(backup).collect()
+    }
+
+    #[test]
+    fn only_an_unforked_history_has_one_latest_backup() {
+        for (words, expected) in [
+            ("a1 a3 a2", "a3"),
+            ("a1 a2 b3<a2 c5<b4<a2", "c5"),
+            ("a1 c5<b4<a2", "c5"),
+            ("a1 a2 a3 b9<a2", "a3 b9"),
+            ("a2 b3<a2 c3<a2", "b3 c3"),
+            ("a5 e1", "a5 e1"),
+        ] {
+            let all = store(words);
+            assert_eq!(
+                Vec::from_iter(tips(&all).iter().map(|one| &*one.id)).join(" "),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn pruning_counts_along_one_line() {
+        let forked = "a1 a2 a3 a4 b5<a2 b6<a2 b7<a2 e1 e2";
+        for (words, count, cluster, deleted, spared) in [
+            ("a1 a2 b3<a2 c4<b3<a2", 2, None, "a1 a2", ""),
+            ("a1 a2 b3<a2. c4<b3.<a2.", 1, Some("c"), "a1 a2 b3", ""),
+            ("a1 a2 b3<a2 c4<b3.<a2", 1, Some("c"), "b3", ""),
+            (forked, 1, Some("b"), "b5 b6", ""),
+            (forked, 3, Some("b"), "", ""),
+            (forked, 1, Some("a"), "a1 a2 a3", ""),
+            (forked, 1, Some("e"), "e1", ""),
+            (forked, 1, None, "a1 a2 b5 b6 e1", "a"),
+            (forked, 1, Some("x"), "", ""),
+        ] {
+            let all = store(words);
+            let pruning = prune(&all, count, cluster);
+            let found = (
+                Vec::from_iter(pruning.deleted).join(" "),
+                pruning.spared.join(" "),
+            );
+            assert_eq!(
+                found,
+                (deleted.to_owned(), spared.to_owned()),
+                "{words}, {count}, {cluster:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! `clusterctl upgrade`.
+
+use clap::Subcommand;
+use proto::admin::upgrade_client::UpgradeClient;
+use proto::admin::{UpgradeRequest, UpgradeStatus};
+use serde_json::json;
+use tonic::Code;
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::Format;
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Keep the active feature level, so that all nodes can be rolled back. Run it before the last node is upgraded.
+    Hold,
+    /// End the hold and activate the new features. After that, no node can be rolled back.
+    Finalize,
+    /// Show the active feature level, and what keeps it from rising.
+    Status,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    let status =
+        match client::insist_through_election(endpoints, async || call(endpoints, command).await)
+            .await?
+        {
+            Some(status) => status,
+            None => call_upgraded_member(endpoints, command).await?,
+        };
+    if format == Format::Json {
+        println!("{:#}", json!(status));
+    } else {
+        print(&status);
+    }
+    Ok(())
+}
+
+/// `None` from a node that is older than these commands.
+async fn call(node: &Endpoints, command: Command) -> Result<Option<UpgradeStatus>, CommandError> {
+    let mut client = UpgradeClient::new(node.channel().await?);
+    let request = client::request(UpgradeRequest {});
+    let reply = match command {
+        Command::Hold => client.hold(request).await,
+        Command::Finalize => client.finalize(request).await,
+        Command::Status => client.status(request).await,
+    };
+    match reply {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        reply => Ok(Some(reply?.into_inner())),
+    }
+}
+
+async fn call_upgraded_member(
+    endpoints: &Endpoints,
+    command: Command,
+) -> Result<UpgradeStatus, CommandError> {
+    for member in client::status(endpoints).await?.members {
+        match call(&endpoints.of(&member), command).await {
+            Ok(Some(status)) => return Ok(status),
+            Ok(None) | Err(CommandError::Unreachable(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(CommandError::Refused(
+        "no reachable node runs version 0.4.0 or later; upgrade one node, and run this before you upgrade the last".to_owned(),
+    ))
+}
+
+fn print(status: &UpgradeStatus) {
+    let (level, newest) = (status.feature_level, status.newest_level);
+    let held = if status.is_held { ", held" } else { "" };
+    println!("feature level {level}{held}: a binary that supports less cannot run in this cluster");
+    if !status.older_nodes.is_empty() {
+        let nodes = Vec::from_iter(status.older_nodes.iter().map(u64::to_string));
+        println!("nodes to upgrade for level {newest}: {}", nodes.join(", "));
+        if !status.is_held {
+            println!(
+                "it activates when the last of them is upgraded, unless you run `upgrade hold` first"
+            );
+        }
+    } else if newest > level && status.is_held {
+        println!("all nodes support level {newest}; `upgrade finalize` activates it");
+    }
+}

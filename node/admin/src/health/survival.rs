@@ -1,0 +1,83 @@
+//! Whether the cluster survives the loss of a region, and which of its nodes cannot reach each other.
+
+use metadata::ids::NodeId;
+use metadata::placement::{Goal, Topology};
+use metadata::query;
+use metadata::survival::{self, Layout};
+use proto::admin::{Findings, Survival};
+use registry::Registry;
+
+use crate::{Admin, Result};
+
+impl Admin {
+    /// `None` unless the voters and spares are in several regions.
+    pub async fn survival(
+        &self,
+        registry: &Registry,
+        voters: &[NodeId],
+    ) -> Result<Option<Survival>> {
+        let topology = self.look(|view| Ok(Topology::load(view)?))?;
+        if topology.regions().len() < 2 {
+            return Ok(None);
+        }
+        let unwritable = registry.unwritable().await;
+        self.look(|view| {
+            let layout = Layout {
+                topology: &topology,
+                voters,
+                groups: &query::blob_groups(view)?,
+                cut_pairs: &registry.connectivity().cut_pairs(),
+                unwritable: &unwritable,
+                has_bucket: registry.has_bucket() && !topology.leaves_bucket,
+            };
+            let risks = layout.risks();
+            Ok(Some(Survival {
+                goal: topology.goal.map(Goal::name).unwrap_or_default().to_owned(),
+                can_lose_any_region: risks.is_empty(),
+                risks,
+                lost_regions: topology.lost_regions.clone(),
+            }))
+        })
+    }
+
+    pub(super) fn unsatisfiable_rules(&self) -> Result<Vec<String>> {
+        self.look(|view| {
+            let topology = Topology::load(view)?;
+            Ok(survival::unsatisfiable(
+                &topology,
+                &query::blob_groups(view)?,
+            ))
+        })
+    }
+}
+
+/// What only this node has heard or is doing.
+pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: &Registry) {
+    let pairs = registry.connectivity().cut_pairs().into_iter();
+    let warnings = &mut findings.warnings;
+    warnings.extend(pairs.map(|(one, other)| {
+        format!("nodes {one} and {other} are both running, and cannot reach each other")
+    }));
+    warnings.extend(
+        registry.awaits_offer().await.then(|| {
+            format!("node {node} has rejoined, and is verifying the blobs that it has kept")
+        }),
+    );
+}
+
+/// An operator who has chosen `zone` has accepted the risks.
+pub(super) fn warnings(survival: &Survival) -> Vec<String> {
+    let choose = "this cluster has several regions and no survival goal; choose one with `clusterctl placement goal zone` or `region`";
+    let risks = survival
+        .risks
+        .iter()
+        .filter(|_| survival.goal != Goal::Zone.name())
+        .cloned();
+    survival
+        .goal
+        .is_empty()
+        .then(|| choose.to_owned())
+        .into_iter()
+        .chain(risks)
+        .collect()
+}

@@ -1,0 +1,68 @@
+//! Measures how far this node's wall clock is from the leader's, by the times in its heartbeats.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use metadata::log::MetadataLog as _;
+
+use crate::node::RaftNode;
+
+const SAMPLES: usize = 16;
+
+/// The latest differences between arrival and departure, in milliseconds.
+#[derive(Default)]
+pub(crate) struct ClockSkew(Mutex<VecDeque<i64>>);
+
+pub(crate) fn unix_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl ClockSkew {
+    pub(crate) fn note(&self, sent_unix_ms: u64, received_unix_ms: u64) {
+        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(received_unix_ms.wrapping_sub(sent_unix_ms).cast_signed());
+    }
+
+    /// Every sample includes a delay, so the smallest is the best.
+    fn estimate_ms(&self) -> Option<i64> {
+        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.iter().copied().min()
+    }
+}
+
+impl RaftNode {
+    /// How far this node's clock is ahead of the leader's, plus the one-way delay. `None` while that is unknown.
+    pub fn clock_skew_ms(&self) -> Option<i64> {
+        if self.is_leader() {
+            return Some(0);
+        }
+        self.cluster
+            .peers
+            .skew
+            .estimate_ms()
+            .filter(|_| self.has_quorum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delayed_heartbeat_is_no_skew_and_a_corrected_clock_is_forgotten() {
+        let skew = ClockSkew::default();
+        assert_eq!(skew.estimate_ms(), None);
+        skew.note(1_000, 1_020);
+        skew.note(2_000, 90_000);
+        assert_eq!(skew.estimate_ms(), Some(20));
+        skew.note(700_000, 100_000);
+        assert_eq!(skew.estimate_ms(), Some(-600_000));
+        (0..SAMPLES).for_each(|_| skew.note(5, 6));
+        assert_eq!(skew.estimate_ms(), Some(1));
+    }
+}

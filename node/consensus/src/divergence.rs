@@ -1,0 +1,224 @@
+//! Notices when this node has applied another history than its leader.
+//!
+//! Raft rules that out only while a majority keeps what it has acknowledged. After two of three machines are reverted, they elect a
+//! leader that lacks committed entries, and openraft would take the third node's applied entries for matching ones. Three checks run
+//! before Raft sees an append, each in constant time unless the leader repeats entries: log IDs, repeated entries, and checksums.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metadata::history::Checksum;
+use metadata::ids::LogIndex;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::watch;
+
+use crate::node::RaftNode;
+use crate::types::{LogId, TypeConfig};
+
+/// More than one batch of `apply`, and than a leader can trail its follower in applying.
+const CHECKSUMS_KEPT: usize = 4096;
+
+/// What this node has applied. Clones share everything.
+#[derive(Clone, Default)]
+pub(crate) struct History {
+    known: Arc<Mutex<Known>>,
+    /// An index at which the histories differ.
+    diverged: watch::Sender<Option<LogIndex>>,
+}
+
+#[derive(Default)]
+struct Known {
+    applied: Option<LogId>,
+    /// Of the last commands, ascending.
+    checksums: VecDeque<Checksum>,
+    /// A leader's, at an index that this node has yet to apply.
+    expected: Option<Checksum>,
+}
+
+impl Known {
+    /// `None` while this node has not come that far. One that is too old to compare counts as equal; the next will tell.
+    fn has(&self, theirs: Checksum) -> Option<bool> {
+        self.applied
+            .filter(|applied| applied.index >= theirs.index)?;
+        let found = self
+            .checksums
+            .binary_search_by_key(&theirs.index, |own| own.index);
+        Some(found.map_or_else(|place| place == 0, |place| self.checksums[place] == theirs))
+    }
+}
+
+impl History {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts over from a state that was opened or installed.
+    pub(crate) fn reset(&self, applied: Option<LogId>, checksum: Option<Checksum>) {
+        *self.known() = Known {
+            applied,
+            checksums: checksum.into_iter().collect(),
+            expected: None,
+        };
+    }
+
+    /// Adds a batch, before readers hear of it.
+    pub(crate) fn extend(&self, applied: LogId, checksums: Vec<Checksum>) {
+        let mut known = self.known();
+        known.applied = Some(applied);
+        known.checksums.extend(checksums);
+        let excess = known.checksums.len().saturating_sub(CHECKSUMS_KEPT);
+        known.checksums.drain(..excess);
+        if let Some(expected) = known.expected.take() {
+            self.compare_with(&mut known, expected);
+        }
+    }
+
+    pub(crate) fn latest(&self) -> Option<Checksum> {
+        self.known().checksums.back().copied()
+    }
+
+    fn compare(&self, theirs: Checksum) {
+        self.compare_with(&mut self.known(), theirs);
+    }
+
+    fn compare_with(&self, known: &mut Known, theirs: Checksum) {
+        match known.has(theirs) {
+            // The first one stays, or a node that always trails would never reach one.
+            None => known.expected = known.expected.or(Some(theirs)),
+            Some(true) => {}
+            Some(false) => self.diverge(theirs.index),
+        }
+    }
+
+    fn diverge(&self, index: u64) {
+        self.diverged
+            .send_modify(|at| *at = at.or(Some(LogIndex(index))));
+    }
+
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.diverged.borrow().is_some()
+    }
+}
+
+/// In one log, leaders never go back as the index grows.
+fn fit_one_log(one: LogId, other: LogId) -> bool {
+    one.leader_id == other.leader_id
+        || one.leader_id.cmp(&other.leader_id) == one.index.cmp(&other.index)
+}
+
+impl RaftNode {
+    /// Completes when this node's applied history is not the leader's, with an index at which they differ. The node then
+    /// refuses its peers and all reads, and must stop: it may hold the only copy of acknowledged writes.
+    pub async fn diverged(&self) -> LogIndex {
+        let mut diverged = self.history.diverged.subscribe();
+        let found = diverged.wait_for(Option::is_some).await.map(|at| *at);
+        // The sender is a part of this node.
+        found.ok().flatten().unwrap_or_default()
+    }
+
+    /// Compares an append with what this node has applied, and returns whether they fit.
+    pub(crate) fn shares_history(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        checksum: Option<Checksum>,
+    ) -> io::Result<bool> {
+        checksum
+            .into_iter()
+            .for_each(|theirs| self.history.compare(theirs));
+        let applied = self.history.known().applied;
+        if let Some(applied) = applied
+            && let Some(index) = self.first_conflict(applied, request)?
+            // A deposed leader may have entries that its successor replaced. The vote is saved before they are applied.
+            && self.log.saved_vote()?.is_none_or(|vote| vote.leader_id <= request.vote.leader_id)
+        {
+            self.history.diverge(index);
+        }
+        Ok(!self.history.has_diverged())
+    }
+
+    fn first_conflict(
+        &self,
+        applied: LogId,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> io::Result<Option<u64>> {
+        let mut ids = request
+            .prev_log_id
+            .into_iter()
+            .chain(request.entries.iter().map(|entry| entry.log_id));
+        if let Some(id) = ids.find(|id| !fit_one_log(*id, applied)) {
+            return Ok(Some(id.index));
+        }
+        // Reverted voters can elect the same leader in the same term once more.
+        let Some(first) = request
+            .entries
+            .first()
+            .filter(|first| first.log_id.index <= applied.index)
+        else {
+            return Ok(None);
+        };
+        let end = (first.log_id.index + request.entries.len() as u64).min(applied.index + 1);
+        let own = self.log.read_chunk(first.log_id.index..end)?;
+        let theirs = |index: u64| {
+            request
+                .entries
+                .get(usize::try_from(index - first.log_id.index).ok()?)
+        };
+        let differing = own
+            .iter()
+            .find(|own| theirs(own.log_id.index).is_some_and(|theirs| theirs != *own));
+        Ok(differing.map(|own| own.log_id.index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId as _;
+
+    use super::*;
+    use crate::types::LeaderId;
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId::new(LeaderId::new(term, 1).to_committed(), index)
+    }
+
+    fn sum(index: u64, hash: u64) -> Checksum {
+        Checksum { index, hash }
+    }
+
+    #[test]
+    fn log_ids_fit_if_leaders_and_indexes_agree_on_the_order() {
+        let fits = [
+            (3, 1),
+            (3, 99),
+            (2, 9),
+            (4, 11),
+            (2, 10),
+            (2, 11),
+            (4, 10),
+            (4, 9),
+        ]
+        .map(|(term, index)| fit_one_log(id(term, index), id(3, 10)));
+        assert_eq!(fits, [true, true, true, true, false, false, false, false]);
+    }
+
+    #[test]
+    fn a_checksum_is_compared_now_or_when_its_index_is_applied() {
+        for (theirs, now, later) in [
+            (sum(10, 1), false, false),
+            (sum(9, 7), false, false),
+            (sum(10, 7), true, true),
+            (sum(11, 1), true, true),
+            (sum(13, 2), false, false),
+            (sum(13, 7), false, true),
+        ] {
+            let history = History::default();
+            history.reset(Some(id(1, 11)), Some(sum(10, 1)));
+            history.compare(theirs);
+            history.compare(sum(99, 0));
+            assert_eq!(history.has_diverged(), now, "{theirs:?}");
+            history.extend(id(1, 14), vec![sum(13, 2), sum(14, 3)]);
+            assert_eq!(history.has_diverged(), later, "{theirs:?}");
+        }
+    }
+}

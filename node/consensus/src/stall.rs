@@ -1,0 +1,116 @@
+//! An entry that takes long to apply. Heartbeats go on meanwhile, so a stalled node would lead on while it confirms no write.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use metadata::ids::{LogIndex, NodeId};
+use metadata::log::MetadataLog as _;
+use proto::raft as wire;
+
+use crate::catch_up::STALLED_AFTER;
+use crate::network::peers::Lane;
+use crate::node::RaftNode;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A large entry holds up every node, and they do not finish it at the same moment.
+const OVERTAKEN_FOR: Duration = Duration::from_secs(4);
+
+/// The batch that is being applied. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Applying(Arc<Mutex<Option<Work>>>);
+
+#[derive(Clone)]
+struct Work {
+    since: Instant,
+    /// Its current entry, or the last one while it is committed.
+    index: LogIndex,
+    command: String,
+}
+
+impl Applying {
+    pub(crate) fn note(&self, index: LogIndex, command: String) {
+        let mut work = self.lock();
+        let since = work.as_ref().map_or_else(Instant::now, |work| work.since);
+        *work = Some(Work {
+            since,
+            index,
+            command,
+        });
+    }
+
+    pub(crate) fn end(&self) {
+        *self.lock() = None;
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.lock()
+            .as_ref()
+            .map_or(Duration::ZERO, |work| work.since.elapsed())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Work>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl RaftNode {
+    pub(crate) async fn watch_apply_forever(&self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let applied = self.applied();
+            let (mut overtaken_at, mut is_logged) = (None::<Instant>, false);
+            // Followers look too, so that one which is elected hands over at once.
+            while self.applying.age() >= POLL_INTERVAL && self.applied() == applied {
+                let work = self.applying.lock().clone();
+                if let Some(work) =
+                    work.filter(|work| !is_logged && work.since.elapsed() >= STALLED_AFTER)
+                {
+                    tracing::warn!(
+                        log_index = work.index.0,
+                        command = work.command,
+                        "stalled while applying a log entry"
+                    );
+                    is_logged = true;
+                }
+                if let Some(voter) = self.voter_ahead_of(applied).await
+                    && overtaken_at.get_or_insert_with(Instant::now).elapsed() >= OVERTAKEN_FOR
+                    && self.is_leader()
+                {
+                    match self
+                        .transfer_leadership(Some(voter), Instant::now() + STALLED_AFTER)
+                        .await
+                    {
+                        Ok(leader) => {
+                            tracing::warn!(%leader, "transferred leadership because this node is stalled")
+                        }
+                        Err(error) => tracing::warn!(%error, "failed to transfer leadership"),
+                    }
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// The voter that has applied most, if that is more than `applied`.
+    async fn voter_ahead_of(&self, applied: LogIndex) -> Option<NodeId> {
+        let (peers, me) = (&self.cluster.peers, self.options.node);
+        if !self.is_voter(me) {
+            return None;
+        }
+        let ask = async |node: NodeId| {
+            let mut client = peers
+                .client(Lane::Control, node, &self.cluster.address_of_member(node)?)
+                .ok()?;
+            let asked = client.standing(peers.request(node, wire::StandingRequest {}));
+            let response = tokio::time::timeout(self.options.election_timeout_max, asked).await;
+            Some((response.ok()?.ok()?.into_inner().applied_index, node))
+        };
+        let voters = self.cluster.raft.voter_ids().map(NodeId);
+        let asked = Vec::from_iter(voters.filter(|node| *node != me).map(ask));
+        let furthest = join_all(asked).await.into_iter().flatten().max();
+        furthest
+            .filter(|(index, _)| *index > applied.0)
+            .map(|(_, node)| node)
+    }
+}

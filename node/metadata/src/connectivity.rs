@@ -1,0 +1,68 @@
+//! Which voters and spares reach each other, as one node has heard. It is not replicated state, and `apply` never sees it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::NodeId;
+
+/// One node's report. A peer that has just come or gone is in neither set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contacts {
+    /// Peers that respond steadily.
+    pub reached: BTreeSet<NodeId>,
+    /// Peers that have been silent for a while.
+    pub unreached: BTreeSet<NodeId>,
+}
+
+/// The reports of this node and of the peers that it reaches.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Connectivity(pub BTreeMap<NodeId, Contacts>);
+
+impl Connectivity {
+    /// Whether the node has reported, or anybody who has reaches it.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node) || self.0.values().any(|report| report.reached.contains(&node))
+    }
+
+    /// The pairs of living nodes of which one cannot reach the other, the lower ID first.
+    pub fn cut_pairs(&self) -> BTreeSet<(NodeId, NodeId)> {
+        let mut pairs = BTreeSet::new();
+        for (&node, report) in &self.0 {
+            // A peer that has just restarted reports at once, but nobody reaches it steadily yet.
+            let is_reached =
+                |peer: &&NodeId| self.0.values().any(|other| other.reached.contains(peer));
+            let peers = report.unreached.iter().filter(is_reached);
+            pairs.extend(peers.map(|&peer| (node.min(peer), node.max(peer))));
+        }
+        pairs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn heard(reports: &[(u64, &[u64], &[u64])]) -> Connectivity {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        let report = |&(node, reached, unreached)| {
+            (
+                NodeId(node),
+                Contacts {
+                    reached: ids(reached),
+                    unreached: ids(unreached),
+                },
+            )
+        };
+        Connectivity(reports.iter().map(report).collect())
+    }
+
+    #[test]
+    fn a_cut_link_is_seen_from_every_corner_and_a_death_is_none() {
+        let cut = BTreeSet::from([(NodeId(2), NodeId(3))]);
+        let hub = heard(&[(1, &[2, 3], &[]), (2, &[1], &[3]), (3, &[1], &[2])]);
+        let spoke = heard(&[(1, &[2, 3], &[]), (2, &[1], &[3])]);
+        assert_eq!([hub.cut_pairs(), spoke.cut_pairs()], [cut.clone(), cut]);
+        assert!(spoke.is_alive(NodeId(3)));
+        let death = heard(&[(1, &[2], &[3]), (2, &[1], &[3])]);
+        assert!(death.cut_pairs().is_empty() && !death.is_alive(NodeId(3)));
+    }
+}

@@ -1,0 +1,153 @@
+//! A registry outlives its clusters: each restore, recovery and load from a bucket makes a successor with a new cluster ID.
+
+use prost::Message as _;
+use proto::record::Resource;
+pub use proto::resource::{Ancestor, Lineage};
+
+use crate::codec::CodecError;
+use crate::ids::LogIndex;
+use crate::resource::{self, Kind as _, SINGLETON};
+use crate::view::{MetadataView, ViewError};
+use crate::{key, query};
+
+/// A single node on a bucket gets a successor at each start. Older ancestors are forgotten.
+const ANCESTORS_MAX: usize = 1000;
+
+crate::plain_kind! {
+    /// A resource, so that it needs no feature level beyond that of resources.
+    pub Lineages(Lineage) = "lineage", const IS_BOOKKEEPING: bool = true;
+}
+
+/// The lineage of this state's cluster; `None` until there is one.
+pub fn of(view: &dyn MetadataView) -> Result<Option<Lineage>, ViewError> {
+    let stored = resource::get::<Lineages>(view, SINGLETON)?.map(|stored| stored.body);
+    Ok(query::cluster(view)?.map(|cluster| resolve(cluster.cluster_id, stored)))
+}
+
+fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
+    match stored {
+        Some(stored) if stored.cluster_id == cluster_id => stored,
+        // A recovery was interrupted before it changed the cluster ID.
+        Some(mut stored)
+            if stored
+                .ancestors
+                .last()
+                .is_some_and(|parent| parent.cluster_id == cluster_id) =>
+        {
+            stored.ancestors.pop();
+            Lineage {
+                cluster_id,
+                ..stored
+            }
+        }
+        // The first cluster, or one that an older version restored without noting from where.
+        _ => Lineage {
+            registry_id: cluster_id.clone(),
+            cluster_id,
+            ancestors: Vec::new(),
+        },
+    }
+}
+
+/// The lineage of a new cluster that has its parent's history through `fork`.
+pub fn successor(
+    mut parent: Lineage,
+    cluster_id: String,
+    fork: LogIndex,
+    last_event: Option<u64>,
+) -> Lineage {
+    let excess = (parent.ancestors.len() + 1).saturating_sub(ANCESTORS_MAX);
+    parent.ancestors.drain(..excess);
+    parent.ancestors.push(Ancestor {
+        cluster_id: parent.cluster_id,
+        log_index: fork.0,
+        last_event,
+        was_recovered: false,
+    });
+    Lineage {
+        cluster_id,
+        ..parent
+    }
+}
+
+/// Rewrites the lineage of a state that is restored key by key, in ascending order.
+pub struct Rewriter {
+    key: Vec<u8>,
+    cluster_id: String,
+    /// The index of the restored state, and what the new cluster has of its parent.
+    applied: LogIndex,
+    fork: (LogIndex, Option<u64>),
+    is_written: bool,
+}
+
+impl Rewriter {
+    /// For the new cluster `cluster_id`, whose state has the index `applied`.
+    pub fn new(cluster_id: String, applied: LogIndex, fork: (LogIndex, Option<u64>)) -> Rewriter {
+        Rewriter {
+            key: key::resource(Lineages::NAME, SINGLETON),
+            cluster_id,
+            applied,
+            fork,
+            is_written: false,
+        }
+    }
+
+    /// The key of the lineage. The restored state leaves its old value out.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// The new value, once it is due: before the record `next`, or at the end.
+    pub fn due(
+        &mut self,
+        parent_id: &str,
+        next: Option<(&[u8], &[u8])>,
+    ) -> Result<Option<Vec<u8>>, CodecError> {
+        if self.is_written || next.is_some_and(|(key, _)| key < &self.key[..]) {
+            return Ok(None);
+        }
+        self.is_written = true;
+        let stored = next.filter(|(key, _)| *key == self.key);
+        let stored = stored.map(|(_, value)| Lineage::decode(Resource::decode(value)?.body));
+        let parent = resolve(parent_id.to_owned(), stored.transpose()?);
+        let lineage = successor(parent, self.cluster_id.clone(), self.fork.0, self.fork.1);
+        let record = Resource {
+            created: self.applied.0,
+            revision: self.applied.0,
+            in_backups: true,
+            body: lineage.encode_to_vec().into(),
+        };
+        Ok(Some(record.encode_to_vec()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(ids: &[&str]) -> Lineage {
+        let first = resolve(ids[0].to_owned(), None);
+        let next = |parent, id: &&str| successor(parent, (*id).to_owned(), LogIndex(7), None);
+        ids[1..].iter().fold(first, next)
+    }
+
+    #[test]
+    fn a_lineage_holds_only_for_its_own_cluster() {
+        let stored = Some(line(&["a", "b", "c"]));
+        assert_eq!(resolve("c".to_owned(), stored.clone()).registry_id, "a");
+        assert_eq!(resolve("b".to_owned(), stored.clone()), line(&["a", "b"]));
+        assert_eq!(resolve("d".to_owned(), stored), line(&["d"]));
+    }
+
+    #[test]
+    fn the_oldest_ancestors_are_forgotten_and_the_registry_is_not() {
+        let ids = Vec::from_iter((0..ANCESTORS_MAX + 3).map(|id| id.to_string()));
+        let long = line(&Vec::from_iter(ids.iter().map(String::as_str)));
+        assert_eq!(
+            (long.ancestors.len(), &*long.ancestors[0].cluster_id),
+            (ANCESTORS_MAX, "2")
+        );
+        assert_eq!(long.registry_id, "0");
+        resource::put::<Lineages>(SINGLETON, long, None).unwrap();
+    }
+}

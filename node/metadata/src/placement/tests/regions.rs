@@ -1,0 +1,158 @@
+use super::*;
+
+/// One node a word, each in a zone of its own. `asia?` is a witness, and `-` has no region.
+fn spanning(words: &str, write_copies: u32, terms: &[PlacementTerms]) -> Topology {
+    let places = Vec::from_iter(
+        words
+            .split(' ')
+            .map(|word| (word.trim_matches(['?', '-']), "")),
+    );
+    let mut topology = topology(&places, terms);
+    for (node, word) in topology.nodes.values_mut().zip(words.split(' ')) {
+        if word.ends_with('?') {
+            node.profile.blobs = BlobDuty::None;
+        }
+    }
+    Topology {
+        write_copies,
+        goal: Some(Goal::Region),
+        caps_write_copies: true,
+        ..topology
+    }
+}
+
+fn accepts(topology: &Topology, rule: u64, holders: &[u64]) -> bool {
+    topology
+        .acknowledged(
+            RuleId(rule),
+            &Vec::from_iter(holders.iter().copied().map(NodeId)),
+        )
+        .is_met()
+}
+
+#[test]
+fn a_push_waits_for_a_second_region_where_there_are_three() {
+    for (words, write_copies, holders, is_met) in [
+        ("eu eu us asia", 2, &[1, 2][..], false),
+        ("eu eu us asia", 2, &[1, 3], true),
+        ("eu eu us asia?", 2, &[1, 2], false),
+        ("eu - us asia", 2, &[1, 2], false),
+        ("eu eu us us", 2, &[1, 2], true),
+        ("eu eu us? asia?", 2, &[1, 2], true),
+        ("eu eu us asia", 1, &[1], true),
+        ("eu eu us asia", 2, &[NodeId::BUCKET.0], true),
+    ] {
+        assert_eq!(
+            accepts(&spanning(words, write_copies, &[]), 0, holders),
+            is_met,
+            "{words} {holders:?}"
+        );
+    }
+    let mut topology = spanning(
+        "eu eu us asia",
+        2,
+        &[terms(&["eu"], 0, Acknowledgement::Majority)],
+    );
+    assert!(accepts(&topology, 1, &[1, 2]), "residency comes first");
+    topology.nodes.get_mut(&NodeId(4)).unwrap().profile.blobs = BlobDuty::Cache;
+    assert!(
+        accepts(&topology, 0, &[1, 2]),
+        "an edge makes no third region"
+    );
+    for goal in [None, Some(Goal::Zone)] {
+        assert!(accepts(
+            &Topology {
+                goal,
+                ..spanning("eu eu us asia", 2, &[])
+            },
+            0,
+            &[1, 2]
+        ));
+    }
+}
+
+#[test]
+fn a_lost_region_lowers_pushes_and_nothing_else() {
+    let rules = [
+        terms(&["eu", "us"], 0, Acknowledgement::PerRegion),
+        terms(&[], 0, Acknowledgement::All),
+    ];
+    let mut topology = spanning("eu eu us us asia?", 3, &rules);
+    assert!(!accepts(&topology, 0, &[3, 4]));
+    topology.lost_regions = vec!["eu".to_owned()];
+    assert!(accepts(&topology, 0, &[3, 4]));
+    assert!(!accepts(&topology, 0, &[3]), "never below two copies");
+    assert!(!accepts(&topology, 0, &[1, 2]), "nobody could pull it");
+    assert!(!accepts(&topology, 1, &[3, 4]) && !accepts(&topology, 2, &[3, 4]));
+    assert_eq!(
+        topology.missing(&DEFAULT, &ids([1, 2, 3])),
+        0,
+        "it starts no repair"
+    );
+    assert!(!topology.without(&DEFAULT, &ids([3, 4]), NodeId(1)).is_met());
+    assert_eq!(
+        [0, 1].map(|rule| topology.needed_and_lost(RuleId(rule))),
+        [vec![], ids([1, 2]).to_vec()]
+    );
+    let (all, draining) = (ids([1, 2, 3, 4]), topology.clone().leaving(NodeId(4)));
+    assert!(
+        topology.surplus(&DEFAULT, &all, &all).is_empty() && !draining.is_settled(&DEFAULT, &all)
+    );
+    assert!(
+        !draining
+            .without(&DEFAULT, &ids([1, 2, 3]), NodeId(4))
+            .is_met()
+    );
+    assert!(
+        topology.is_only_in(&ids([1, 2]), Domain::Region("eu"))
+            && topology.is_only_in(&all, Domain::Region("us"))
+    );
+    assert!(!topology.is_only_in(&ids([1, 2]), Domain::Node(NodeId(1))));
+
+    for node in [1, 2] {
+        topology
+            .nodes
+            .insert(NodeId(node), super::node(DOWN, "eu", ""));
+    }
+    assert!(accepts(&topology, 0, &[3, 4]) && topology.needed_and_down(RuleId::DEFAULT).is_empty());
+    assert!(!topology.without(&DEFAULT, &ids([3, 4]), NodeId(1)).is_met());
+    assert!(!topology.is_settled(&DEFAULT, &ids([1, 3, 4])));
+}
+
+#[test]
+fn final_copies_go_to_regions_before_zones() {
+    let three = spanning("eu eu eu us asia", 2, &[]);
+    assert_eq!(three.choose(&DEFAULT, &ids([1]), &three.up()), ids([4, 5]));
+    assert_eq!(
+        three.surplus(&DEFAULT, &three.up(), &three.up()),
+        ids([3, 2])
+    );
+    let two = spanning("eu eu eu us", 2, &[]);
+    assert_eq!(two.choose(&DEFAULT, &ids([1]), &two.up()), ids([4, 2]));
+    assert!(!two.without(&DEFAULT, &ids([1, 2, 3]), NodeId(4)).is_met());
+}
+
+#[test]
+fn voters_elsewhere_do_not_stop_the_pushes_under_a_rule() {
+    let rules = [
+        terms(&["eu"], 0, Acknowledgement::Majority),
+        terms(&["asia"], 0, Acknowledgement::Majority),
+    ];
+    let mut topology = Topology {
+        goal: None,
+        ..spanning("eu eu us us asia", 3, &rules)
+    };
+    assert!(accepts(&topology, 1, &[1, 2]) && topology.obstacle(&rules[0]).is_none());
+    assert!(!accepts(&topology, 2, &[5]) && topology.obstacle(&rules[1]).is_some());
+    topology.nodes.insert(NodeId(6), node(DOWN, "eu", ""));
+    assert!(
+        !accepts(&topology, 1, &[1, 2]),
+        "a holder that is down still counts"
+    );
+    topology.nodes.remove(&NodeId(6));
+    topology.caps_write_copies = false;
+    assert!(
+        !accepts(&topology, 1, &[1, 2]),
+        "below level 5, apply decides as 0.3.0 does"
+    );
+}

@@ -1,0 +1,263 @@
+//! What the loss of a region would do, by the same counting that acknowledges pushes and places copies. Pure.
+
+use std::collections::BTreeSet;
+
+use crate::ids::{NodeId, RuleId};
+use crate::placement::{Domain, Goal, PlacementTerms, REGIONS_FOR_QUORUM, Topology};
+use crate::profile::BlobDuty;
+use crate::query::BlobGroup;
+
+/// A cluster with everything that decides its survival.
+pub struct Layout<'a> {
+    /// The nodes and the rules.
+    pub topology: &'a Topology,
+    /// The Raft voters.
+    pub voters: &'a [NodeId],
+    /// Where the blobs are.
+    pub groups: &'a [BlobGroup],
+    /// Nodes that cannot reach each other, the lower ID first.
+    pub cut_pairs: &'a BTreeSet<(NodeId, NodeId)>,
+    /// Holders whose disks take no copies.
+    pub unwritable: &'a [NodeId],
+    /// Pushes go to a bucket.
+    pub has_bucket: bool,
+}
+
+/// What does not remain without a failure domain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Impact {
+    /// No voter would reach a majority.
+    pub stops_quorum: bool,
+    /// Rules whose pushes would find too few holders.
+    pub stops_pushes: Vec<RuleId>,
+    /// Rules whose pushes may be acknowledged with no copy elsewhere.
+    pub loses_pushes: Vec<RuleId>,
+    /// Blobs that have no copy elsewhere, although their rules ask for one.
+    pub loses_blobs: u64,
+}
+
+impl Layout<'_> {
+    /// What the loss of a node, zone or region would do, on top of what is lost already.
+    pub fn impact(&self, lost: Domain<'_>) -> Impact {
+        let topology = self.topology;
+        let mut after = topology.clone();
+        if let (Domain::Region(region), Some(Goal::Region)) = (lost, topology.goal) {
+            after.lost_regions.push(region.to_owned());
+        }
+        let mut holders = self.writable();
+        let outside = topology.remaining(&holders, lost);
+        holders.retain(|node| !outside.contains(node));
+        let is_in_bucket =
+            |rule: RuleId| self.has_bucket && topology.may_hold(&[rule], NodeId::BUCKET);
+        let rules = Vec::from_iter(self.rules().filter(|rule| self.takes_pushes(*rule)));
+        let those = |is_hit: &dyn Fn(RuleId) -> bool| {
+            rules.iter().copied().filter(|rule| is_hit(*rule)).collect()
+        };
+        let is_exposed = |group: &&BlobGroup| {
+            topology.is_only_in(&group.holders, lost)
+                && group.rules.iter().any(|rule| self.spreads(*rule))
+        };
+        Impact {
+            stops_quorum: !self
+                .has_quorum(&topology.remaining(&topology.present(self.voters), lost)),
+            stops_pushes: those(&|rule| !after.acknowledged(rule, &outside).is_met()),
+            loses_pushes: those(&|rule| {
+                !is_in_bucket(rule) && topology.acknowledged(rule, &holders).is_met()
+            }),
+            loses_blobs: self
+                .groups
+                .iter()
+                .filter(is_exposed)
+                .map(|group| group.held.blobs)
+                .sum(),
+        }
+    }
+
+    fn writable(&self) -> Vec<NodeId> {
+        let mut holders = self.topology.present(&self.topology.up());
+        holders.retain(|node| !self.unwritable.contains(node));
+        holders.extend(self.has_bucket.then_some(NodeId::BUCKET));
+        holders
+    }
+
+    fn takes_pushes(&self, rule: RuleId) -> bool {
+        self.topology.acknowledged(rule, &self.writable()).is_met()
+    }
+
+    /// Whether repair is to give the rule's blobs a copy in a second region.
+    fn spreads(&self, rule: RuleId) -> bool {
+        self.home(rule).is_none()
+            && self
+                .topology
+                .terms(rule)
+                .is_some_and(|terms| self.topology.copies_of(terms) > 1)
+    }
+
+    fn has_quorum(&self, left: &[NodeId]) -> bool {
+        left.iter().any(|&leader| {
+            let reached = left.iter().filter(|&&peer| {
+                !self
+                    .cut_pairs
+                    .contains(&(leader.min(peer), leader.max(peer)))
+            });
+            reached.count() > self.voters.len() / 2
+        })
+    }
+
+    fn rules(&self) -> impl Iterator<Item = RuleId> {
+        let rules = self.topology.rules.rules.iter();
+        rules.map(|rule| rule.id).chain([RuleId::DEFAULT])
+    }
+
+    /// The region of a rule that allows only one.
+    fn home(&self, rule: RuleId) -> Option<&str> {
+        match self.topology.terms(rule)? {
+            PlacementTerms { regions, .. } if regions.len() == 1 => Some(&regions[0]),
+            _ => None,
+        }
+    }
+
+    /// Why the cluster cannot lose just any region, each with its remedy. Empty if it can.
+    pub fn risks(&self) -> Vec<String> {
+        let topology = self.topology;
+        let stopped = Vec::from_iter(self.rules().filter(|rule| !self.takes_pushes(*rule)));
+        let mut risks = Vec::from_iter((!stopped.is_empty()).then(|| {
+            format!(
+                "pushes to {} fail now: too many of their holders are lost, down or full",
+                self.names(&stopped)
+            )
+        }));
+        for region in topology.regions() {
+            if topology.lost_regions.iter().any(|lost| lost == region) {
+                risks.push(format!(
+                    "region {region} is lost: the leader has reached none of its holders for 15 s, so pushes no longer wait for its copies"
+                ));
+            } else {
+                self.note_impact(region, &mut risks);
+            }
+        }
+        let members = topology
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.profile.blobs != BlobDuty::Cache);
+        let unlabelled = members.filter(|(_, node)| node.profile.region.is_empty());
+        risks.extend(unlabelled.map(|(id, _)| {
+            format!("node {id} has no region, and could be lost with any; set node.region")
+        }));
+        risks.extend(self.has_bucket.then(|| {
+            "pushes are acknowledged by the bucket, whose region is unknown; its provider has to replicate it".to_owned()
+        }));
+        risks
+    }
+
+    fn note_impact(&self, region: &str, risks: &mut Vec<String>) {
+        let mut impact = self.impact(Domain::Region(region));
+        let resident = Vec::from_iter(self.rules().filter(|rule| self.home(*rule) == Some(region)));
+        impact.stops_pushes.retain(|rule| !resident.contains(rule));
+        impact.loses_pushes.retain(|rule| !resident.contains(rule));
+        let (single, local): (Vec<_>, Vec<_>) = impact
+            .loses_pushes
+            .iter()
+            .partition(|rule| self.topology.least_copies(&[**rule]) < 2);
+        let mut note = |effect: String, remedy: &str| {
+            risks.push(format!("losing region {region} {effect}; {remedy}"))
+        };
+        if impact.stops_quorum {
+            note(
+                "stops the quorum".to_owned(),
+                self.remedy(
+                    "autopilot spreads the votes, if it is on and every region has a node that all others reach",
+                ),
+            );
+        } else if !impact.stops_pushes.is_empty() {
+            let remedy = self.remedy("they need more holders with free space in the other regions, or a weaker placement rule");
+            note(
+                format!("stops pushes to {}", self.names(&impact.stops_pushes)),
+                remedy,
+            );
+        }
+        if !resident.is_empty() {
+            note(
+                format!("loses {}", self.names(&resident)),
+                "a placement rule allows no other region, so keep backups",
+            );
+        }
+        for (rules, remedy) in [
+            (single, "they wait for a single copy"),
+            (local, self.remedy("add holders in another region")),
+        ] {
+            if !rules.is_empty() {
+                note(
+                    format!("can lose the latest pushes to {}", self.names(&rules)),
+                    remedy,
+                );
+            }
+        }
+        if impact.loses_blobs > 0 {
+            let remedy = if self.topology.goal == Some(Goal::Region) {
+                "repair will copy them to another region, once one has a holder with free space"
+            } else {
+                CHOOSE_REGION
+            };
+            note(
+                format!("loses {} blobs that are only there", impact.loses_blobs),
+                remedy,
+            );
+        }
+    }
+
+    fn remedy(&self, otherwise: &'static str) -> &'static str {
+        if self.topology.regions().len() < REGIONS_FOR_QUORUM {
+            "add a node or a witness in a third region"
+        } else if self.topology.goal == Some(Goal::Region) {
+            otherwise
+        } else {
+            CHOOSE_REGION
+        }
+    }
+
+    fn names(&self, rules: &[RuleId]) -> String {
+        let known = &self.topology.rules.rules;
+        let name = |rule: &RuleId| match known.iter().find(|known| known.id == *rule) {
+            Some(known) => known.repositories.as_str(),
+            None if known.is_empty() => "all repositories",
+            None => "repositories without a rule",
+        };
+        Vec::from_iter(rules.iter().map(name)).join(", ")
+    }
+}
+
+const CHOOSE_REGION: &str = "run `clusterctl placement goal region`";
+
+/// Rules that the registered nodes cannot satisfy, and misplaced copies that have nowhere to go.
+pub fn unsatisfiable(topology: &Topology, groups: &[BlobGroup]) -> Vec<String> {
+    let rules = topology.rules.rules.iter();
+    let mut problems = Vec::from_iter(rules.filter_map(|rule| {
+        let (name, why) = (rule.repositories.as_str(), topology.obstacle(&rule.terms)?);
+        Some(format!("the placement rule for {name} cannot be satisfied: {why}; add holders, or change it with `clusterctl placement set`"))
+    }));
+    // Nodes that are down may return, and are reported by themselves.
+    let mut whole = topology.clone();
+    whole.lost_regions.clear();
+    whole
+        .nodes
+        .values_mut()
+        .for_each(|node| node.state.is_down = false);
+    let stuck = |group: &BlobGroup| {
+        let (allowed, misplaced): (Vec<NodeId>, Vec<NodeId>) = group
+            .holders
+            .iter()
+            .partition(|node| whole.may_hold(&group.rules, **node));
+        let possible = Vec::from_iter(BTreeSet::from_iter(whole.up().into_iter().chain(allowed)));
+        let is_stuck = !misplaced.is_empty() && !whole.is_settled(&group.rules, &possible);
+        misplaced.len() as u64 * group.held.blobs * u64::from(is_stuck)
+    };
+    let copies: u64 = groups.iter().map(stuck).sum();
+    problems.extend((copies > 0).then(|| {
+        format!("{copies} misplaced copies cannot move, because their rules find too few holders; see `clusterctl placement status`")
+    }));
+    problems
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! The leader records a region as lost when it reaches none of its holders, so that pushes go on without it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use metadata::ids::NodeId;
+use metadata::placement::{self, Goal, Topology};
+
+use crate::error::RegistryError;
+use crate::{Registry, Result};
+
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than a restart or a failover, and shorter than a push waits for its copies.
+const LOST_AFTER: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Heard {
+    Steadily,
+    /// Or this process has not listened for long enough.
+    Lately,
+    Not,
+}
+
+/// A region is lost when all its holders are silent, and until one responds steadily.
+fn lost(topology: &Topology, before: &[String], heard: impl Fn(NodeId) -> Heard) -> Vec<String> {
+    let holders = || {
+        topology
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.holds() && topology.goal == Some(Goal::Region))
+    };
+    let regions = BTreeSet::from_iter(holders().map(|(_, node)| &node.profile.region));
+    let is_lost = |region: &&String| {
+        let mut heard = holders()
+            .filter(|(_, node)| node.profile.region == **region)
+            .map(|(id, _)| heard(*id));
+        if before.contains(region) {
+            heard.all(|heard| heard != Heard::Steadily)
+        } else {
+            !region.is_empty() && heard.all(|heard| heard == Heard::Not)
+        }
+    };
+    regions.into_iter().filter(is_lost).cloned().collect()
+}
+
+impl Registry {
+    pub(super) async fn watch_regions(&self) {
+        let last = self.heal.memory().lost_regions.take();
+        if self.log.is_leader()
+            && self.log.has_quorum()
+            && let Err(error) = self.record_lost_regions(last).await
+        {
+            tracing::warn!(%error, "failed to record the lost regions");
+        }
+    }
+
+    /// It takes two looks that agree: a leader that was paused has heard nobody at the first.
+    async fn record_lost_regions(&self, last: Option<Vec<String>>) -> Result<()> {
+        let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_regions(view)?)));
+        let (topology, before) = seen?.value;
+        let now = lost(&topology, &before, |node| self.heard(node));
+        if now != before && last.as_ref() == Some(&now) {
+            tracing::warn!(lost = ?now, ?before, "changing the lost regions");
+            let command = placement::set_lost_regions(now);
+            self.upkeep(command.map_err(|error| RegistryError::Internal(error.to_string()))?)
+                .await?;
+        } else {
+            self.heal.memory().lost_regions = Some(now);
+        }
+        Ok(())
+    }
+
+    /// Pings have gone on since before this node led. Raft has connections of its own, which a full link delays less.
+    fn heard(&self, node: NodeId) -> Heard {
+        let is_raft_silent = self
+            .log
+            .silence(node)
+            .is_none_or(|silence| silence >= LOST_AFTER);
+        match self.peers.contact(node) {
+            _ if node == self.log.node_id() => Heard::Steadily,
+            Some(contact) if contact.is_steady() => Heard::Steadily,
+            Some(contact) if contact.silence() >= LOST_AFTER && is_raft_silent => Heard::Not,
+            _ => Heard::Lately,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::placement::Standing;
+    use metadata::profile::BlobDuty;
+
+    use super::Heard::{Lately, Not, Steadily};
+    use super::*;
+
+    #[test]
+    fn a_region_is_lost_from_the_silence_of_all_its_holders_until_one_is_steady() {
+        let mut topology = Topology::default();
+        topology.goal = Some(Goal::Region);
+        for (id, region) in (0..).zip(["eu", "eu", "us", "asia", ""]) {
+            let mut node = Standing::default();
+            node.profile.region = region.to_owned();
+            node.profile.blobs = if region == "asia" {
+                BlobDuty::None
+            } else {
+                BlobDuty::Hold
+            };
+            topology.nodes.insert(NodeId(id), node);
+        }
+        let is_lost = |topology: &Topology, before: &[&str], eu: [Heard; 2]| {
+            let before = Vec::from_iter(before.iter().map(|region| (*region).to_owned()));
+            let heard = [eu[0], eu[1], Steadily, Not, Not];
+            let now = lost(topology, &before, |node| {
+                heard[usize::try_from(node.0).unwrap()]
+            });
+            assert!(now.iter().all(|region| region == "eu"), "{now:?}");
+            !now.is_empty()
+        };
+        assert!(is_lost(&topology, &[], [Not, Not]) && !is_lost(&topology, &[], [Not, Lately]));
+        assert!(
+            is_lost(&topology, &["eu", "gone"], [Lately, Lately])
+                && !is_lost(&topology, &["eu"], [Not, Steadily])
+        );
+        topology.goal = Some(Goal::Zone);
+        assert!(!is_lost(&topology, &["eu"], [Not, Not]));
+    }
+}

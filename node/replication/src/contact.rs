@@ -1,0 +1,135 @@
+//! Who reaches whom. Every ping's response carries the responder's own contacts, so each node sees the links between the others.
+
+use std::time::Duration;
+
+use metadata::connectivity::{Connectivity, Contacts};
+use metadata::profile::BlobDuty;
+use metadata::{log, query};
+use proto::blob::PingReply;
+use tokio::time::Instant;
+
+use crate::{Replication, convert};
+
+/// A longer silence interrupts a contact, and a contact is steady once it has lasted as long.
+const STEADY: Duration = Duration::from_secs(5);
+/// Longer than a report on a dead node stays around, so that a death never looks like a cut link.
+const UNREACHED: Duration = Duration::from_secs(10);
+
+/// What pings have shown of a peer.
+#[derive(Clone, Debug)]
+pub struct Contact {
+    /// Its last response; before the first, when this node began to ask.
+    heard_at: Instant,
+    /// The first of its uninterrupted responses.
+    since: Option<Instant>,
+    report: PingReply,
+}
+
+impl Contact {
+    pub(crate) fn new() -> Contact {
+        Contact {
+            heard_at: Instant::now(),
+            since: None,
+            report: PingReply::default(),
+        }
+    }
+
+    pub(crate) fn hear(&mut self, report: PingReply) {
+        let heard_at = Instant::now();
+        let since = self.since.filter(|_| self.is_current()).or(Some(heard_at));
+        *self = Contact {
+            heard_at,
+            since,
+            report,
+        };
+    }
+
+    /// How long it has not responded.
+    pub fn silence(&self) -> Duration {
+        self.heard_at.elapsed()
+    }
+
+    /// Whether it has rejoined with blobs that are not counted yet.
+    pub fn awaits_offer(&self) -> bool {
+        self.is_current() && self.report.awaits_offer
+    }
+
+    /// Whether its disk has no room for uploads.
+    pub fn is_full(&self) -> bool {
+        self.is_current() && self.report.is_full
+    }
+
+    /// Its last response, however old.
+    pub(crate) fn report(&self) -> &PingReply {
+        &self.report
+    }
+
+    fn is_current(&self) -> bool {
+        self.since.is_some() && self.silence() < STEADY
+    }
+
+    /// Whether it has responded throughout the last seconds.
+    pub fn is_steady(&self) -> bool {
+        self.is_current() && self.since.is_some_and(|since| since.elapsed() >= STEADY)
+    }
+}
+
+impl Replication {
+    /// The links among the voters and spares. An edge has no report of its own in it.
+    pub fn connectivity(&self) -> Connectivity {
+        let me = self.log.node_id();
+        let mut nodes = log::read(&*self.log, query::nodes).unwrap_or_default();
+        nodes.retain(|node| node.profile.blobs != BlobDuty::Cache);
+        let (mut own, mut all) = (Contacts::default(), Connectivity::default());
+        for node in nodes
+            .iter()
+            .map(|known| known.node)
+            .filter(|node| *node != me)
+        {
+            let Some(contact) = self.peers.contact(node) else {
+                continue;
+            };
+            own.reached.extend(contact.is_steady().then_some(node));
+            own.unreached
+                .extend((contact.silence() >= UNREACHED).then_some(node));
+            if contact.is_current() {
+                all.0.extend(
+                    contact
+                        .report
+                        .contacts
+                        .map(|contacts| (node, convert::contacts(&contacts))),
+                );
+            }
+        }
+        all.0.extend(
+            nodes
+                .iter()
+                .any(|known| known.node == me)
+                .then_some((me, own)),
+        );
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_contact_is_steady_after_five_seconds_without_a_gap() {
+        let (mut contact, mut steady) = (Contact::new(), Vec::new());
+        for pause in [4, 3, 3, 6, 3, 3] {
+            advance(Duration::from_secs(pause)).await;
+            contact.hear(PingReply {
+                awaits_offer: true,
+                ..PingReply::default()
+            });
+            steady.push(contact.is_steady());
+        }
+        assert_eq!(steady, [false, false, true, false, false, true]);
+        advance(STEADY).await;
+        assert!(!contact.is_steady() && !contact.awaits_offer());
+    }
+}

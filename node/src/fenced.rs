@@ -1,0 +1,59 @@
+//! A node with a fenced data directory opens none of its stores. It tells clients, peers and operators why.
+
+use std::time::Duration;
+
+use metadata::ids::LogIndex;
+use runtime::Shutdown;
+use storage::layout::fence;
+
+use crate::assemble::{StartupError, listen};
+use crate::config::Config;
+use crate::grpc::lobby::{self, Lobby};
+use crate::local_socket::LocalSocket;
+use crate::{credentials, enroll, remedy, seeds};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REMEDY: &str = "It keeps its data, and its log says how it rejoins";
+
+pub(crate) fn diverged(index: LogIndex) -> String {
+    format!(
+        "this node's applied history differs from the leader's at log index {index}, for example because other nodes were reverted"
+    )
+}
+
+/// Returns once the fence is gone: an operator has lifted it, or has moved the data away.
+pub(crate) async fn wait(config: &Config) -> Result<(), StartupError> {
+    let root = config.raw.node.data_dir.clone();
+    let Some(reason) = fence::reason(&root)? else {
+        return Ok(());
+    };
+    let mut own = config.clone();
+    enroll::identify(&mut own)?;
+    tracing::error!(
+        reason,
+        "this node is fenced, and serves nothing. {}",
+        remedy::rejoin(config)
+    );
+    let (work, said) = (
+        Shutdown::new(),
+        format!("fenced: {}. {REMEDY}", input::printable(&reason)),
+    );
+    enroll::serve_probes(config, &work, format!("{said}\n")).await?;
+    let credentials = credentials::of(&own, "").await?;
+    let listener = listen("grpc.listen", &config.raw.grpc.listen).await?;
+    let lobby = Lobby::Fenced(said);
+    let server = work.spawn(
+        "serve the lobby",
+        lobby::serve(listener, credentials.clone(), lobby, work.token()),
+    );
+    if let Some(socket) = LocalSocket::open(config)? {
+        let mut endpoints = Vec::from_iter(seeds::read(config).unwrap_or_default());
+        endpoints.insert(0, config.grpc_advertise.clone());
+        socket.serve_with(move || endpoints.clone(), credentials, &work);
+    }
+    while fence::reason(&root)?.is_some() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    enroll::close(&work, server).await;
+    Ok(())
+}

@@ -1,0 +1,61 @@
+"""While an upgrade is held, every node can go back to the last release."""
+
+import pytest
+
+from compat.content import admin, stopped_cluster
+from faults import whole
+from harness.cluster import Cluster, wait_for
+from harness.probes import attempt
+from harness.releases import binaries
+from harness.shell import run
+
+
+@pytest.mark.full
+def test_a_held_cluster_and_its_backup_go_back_to_the_last_release(tmp_path):
+    old, images = binaries("0.3.0"), {}
+
+    def roll(program, nodes):
+        for node in nodes:
+            node.program = program
+            node.restart()
+            node.wait_ready()
+            tag = f"v{len(images)}"
+            images[tag] = node.registry().image("app", tag)
+
+    def has_all(node):
+        for tag, image in images.items():
+            whole(node.registry(), "app", image, tag)
+
+    with stopped_cluster() as cluster, Cluster(1, "[cluster]\nwait_for_init = true\n", start=False) as empty:
+        first, *others = cluster.nodes
+        for node in cluster.nodes:
+            node.program = old / "argosy"
+        cluster.start()
+        wait_for(lambda: admin(first, "status")["feature_level"] == 4, "level 4", 20)
+        assert "no reachable node runs version 0.4.0" in attempt(first, "upgrade", "hold").stderr
+        roll(None, [first])
+        assert admin(others[0], "upgrade", "hold")["is_held"]
+        assert "upgrade or remove them" in attempt(first, "upgrade", "finalize").stderr
+        roll(None, others)
+        admin(first, "retention", "add", "app", "--pushed-within=30d")
+        admin(first, "retention", "run")
+        backup = admin(first, "backup", "create", "--to", tmp_path)["id"]
+        assert "held at feature level 4" in attempt(first, "health").stdout
+
+        (drill,) = empty.nodes
+        drill.program = old / "argosy"
+        drill.start()
+        drill.wait_answers()
+        run(old / "clusterctl", "--endpoints", drill.grpc, "backup", "restore", backup, "--from", tmp_path)
+        drill.wait_ready()
+        has_all(drill)
+
+        for program in (old / "argosy", None):
+            roll(program, cluster.nodes)
+            has_all(first)
+            admin(first, "check")
+            assert admin(first, "status")["feature_level"] == 4
+        assert admin(first, "upgrade", "finalize")["feature_level"] == 5
+        first.stop()
+        refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
+        assert "the cluster uses 5" in refused.stderr
