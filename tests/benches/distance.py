@@ -5,10 +5,14 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from benches.tending import say
 from harness.cluster import Node
+from harness.contents import Contents
 from harness.logins import add_user, bearer, caller, ping
 from harness.long_link import NETWORK, long_link
 from harness.machines import Apart, Machines
@@ -16,6 +20,7 @@ from harness.probes import admin, leader_of, peak_memory_mib
 from harness.regions import FAR_APART, form, regions
 from harness.registry import OCI_CONFIG, OCI_LAYER, descriptor, encode, expect, in_parallel, sha256
 from harness.shell import run
+from harness.world import World, wait_votes
 
 MIB, NAME = 1 << 20, "bench/far"
 LINK_BYTES_PER_SECOND, ROUND_TRIP = 125e6, 0.15
@@ -84,9 +89,9 @@ def memory() -> None:
 def region() -> None:
     with regions(["hub"], ["far"] * 3) as cluster:
         hub, *edges = cluster.nodes
-        small, shared, large = hub.registry().push_blob(NAME), push(hub, 32)[0], push(hub, 96)[0]
+        small, shared, large = (hub.registry().push_blob(NAME), push(hub, 32)[0], push(hub, 96)[0])
         in_parallel(lambda edge: pull(edge, small), edges)
-        cluster.network.delay_seconds, before = COUNTED_ROUND_TRIP / 2, cluster.crossed()
+        cluster.network.delay_seconds, before = (COUNTED_ROUND_TRIP / 2, cluster.crossed())
         in_parallel(lambda edge: pull(edge, shared), edges)
         say("crossings, three edges at once", f"{(cluster.crossed() - before) / 32 / MIB:.2f}")
         took = seconds(lambda: expect(edges[0].registry().blob(NAME, large, headers={"Range": "bytes=-1000"}), 206))
@@ -97,7 +102,7 @@ def docker(node: Node, login: str) -> tuple[float, float]:
     """The round trips of docker's requests for a push and for a pull, one after another."""
     blobs = [os.urandom(4096), os.urandom(4096)]
     config, layer = descriptor(OCI_CONFIG, blobs[0]), descriptor(OCI_LAYER, blobs[1])
-    body, started = encode({"schemaVersion": 2, "config": config, "layers": [layer]}), time.monotonic()
+    body, started = (encode({"schemaVersion": 2, "config": config, "layers": [layer]}), time.monotonic())
     ping(None, node)
     registry = caller(bearer(login, node, f"repository:{NAME}:pull,push"), node)
     for data in blobs:
@@ -125,6 +130,43 @@ def round_trips() -> None:
             say(f"round trips at {title}", "push {:.1f}, pull {:.1f}".format(*medians))
 
 
+def blob_times(world: World, contents: Contents) -> list[float]:
+    """The median seconds of a blob's push through each region, and then of its pull there."""
+
+    def request(node: Node, method: str, path: str, body: bytes | None = None) -> None:
+        status, text = contents.request(node, method, path, body)
+        assert status in (200, 201), (status, text)
+
+    pushes, pulls = [], []
+    for region in ("eu", "us", "asia"):
+        node, blobs = world.of(region)[0], [os.urandom(4096) for _ in range(15)]
+        paths = [(f"blobs/uploads/?digest={sha256(data)}", data) for data in blobs]
+        pushes.append(median(seconds(partial(request, node, "POST", *path)) for path in paths))
+        pulls.append(median(seconds(partial(request, node, "GET", f"blobs/{sha256(data)}")) for data in blobs))
+    return pushes + pulls
+
+
+def goals(bench: Any) -> None:
+    """What the survival goal costs with the same voters, at round trips of 90, 150 and 250 ms."""
+    os.environ["ARGOSY_BIN_DIR"] = str(bench.options.binaries)
+    for voters in (3, 5):
+        rows = {}
+        # A fleet prints the logs of its machines when it ends.
+        with contextlib.redirect_stdout(None), TemporaryDirectory() as directory, World(Path(directory)) as world:
+            first, *_ = world.grow("eu us asia eu us asia eu")
+            first.admin("autopilot", "enable", f"--max-voters={voters}", "--leader-region=eu")
+            wait_votes(first, "eu us asia" if voters == 3 else "eu eu us us asia")
+            first.admin("autopilot", "disable")
+            contents = Contents(world.ca, first.admin("token", "create", "admin")["token"])
+            world.routes.is_far = True
+            for goal in ("zone", "region"):
+                first.admin("placement", "goal", goal)
+                times = [f"{took * 1000:.0f}" for took in blob_times(world, contents)]
+                rows[goal] = f"push {', '.join(times[:3])} ms; pull {', '.join(times[3:])} ms"
+        for goal, shown in rows.items():
+            say(f"{voters} voters, goal {goal}: a blob in eu, us, asia", shown)
+
+
 def distance(bench: Any) -> None:
     """1 Gbit/s at 150 ms. Needs root."""
     os.environ["ARGOSY_BIN_DIR"] = str(bench.options.binaries)
@@ -137,4 +179,4 @@ def distance(bench: Any) -> None:
     round_trips()
 
 
-PARTS = {"distance": distance}
+PARTS = {"distance": distance, "goals": goals}

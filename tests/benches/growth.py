@@ -35,7 +35,8 @@ def latency(endpoint: str, path: Callable[[], str], count: int = 2000) -> str:
 
 def pushes(bench: Any, server: Any) -> str:
     result = bench.load(server, "images", clients=8, count=400)
-    return f"{result['ops']:.0f}/s, p50 {result['p50']:.0f} ms, p99 {result['p99']:.0f} ms"
+    times = f"p50 {result['p50']:.0f} ms, p99 {result['p99']:.0f} ms, CPU {result['cpu_op'] / 1000:.1f} ms"
+    return f"{result['ops']:.0f}/s, {times}"
 
 
 def with_manifests(bench: Any, images: int) -> None:

@@ -21,6 +21,7 @@ import urllib.request
 import servers as _  # First: it puts tests/ on the path.
 import airgap
 import copies
+import crowds
 import distance
 import edges
 import following
@@ -41,7 +42,7 @@ MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
-             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **patches.PARTS}
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS}
 
 
 class Bench:

@@ -55,9 +55,12 @@ class Server:
         self.start_seconds = time.monotonic() - started
 
     def cpu_seconds(self):
-        total = 0
-        for process in self.processes:
-            fields = open(f"/proc/{process.pid}/stat").read().rsplit(")", 1)[1].split()
+        """With the children, which are nginx's workers."""
+        total, ids = 0, [str(process.pid) for process in self.processes]
+        if self.name == "nginx":
+            ids += Path(f"/proc/{ids[0]}/task/{ids[0]}/children").read_text().split()
+        for pid in ids:
+            fields = open(f"/proc/{pid}/stat").read().rsplit(")", 1)[1].split()
             total += int(fields[11]) + int(fields[12])
         return total / TICKS
 
@@ -85,7 +88,7 @@ class Server:
         shutil.rmtree(self.home, ignore_errors=True)
 
 
-def start_peer(home, variables=()):
+def start_peer(home, variables=(), ca=None):
     server = Server("docker-registry", home)
     server.variables = dict(variables)
     (port,) = free_ports(1)
@@ -98,7 +101,7 @@ def start_peer(home, variables=()):
             f"  cache:\n    blobdescriptor: inmemory\nhttp:\n  addr: 127.0.0.1:{port}\n"
         )
     server.spawn(["docker-registry", "serve", config])
-    server.wait("/v2/")
+    server.wait("/v2/", ca)
     return server
 
 

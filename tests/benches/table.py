@@ -44,7 +44,8 @@ def start_nginx(home: Path, identity: pki.Identity | None) -> Any:
     tls = f"ssl; ssl_certificate {identity.file}; ssl_certificate_key {identity.key_file}" if identity else ""
     temporary = "".join(f"{name}_temp_path {home};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (home / "nginx.conf").write_text(
-        f"daemon off; user root; worker_processes auto; pid {home}/pid; error_log stderr; events {{}}"
+        f"daemon off; user root; worker_processes auto; pid {home}/pid; error_log stderr;"
+        "worker_rlimit_nofile 8192; events { worker_connections 4096; }"
         f"http {{ access_log off; sendfile on; keepalive_requests 1000000000; {temporary}"
         f"server {{ listen 127.0.0.1:{port} {tls}; ssl_protocols TLSv1.3; root {home};"
         "location ~ /manifests/ { try_files /manifest =404; } location ~ /blobs/ { try_files /blob =404; } } }"
@@ -65,8 +66,8 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
             columns.append(Column(name, start(f"{home}/{len(columns)}"), keys, name.startswith("nginx")))
             stack.callback(columns[-1].server.stop)
 
-    def secured(where: str, nodes: int) -> Any:
-        server = start_argosy(where, f"{bench.options.binaries}/argosy", nodes, pki.tls_settings(identity), ca=ca.file)
+    def secured(where: str, nodes: int, program: str) -> Any:
+        server = start_argosy(where, program, nodes, AT_LEVEL_TAGS + pki.tls_settings(identity), ca=ca.file)
         command = (f"{bench.options.binaries}/clusterctl", "--endpoints", server.grpc[0])
         run(*command, "user", "add", "ann", "--password-stdin", stdin=PASSWORD)
         ask(bench, server, "grant", "add", "user:ann", "admin", "*")
@@ -80,9 +81,14 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
             add(f"release-{nodes}", lambda where: start_argosy(where, bench.options.previous, nodes), {})  # noqa: B023
         add(f"argosy-{nodes}", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", nodes), {})  # noqa: B023
     add("tags-3", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", 3, AT_LEVEL_TAGS), {})
+    tls = {"REGISTRY_HTTP_TLS_CERTIFICATE": str(identity.file), "REGISTRY_HTTP_TLS_KEY": str(identity.key_file)}
+    # Without logins: it would hash the password for every request.
+    add("docker-registry-tls", lambda where: start_peer(where, tls, ca.file), {"ca": ca.file})
     add("nginx-tls", lambda where: start_nginx(Path(where), identity), secure)
     for nodes in (1, 3):
-        add(f"secure-{nodes}", lambda where: secured(where, nodes), secure)  # noqa: B023
+        add(f"secure-{nodes}", lambda where: secured(where, nodes, f"{bench.options.binaries}/argosy"), secure)  # noqa: B023
+    if bench.options.previous:
+        add("secure-release-3", lambda where: secured(where, 3, bench.options.previous), secure)
     return columns
 
 
