@@ -66,6 +66,16 @@ impl Progress {
         }
     }
 
+    /// For a node that no linearizable read succeeds on.
+    fn note_unconfirmed(&mut self, is_outage: bool, busy_for: Duration, now: Instant) {
+        if is_outage {
+            self.stage = Stage::AfterOutage(now);
+        } else if busy_for >= STUCK_AFTER {
+            // The end of the stall must not bring the outage's fallback back.
+            self.stage = Stage::Starting;
+        }
+    }
+
     /// How long the oldest read has waited that still does.
     fn lag(&mut self, applied: LogIndex, now: Instant) -> Option<Duration> {
         while self
@@ -142,11 +152,11 @@ impl RaftNode {
                     () = self.sample_while_behind() => {}
                 }
                 self.progress().stage = Stage::AfterOutage(Instant::now());
-            } else if !self.quorum.has_quorum() && !self.awaits_leader() {
-                self.progress().stage = Stage::AfterOutage(Instant::now());
-            } else if self.applying.age() >= STUCK_AFTER {
-                // The end of the stall must not bring the outage's fallback back.
-                self.progress().stage = Stage::Starting;
+            } else {
+                let is_outage = !self.quorum.has_quorum() && !self.awaits_leader();
+                let busy_for = self.applying.age();
+                self.progress()
+                    .note_unconfirmed(is_outage, busy_for, Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -168,6 +178,21 @@ impl RaftNode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_was_stuck_after_an_outage_loses_its_fallback() {
+        let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
+        let start = Instant::now();
+        let seen = [(true, 0), (false, 59), (false, 60), (false, 0), (true, 0)].map(
+            |(is_outage, busy_for)| {
+                progress.note_unconfirmed(is_outage, Duration::from_secs(busy_for), start);
+                progress
+                    .behind(LogIndex(1), start + CATCH_UP_GRACE)
+                    .is_some()
+            },
+        );
+        assert_eq!(seen, [true, true, false, false, true]);
+    }
 
     #[test]
     fn lag_is_the_age_of_the_oldest_read_that_waits() {
