@@ -48,7 +48,7 @@ pub(crate) struct RemoveArguments {
     allow_few: bool,
 }
 
-/// Runs `change`, and says so if the cluster could lose any region before it and cannot now.
+/// Runs `change`, and warns of each risk that it adds to the loss of a region.
 pub(super) async fn warn_of_risks(
     endpoints: &Endpoints,
     change: impl Future<Output = Result<(), CommandError>>,
@@ -62,12 +62,9 @@ pub(super) async fn warn_of_risks(
         );
     }
     Box::pin(change).await?;
-    if before.can_lose_any_region
-        && let Some(now) = survival().await
-    {
-        for risk in &now.risks {
-            eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
-        }
+    let now = survival().await.unwrap_or_default();
+    for risk in now.risks.iter().filter(|risk| !before.risks.contains(risk)) {
+        eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use proto::admin::admin_server::{Admin, AdminServer};
 use rpc::{Auditor, state_name, status, was_forwarded};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use trust::ClusterSecret;
+use trust::{Bearer, ClusterSecret};
 
 use super::{AdminParts, check, overview};
 
@@ -26,6 +26,8 @@ const LONGEST_TRANSFER: Duration = Duration::from_secs(60);
 const REMOVE_TIME: Duration = Duration::from_secs(600);
 /// How long one entry may take.
 const DECISION_TIME: Duration = Duration::from_secs(10);
+/// After this, the status shows the node's own state as it is.
+const STATUS_BARRIER_TIME: Duration = Duration::from_secs(1);
 /// Blobs named in one answer, which has to fit into a message; the log of the leader names all.
 const LISTED_MAX: usize = 20_000;
 /// What an answer of the leader takes besides.
@@ -52,8 +54,13 @@ impl AdminFront {
 impl Admin for AdminFront {
     async fn status(
         &self,
-        _request: Request<wire::StatusRequest>,
+        request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusReply>, Status> {
+        // An operator expects to see the last command's change, whichever node made it. Status needs no quorum, though.
+        let raft = &self.parts.raft;
+        if matches!(request.extensions().get(), Some(Bearer::Operator)) && raft.can_serve() {
+            let _ = raft.barrier(Instant::now() + STATUS_BARRIER_TIME).await;
+        }
         Ok(Response::new(overview::of(&self.parts).await?))
     }
 
