@@ -1,7 +1,7 @@
 //! Connections to nodes: to the first that responds, or to one member, directly or through another.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -18,6 +18,8 @@ use crate::invocation::Invocation;
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// How long a member's own address is tried alone.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
+/// A node that takes longer to say whether it is stalled is used.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Streams that wait for their turn must leave most of the connection's window to the one that is read.
@@ -29,6 +31,8 @@ pub(crate) struct Endpoints {
     pub(super) addresses: Vec<String>,
     /// Which one is asked first: the one that answered last, or the one behind it when that did not help.
     first: Arc<AtomicUsize>,
+    /// Stalled nodes are looked for once, before the command's first request.
+    is_probed: Arc<AtomicBool>,
     credentials: Credentials,
     dialer: Dialer,
     /// The name that their certificates must have.
@@ -48,6 +52,7 @@ impl Endpoints {
         Endpoints {
             addresses,
             first: Arc::default(),
+            is_probed: Arc::default(),
             dialer: Dialer::new(&credentials),
             name: ANY_NODE.to_owned(),
             credentials,
@@ -71,6 +76,7 @@ impl Endpoints {
         let mut one = self.clone();
         one.addresses = vec![address.to_owned()];
         one.first = Arc::default();
+        one.is_probed = Arc::default();
         one.invocation.has_default_endpoints = false;
         one.relay = None;
         one
@@ -122,7 +128,7 @@ impl Endpoints {
 
     /// Connects to the first that answers.
     pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
-        let mut direct = Box::pin(self.connect(None));
+        let mut direct = Box::pin(self.connect_past_stalled());
         let Some((id, through)) = &self.relay else {
             return direct.await;
         };
@@ -149,6 +155,26 @@ impl Endpoints {
                 direct
             }
         })
+    }
+
+    /// A stalled node takes connections, and then times out on whatever needs a current state.
+    async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
+        let mut channel = self.connect(None).await?;
+        if self.is_probed.swap(true, Ordering::Relaxed) {
+            return Ok(channel);
+        }
+        for _ in 1..self.addresses.len() {
+            let request = request_until(StatusRequest {}, Instant::now() + PROBE_TIMEOUT);
+            let status = AdminClient::new(channel.clone()).status(request).await;
+            let Some(status) = status.ok().filter(|status| status.get_ref().is_stalled) else {
+                break;
+            };
+            let node = status.get_ref().node_id;
+            eprintln!("clusterctl: node {node} is stalled; trying the next endpoint");
+            self.pass_over();
+            channel = self.connect(None).await?;
+        }
+        Ok(channel)
     }
 
     async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {

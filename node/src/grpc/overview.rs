@@ -3,7 +3,7 @@
 use consensus::{MemberStatus, Role};
 use metadata::feature_level::FIRST_LEVEL;
 use metadata::ids::{LogIndex, NodeId};
-use metadata::log;
+use metadata::log::{self, Behind, MetadataLog as _};
 use metadata::profile::NodeProfile;
 use metadata::query;
 use metadata::record::{BlobGroupRecord, ClusterRecord, NodeRecord};
@@ -149,6 +149,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         repairs_running: repair.map_or(0, |repair| repair.running.len() as u64),
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
+        is_stalled: matches!(parts.raft.behind(), Some(Behind::Stalled(_))),
         findings: Some(findings),
         survival,
         raft_timeouts: parts.checks.raft_timeouts.clone(),

@@ -5,10 +5,11 @@ import time
 
 import pytest
 
-from harness.cluster import wait_for
+from harness.cluster import binary, wait_for
 from harness.logins import add_robot, caller, token_response
 from harness.probes import admin, attempt, readyz
 from harness.registry import expect
+from harness.shell import run
 from sick import SickDisks, roles, sicken
 
 STALL = "apply_before_command=pause"
@@ -42,11 +43,22 @@ def test_a_stalled_node_serves_pulls_and_nothing_else(cluster):
         problems = json.loads(attempt(asked, "--output=json", "health").stdout)["problems"]
         assert f"node {node.id} is not ready: this node lags: a read has waited" in str(problems)
     expect(registry.request("GET", "/v2/app/tags/list"), 503)
+    listed = run(binary("clusterctl"), "--endpoints", f"{node.grpc},{leader.grpc}", "robot", "list", check=False)
+    assert (listed.returncode, f"node {node.id} is stalled" in listed.stderr) == (0, True)
+    assert "leaked" not in listed.stdout
 
     sicken(node)
     wait_for(lambda: readyz(node) == 200, "it has caught up", 30)
     assert registry.manifest("app", "v1").body == new.body
     assert "slow log entry log_index=" in node.log.read_text()
+
+
+def test_the_status_of_a_slow_node_shows_the_change_that_it_has_forwarded(cluster):
+    _, (node, other) = roles(cluster)
+    sicken(node, "apply_before_command=return(delay 200)")
+    admin(node, "member", "drain", other.id, "--no-wait")
+    states = {member["id"]: member["state"] for member in admin(node, "status")["nodes"]}
+    assert states[other.id] == "draining"
 
 
 @pytest.mark.full
