@@ -20,7 +20,7 @@ const CATCH_UP_GRACE: Duration = Duration::from_secs(1);
 /// Longer than a large entry takes, and well below the 15 s after which Docker gives up on a token.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A node that spends this long on one batch is not catching up, or a short outage would excuse any stall.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Five minutes. A node that is further behind shows less lag while it applies the rest.
 const SAMPLES_MAX: usize = 1200;
@@ -66,12 +66,9 @@ impl Progress {
         }
     }
 
-    /// For a node that no linearizable read succeeds on.
-    fn note_unconfirmed(&mut self, is_outage: bool, busy_for: Duration, now: Instant) {
-        if is_outage {
-            self.stage = Stage::AfterOutage(now);
-        } else if busy_for >= STUCK_AFTER {
-            // The end of the stall must not bring the outage's fallback back.
+    /// The end of a hang must not bring the fallback of an earlier outage back.
+    fn note_stuck(&mut self, until: Option<Instant>) {
+        if matches!(self.stage, Stage::AfterOutage(since) if Some(since) <= until) {
             self.stage = Stage::Starting;
         }
     }
@@ -121,7 +118,9 @@ impl RaftNode {
         if busy_for >= STUCK_AFTER {
             return Some(Behind::Stalled(busy_for));
         }
-        self.progress().behind(applied, Instant::now())
+        let (stuck_until, mut progress) = (self.applying.stuck_until(), self.progress());
+        progress.note_stuck(stuck_until);
+        progress.behind(applied, Instant::now())
     }
 
     /// A new node replays states from before its time, such as one without logins, until it reaches its own record.
@@ -152,11 +151,8 @@ impl RaftNode {
                     () = self.sample_while_behind() => {}
                 }
                 self.progress().stage = Stage::AfterOutage(Instant::now());
-            } else {
-                let is_outage = !self.quorum.has_quorum() && !self.awaits_leader();
-                let busy_for = self.applying.age();
-                self.progress()
-                    .note_unconfirmed(is_outage, busy_for, Instant::now());
+            } else if !self.quorum.has_quorum() && !self.awaits_leader() {
+                self.progress().stage = Stage::AfterOutage(Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -183,15 +179,13 @@ mod tests {
     fn a_node_that_was_stuck_after_an_outage_loses_its_fallback() {
         let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
         let start = Instant::now();
-        let seen = [(true, 0), (false, 59), (false, 60), (false, 0), (true, 0)].map(
-            |(is_outage, busy_for)| {
-                progress.note_unconfirmed(is_outage, Duration::from_secs(busy_for), start);
-                progress
-                    .behind(LogIndex(1), start + CATCH_UP_GRACE)
-                    .is_some()
-            },
-        );
-        assert_eq!(seen, [true, true, false, false, true]);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        progress.stage = Stage::AfterOutage(at(10));
+        let seen = [None, Some(at(9)), Some(at(11))].map(|until| {
+            progress.note_stuck(until);
+            progress.behind(LogIndex(1), at(99)).is_some()
+        });
+        assert_eq!(seen, [true, true, false]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use metadata::ids::{LogIndex, NodeId};
 use metadata::log::MetadataLog as _;
 use proto::raft as wire;
 
-use crate::catch_up::STALLED_AFTER;
+use crate::catch_up::{STALLED_AFTER, STUCK_AFTER};
 use crate::network::peers::Lane;
 use crate::node::RaftNode;
 
@@ -18,7 +18,14 @@ const OVERTAKEN_FOR: Duration = Duration::from_secs(4);
 
 /// The batch that is being applied. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Applying(Arc<Mutex<Option<Work>>>);
+pub(crate) struct Applying(Arc<Mutex<Batches>>);
+
+#[derive(Default)]
+struct Batches {
+    current: Option<Work>,
+    /// When the last one ended that took [`STUCK_AFTER`].
+    stuck_until: Option<Instant>,
+}
 
 #[derive(Clone)]
 struct Work {
@@ -30,7 +37,7 @@ struct Work {
 
 impl Applying {
     pub(crate) fn note(&self, index: LogIndex, command: String) {
-        let mut work = self.lock();
+        let work = &mut self.lock().current;
         let since = work.as_ref().map_or_else(Instant::now, |work| work.since);
         *work = Some(Work {
             since,
@@ -40,16 +47,29 @@ impl Applying {
     }
 
     pub(crate) fn end(&self) {
-        *self.lock() = None;
+        self.end_at(Instant::now());
+    }
+
+    fn end_at(&self, now: Instant) {
+        let mut batches = self.lock();
+        let ended = batches.current.take();
+        if ended.is_some_and(|work| now - work.since >= STUCK_AFTER) {
+            batches.stuck_until = Some(now);
+        }
+    }
+
+    pub(crate) fn stuck_until(&self) -> Option<Instant> {
+        self.lock().stuck_until
     }
 
     pub(crate) fn age(&self) -> Duration {
         self.lock()
+            .current
             .as_ref()
             .map_or(Duration::ZERO, |work| work.since.elapsed())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Work>> {
+    fn lock(&self) -> MutexGuard<'_, Batches> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -62,7 +82,7 @@ impl RaftNode {
             let (mut overtaken_at, mut is_logged) = (None::<Instant>, false);
             // Followers look too, so that one which is elected hands over at once.
             while self.applying.age() >= POLL_INTERVAL && self.applied() == applied {
-                let work = self.applying.lock().clone();
+                let work = self.applying.lock().current.clone();
                 if let Some(work) =
                     work.filter(|work| !is_logged && work.since.elapsed() >= STALLED_AFTER)
                 {
@@ -112,5 +132,23 @@ impl RaftNode {
         furthest
             .filter(|(index, _)| *index > applied.0)
             .map(|(_, node)| node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stuck_batch_is_remembered_although_nobody_looked_meanwhile() {
+        let applying = Applying::default();
+        let ends = [STALLED_AFTER, STUCK_AFTER, Duration::ZERO].map(|took| {
+            applying.note(LogIndex(1), String::new());
+            let end = Instant::now() + took;
+            applying.end_at(end);
+            (end, applying.stuck_until())
+        });
+        let stuck = Some(ends[1].0);
+        assert_eq!(ends.map(|(_, until)| until), [None, stuck, stuck]);
     }
 }
