@@ -19,7 +19,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// How long a member's own address is tried alone.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
 /// A node that takes longer to say whether it is stalled is used.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Streams that wait for their turn must leave most of the connection's window to the one that is read.
@@ -166,11 +166,11 @@ impl Endpoints {
         for _ in 1..self.addresses.len() {
             let request = request_until(StatusRequest {}, Instant::now() + PROBE_TIMEOUT);
             let status = AdminClient::new(channel.clone()).status(request).await;
-            let Some(status) = status.ok().filter(|status| status.get_ref().is_stalled) else {
+            let Some(status) = status.ok().filter(|status| status.get_ref().is_lagging) else {
                 break;
             };
             let node = status.get_ref().node_id;
-            eprintln!("clusterctl: node {node} is stalled; trying the next endpoint");
+            eprintln!("clusterctl: node {node} lags; trying the next endpoint");
             self.pass_over();
             channel = self.connect(None).await?;
         }

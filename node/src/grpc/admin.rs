@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use consensus::{GivenUp, Member, MembershipError, RemoveOptions};
 use metadata::ids::NodeId;
-use metadata::log::MetadataLog as _;
+use metadata::log::{LogError, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::admin_server::{Admin, AdminServer};
@@ -58,10 +58,14 @@ impl Admin for AdminFront {
     ) -> Result<Response<wire::StatusReply>, Status> {
         // An operator expects to see the last command's change, whichever node made it. Status needs no quorum, though.
         let raft = &self.parts.raft;
-        if matches!(request.extensions().get(), Some(Bearer::Operator)) && raft.can_serve() {
-            let _ = raft.barrier(Instant::now() + STATUS_BARRIER_TIME).await;
-        }
-        Ok(Response::new(overview::of(&self.parts).await?))
+        let is_operator = matches!(request.extensions().get(), Some(Bearer::Operator));
+        let deadline = Instant::now() + STATUS_BARRIER_TIME;
+        let lags = is_operator
+            && raft.can_serve()
+            && matches!(raft.barrier(deadline).await, Err(LogError::Lagging));
+        let mut status = overview::of(&self.parts).await?;
+        status.is_lagging |= lags;
+        Ok(Response::new(status))
     }
 
     async fn check(

@@ -149,7 +149,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         repairs_running: repair.map_or(0, |repair| repair.running.len() as u64),
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
         has_quorum: Some(raft.has_quorum),
-        is_stalled: matches!(parts.raft.behind(), Some(Behind::Stalled(_))),
+        is_lagging: matches!(parts.raft.behind(), Some(Behind::Stalled(_))),
         findings: Some(findings),
         survival,
         raft_timeouts: parts.checks.raft_timeouts.clone(),

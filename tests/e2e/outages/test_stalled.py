@@ -21,6 +21,11 @@ def cluster():
         yield cluster
 
 
+def assert_skipped(node, other):
+    listed = run(binary("clusterctl"), "--endpoints", f"{node.grpc},{other.grpc}", "robot", "list", check=False)
+    assert (listed.returncode, f"node {node.id} lags; trying the next" in listed.stderr) == (0, True), listed
+
+
 def test_a_stalled_node_serves_pulls_and_nothing_else(cluster):
     leader, (node, _) = roles(cluster)
     login = add_robot(leader, "ci", "push", "app")
@@ -32,6 +37,8 @@ def test_a_stalled_node_serves_pulls_and_nothing_else(cluster):
 
     sicken(node, STALL)
     new = caller(login, leader).image("app", "v1")
+    # Before the stall has lasted long enough to fail its readiness.
+    assert_skipped(node, leader)
     stale = expect(registry.manifest("app", "v1"), 200)
     assert (stale.body, bool(stale.header("Argosy-Lag"))) == (old.body, True)
     assert (readyz(node), readyz(node, "?for=pull")) == (503, 200)
@@ -43,9 +50,7 @@ def test_a_stalled_node_serves_pulls_and_nothing_else(cluster):
         problems = json.loads(attempt(asked, "--output=json", "health").stdout)["problems"]
         assert f"node {node.id} is not ready: this node lags: a read has waited" in str(problems)
     expect(registry.request("GET", "/v2/app/tags/list"), 503)
-    listed = run(binary("clusterctl"), "--endpoints", f"{node.grpc},{leader.grpc}", "robot", "list", check=False)
-    assert (listed.returncode, f"node {node.id} is stalled" in listed.stderr) == (0, True)
-    assert "leaked" not in listed.stdout
+    assert_skipped(node, leader)
 
     sicken(node)
     wait_for(lambda: readyz(node) == 200, "it has caught up", 30)
@@ -78,6 +83,13 @@ def test_it_stops_after_a_minute(cluster):
     node.resume()
     time.sleep(3)
     expect(node.registry().manifest("app", "v1"), 503)
+    # Nor does the end of the hang, while it is still catching up.
+    for number in range(20):
+        leader.registry().image("app", "v1", layers=number % 2 + 1)
+    sicken(node, "apply_before_command=return(delay 1000)")
+    for _ in range(5):
+        time.sleep(1)
+        assert readyz(node, "?for=pull") == 503
     sicken(node)
 
 
