@@ -7,7 +7,7 @@ import pytest
 
 from harness.cluster import binary, wait_for
 from harness.logins import add_robot, caller, token_response
-from harness.probes import admin, attempt, readyz
+from harness.probes import admin, attempt, readyz, wait_for_level
 from harness.registry import expect
 from harness.shell import run
 from sick import SickDisks, roles, sicken
@@ -60,7 +60,9 @@ def test_a_stalled_node_serves_pulls_and_nothing_else(cluster):
 
 def test_the_status_of_a_slow_node_shows_the_change_that_it_has_forwarded(cluster):
     _, (node, other) = roles(cluster)
-    sicken(node, "apply_before_command=return(delay 200)")
+    # The entries of a new cluster must not queue up in front of the drain.
+    wait_for_level(node, 5)
+    sicken(node, "apply_before_command=return(delay 150)")
     admin(node, "member", "drain", other.id, "--no-wait")
     states = {member["id"]: member["state"] for member in admin(node, "status")["nodes"]}
     assert states[other.id] == "draining"
