@@ -47,6 +47,8 @@ enum Stage {
 struct Fill {
     repository: RepositoryName,
     stage: watch::Receiver<Stage>,
+    /// When it was joined. A client that retries at once finds the download that has just failed it, and needs a new one.
+    had_failed: bool,
 }
 
 pub(super) struct State {
@@ -162,12 +164,10 @@ impl Cache {
             let Fill {
                 repository,
                 mut stage,
+                had_failed,
             } = self.join_fill(target, digest)?;
-            // A client that retries at once finds the download that has just failed it, and needs a new one.
-            let has_failed =
-                matches!(&*stage.borrow(), Stage::Arriving(_, spool) if spool.has_failed());
             // Another repository's download shows nothing about this one; the next round mounts it after a HEAD.
-            let is_own = repository == target.local && !has_failed;
+            let is_own = repository == target.local && !had_failed;
             let streams = is_own && reader.is_some();
             let reached = stage.wait_for(|stage| {
                 matches!(stage, Stage::Done(..))
@@ -261,7 +261,13 @@ impl Cache {
     fn join_fill(self: &Arc<Self>, target: &Target, digest: &Digest) -> Result<Fill> {
         let (key, mut fills) = ((target.upstream.name.clone(), *digest), self.blobs.fills());
         if let Some(fill) = fills.get(&key) {
-            return Ok(fill.clone());
+            // Under the lock, since the fill cannot end while it is in the map.
+            let had_failed =
+                matches!(&*fill.stage.borrow(), Stage::Arriving(_, spool) if spool.has_failed());
+            return Ok(Fill {
+                had_failed,
+                ..fill.clone()
+            });
         } else if fills.len() >= FILLS_MAX {
             return Err(MirrorError::unavailable("too many blobs are being fetched"));
         }
@@ -269,6 +275,7 @@ impl Cache {
         let fill = Fill {
             repository: target.local.clone(),
             stage,
+            had_failed: false,
         };
         fills.insert(key.clone(), fill.clone());
         let (cache, target) = (self.clone(), target.clone());
