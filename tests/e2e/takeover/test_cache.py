@@ -87,9 +87,9 @@ def test_blobs_stream_and_are_verified(origin):
 
         upstream.after = lambda exchange: setattr(exchange, "body", exchange.body[:-1] + bytes([data[-1] ^ 1]))
         for attempts in range(1, 21):
-            with pytest.raises((http.client.HTTPException, OSError)), urlopen(url, timeout=60) as response:
+            with pytest.raises((http.client.HTTPException, OSError)) as failure, urlopen(url, timeout=60) as response:
                 response.read()
-            assert upstream.count("GET", "/app/blobs/") >= attempts, "a retry joined the download that had failed"
+            assert upstream.count("GET", "/app/blobs/") >= attempts, f"{failure.value!r} without a new download"
 
         upstream.after = lambda exchange: setattr(exchange, "gate", gate)
         with urlopen(url, timeout=60) as response:
