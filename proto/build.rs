@@ -21,7 +21,9 @@ const JSON: &[&str] = &[
     "admin.v1.DeleteRepositoryReply",
     "admin.v1.DeletedManifest",
     "admin.v1.EdgeCache",
+    "admin.v1.Effect",
     "admin.v1.EventFeed",
+    "admin.v1.FieldChange",
     "admin.v1.GcCandidate",
     "admin.v1.GcLimits",
     "admin.v1.GcRound",
@@ -40,10 +42,12 @@ const JSON: &[&str] = &[
     "admin.v1.ListedTag",
     "admin.v1.ManifestPage",
     "admin.v1.NamedRelease",
+    "admin.v1.Plan",
     "admin.v1.Predecessor",
     "admin.v1.Releases",
     "admin.v1.Repository",
     "admin.v1.RepositoryPage",
+    "admin.v1.ResourceChange",
     "admin.v1.RestoreTagReply",
     "admin.v1.RetainReply",
     "admin.v1.RewindReply",
@@ -130,6 +134,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".argosy.admin.v1.SeverityCounts",
             "#[derive(PartialOrd, Ord)]",
         )
+        .btree_map(".argosy.admin.v1.Plan")
         .bytes(".")
         .build_client(grpc)
         .build_server(grpc)

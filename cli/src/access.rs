@@ -10,11 +10,13 @@ use prost::Message as _;
 use proto::admin::LocalAccess;
 use trust::{Bearer, ClusterSecret, Credentials, TrustError};
 
-use crate::client::{CommandError, Endpoints};
+use crate::client::{CommandError, Endpoints, server};
 use crate::invocation::{self, Invocation};
+use crate::logins::Logins;
 
 /// In the data directory of a node that was started without configuration, below where it was started.
 const OWN_SECRET: &str = "argosy-data/secret";
+const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
 /// Of a node that `deploy/argosy.service` runs.
 const SERVICE_SOCKET: &str = "/run/argosy/admin.sock";
 /// How long a node may take to answer there; one that starts does so when it has read its log.
@@ -68,6 +70,17 @@ pub(crate) struct Access {
         value_name = "FILE"
     )]
     socket: Option<PathBuf>,
+
+    /// Registry URL, instead of an operator's credentials: act with the token in CLUSTERCTL_TOKEN, or with the stored login.
+    /// If no other credentials are found, the latest login is used.
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        env = "CLUSTERCTL_SERVER",
+        value_name = "URL"
+    )]
+    server: Option<String>,
 }
 
 /// Where a certificate comes from.
@@ -76,6 +89,8 @@ enum Source<'a> {
     Identity(&'a Path),
     Secret(&'a Path),
     Socket(&'a Path),
+    /// No certificate, but a login.
+    Server(&'a str),
 }
 
 impl Access {
@@ -92,6 +107,14 @@ impl Access {
         let unusable = |error: TrustError| CommandError::Usage(error.to_string());
         let mut invocation = Invocation::of(matches);
         let mut addresses = self.endpoints.clone();
+        let is_typed = ["identity", "secret_file", "socket"]
+            .iter()
+            .any(|flag| invocation::is_typed(matches, flag));
+        if token().is_some() && self.server().is_none() && !is_typed {
+            return Err(CommandError::Usage(format!(
+                "{TOKEN_VARIABLE} needs CLUSTERCTL_SERVER or --server"
+            )));
+        }
         let credentials = match self.source(matches) {
             Some(Source::Identity(file)) => Credentials::load_bundle(file).map_err(unusable)?,
             Some(Source::Secret(file)) => ClusterSecret::load(file)
@@ -104,19 +127,52 @@ impl Access {
                 }
                 credentials
             }
-            None => {
+            Some(Source::Server(url)) if invocation::is_typed(matches, "endpoints") => {
                 return Err(CommandError::Usage(format!(
-                    "no credentials given and no admin socket accessible at {SERVICE_SOCKET}; pass the cluster \
-                     secret with --secret-file, or an operator certificate with --identity"
+                    "--endpoints and the server {url} may be different clusters; name only one, or pass an operator's credentials too"
                 )));
+            }
+            Some(Source::Server(_))
+                if token().is_none() && std::env::var_os(TOKEN_VARIABLE).is_some() =>
+            {
+                // A missing secret must not fall back to somebody's stored login.
+                return Err(CommandError::Usage(format!("{TOKEN_VARIABLE} is empty")));
+            }
+            Some(Source::Server(url)) => {
+                return with_login(&server::origin(url)?, Logins::load()?, invocation);
+            }
+            None => {
+                let logins = Logins::load()?;
+                // Whoever names nodes may mean another cluster.
+                if logins.current.is_empty()
+                    || !invocation.has_default_endpoints
+                    || std::env::var_os(TOKEN_VARIABLE).is_some()
+                {
+                    return Err(CommandError::Usage(format!(
+                        "no credentials given and no admin socket accessible at {SERVICE_SOCKET}; run `clusterctl login`, or pass \
+                         the cluster secret with --secret-file, or an operator certificate with --identity"
+                    )));
+                }
+                return with_login(&logins.current.clone(), logins, invocation);
             }
         };
         Ok(Endpoints::new(addresses, credentials, invocation))
     }
 
+    /// The URL that is typed, or in the environment.
+    pub(crate) fn server(&self) -> Option<&str> {
+        self.server.as_deref().filter(|url| !url.is_empty())
+    }
+
+    /// Whether commands act as an operator unless they are given a server.
+    pub(crate) fn is_operator(&self, matches: &ArgMatches) -> bool {
+        !matches!(self.source(matches), None | Some(Source::Server(_)))
+    }
+
     /// What is typed beats the environment, which beats what is found.
     fn source(&self, matches: &ArgMatches) -> Option<Source<'_>> {
         let named = [
+            ("server", self.server().map(Source::Server)),
             ("identity", self.identity.as_deref().map(Source::Identity)),
             (
                 "secret_file",
@@ -133,6 +189,21 @@ impl Access {
             .or_else(|| existing(OWN_SECRET).map(Source::Secret))
             .or_else(|| existing(SERVICE_SOCKET).map(Source::Socket))
     }
+}
+
+fn token() -> Option<String> {
+    let token = std::env::var(TOKEN_VARIABLE).ok()?;
+    Some(token.trim().to_owned()).filter(|token| !token.is_empty())
+}
+
+fn with_login(
+    origin: &str,
+    mut logins: Logins,
+    invocation: Invocation,
+) -> Result<Endpoints, CommandError> {
+    let mut login = logins.servers.remove(origin).unwrap_or_default();
+    login.token = token().unwrap_or(login.token);
+    Ok(Endpoints::of_server(login.at(origin)?, invocation))
 }
 
 fn existing(path: &str) -> Option<&Path> {
@@ -191,6 +262,7 @@ mod tests {
             ),
             ("clusterctl status --secret-file mine", Source::Secret(mine)),
             ("clusterctl status --socket mine", Source::Socket(mine)),
+            ("clusterctl health --server mine", Source::Server("mine")),
         ] {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             let matches = invocation::read(&program, &words).expect(line);

@@ -1,6 +1,7 @@
 //! Reaching a node.
 
 mod endpoints;
+pub(crate) mod server;
 
 use std::time::Duration;
 
@@ -19,9 +20,14 @@ use proto::blob::blob_service_client::BlobServiceClient;
 use proto::error_code;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
+use tonic::body::Body;
 use tonic::transport::Channel;
 
 pub(crate) use self::endpoints::Endpoints;
+
+/// For the services that a login can reach too.
+pub(crate) type Connection =
+    tower::util::BoxCloneService<http::Request<Body>, http::Response<Body>, tower::BoxError>;
 
 /// Time to say how a node is, which needs no other. It waits up to ten seconds for a disk that hangs.
 const STATUS_TIME: Duration = Duration::from_secs(15);
@@ -59,6 +65,12 @@ pub(crate) enum CommandError {
     /// A node does not take who asks for an operator of its cluster.
     #[error("{0}")]
     Denied(String),
+    /// No failure: the command has printed its plan, and ends there.
+    #[error("dry run: nothing was changed")]
+    DryRun,
+    /// The node is older than 0.4.0.
+    #[error("this node is too old for plans, and has changed nothing; upgrade it")]
+    NoPlans,
 }
 
 impl CommandError {
@@ -70,7 +82,9 @@ impl CommandError {
             | CommandError::Refused(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
-            | CommandError::Denied(_) => false,
+            | CommandError::Denied(_)
+            | CommandError::NoPlans
+            | CommandError::DryRun => false,
         }
     }
 
@@ -81,7 +95,9 @@ impl CommandError {
             | CommandError::Unavailable(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
+            | CommandError::NoPlans
             | CommandError::Denied(_) => 1,
+            CommandError::DryRun => 0,
             CommandError::Usage(_) => 2,
             CommandError::Unreachable(_) => 3,
         }
@@ -92,8 +108,10 @@ impl From<tonic::Status> for CommandError {
     fn from(status: tonic::Status) -> CommandError {
         let message = status.message().to_owned();
         let code = status.metadata().get(error_code::KEY);
-        if code.and_then(|code| code.to_str().ok()) == Some(error_code::NODE_REMOVED) {
-            return CommandError::NodeRemoved(message);
+        match code.and_then(|code| code.to_str().ok()) {
+            Some(error_code::NODE_REMOVED) => return CommandError::NodeRemoved(message),
+            Some(server::UNREACHABLE) => return CommandError::Unreachable(message),
+            _ => {}
         }
         match status.code() {
             // Not the leader, and no other one is known: `FailedPrecondition` is of requests that no leader would do.
@@ -123,28 +141,34 @@ pub(crate) async fn connect(endpoints: &Endpoints) -> Result<AdminClient<Channel
 }
 
 /// Garbage collection as the first endpoint that answers sees it.
-pub(crate) async fn gc(endpoints: &Endpoints) -> Result<GcClient<Channel>, CommandError> {
-    endpoints.channel().await.map(GcClient::new)
+pub(crate) async fn gc(endpoints: &Endpoints) -> Result<GcClient<Connection>, CommandError> {
+    endpoints.connection().await.map(GcClient::new)
 }
 
 /// Accounts and permissions, through the first endpoint that answers.
-pub(crate) async fn access(endpoints: &Endpoints) -> Result<AccessClient<Channel>, CommandError> {
-    endpoints.channel().await.map(AccessClient::new)
+pub(crate) async fn access(
+    endpoints: &Endpoints,
+) -> Result<AccessClient<Connection>, CommandError> {
+    endpoints.connection().await.map(AccessClient::new)
 }
 
 /// The audit log of the first endpoint that answers.
-pub(crate) async fn audit(endpoints: &Endpoints) -> Result<AuditClient<Channel>, CommandError> {
-    endpoints.channel().await.map(AuditClient::new)
+pub(crate) async fn audit(endpoints: &Endpoints) -> Result<AuditClient<Connection>, CommandError> {
+    endpoints.connection().await.map(AuditClient::new)
 }
 
 /// Repositories and tags.
-pub(crate) async fn content(endpoints: &Endpoints) -> Result<ContentClient<Channel>, CommandError> {
-    endpoints.channel().await.map(ContentClient::new)
+pub(crate) async fn content(
+    endpoints: &Endpoints,
+) -> Result<ContentClient<Connection>, CommandError> {
+    endpoints.connection().await.map(ContentClient::new)
 }
 
 /// The event feed and webhooks.
-pub(crate) async fn events(endpoints: &Endpoints) -> Result<EventsClient<Channel>, CommandError> {
-    endpoints.channel().await.map(EventsClient::new)
+pub(crate) async fn events(
+    endpoints: &Endpoints,
+) -> Result<EventsClient<Connection>, CommandError> {
+    endpoints.connection().await.map(EventsClient::new)
 }
 
 /// Self-healing of the first endpoint that answers.

@@ -8,9 +8,10 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use crate::client::CommandError;
+use crate::review::Review;
 
 /// The flags that say which cluster is meant, and who asks.
-const CLUSTER_FLAGS: [&str; 4] = ["endpoints", "secret_file", "identity", "socket"];
+const CLUSTER_FLAGS: [&str; 5] = ["endpoints", "secret_file", "identity", "socket", "server"];
 
 /// Reads the command line. Where help or the version is asked for, it is printed and the program ends.
 ///
@@ -82,6 +83,7 @@ pub(crate) struct Invocation {
     flags: String,
     /// Neither flag nor variable says where nodes are.
     pub(crate) has_default_endpoints: bool,
+    pub(crate) review: Review,
 }
 
 impl Invocation {
@@ -102,6 +104,7 @@ impl Invocation {
         }
         Invocation {
             flags,
+            review: Review::of(matches),
             has_default_endpoints: matches.value_source("endpoints")
                 == Some(ValueSource::DefaultValue),
         }
@@ -131,7 +134,7 @@ mod tests {
 
     fn typed(line: &str) -> Result<ArgMatches, CommandError> {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        read(&Arguments::command(), &words)
+        read(&crate::program(), &words)
     }
 
     #[test]
@@ -139,7 +142,7 @@ mod tests {
         for (line, words, command) in [
             (
                 "clusterctl",
-                "a command is missing: certs, init",
+                "a command is missing: login, logout",
                 "clusterctl",
             ),
             ("clusterctl member", "token, list, add", "clusterctl member"),
@@ -185,7 +188,7 @@ mod tests {
     #[test]
     fn short_forms_mean_the_long_ones() {
         use clap::FromArgMatches as _;
-        with_aliases(Arguments::command()).debug_assert();
+        with_aliases(crate::program()).debug_assert();
         let parsed = |line| {
             format!(
                 "{:?}",

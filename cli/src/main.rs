@@ -1,4 +1,4 @@
-//! `clusterctl`: the operator's tool. Speaks gRPC to the nodes and keeps no state of its own.
+//! `clusterctl`: the tool of operators and teams. Speaks gRPC to the nodes, or gRPC-Web to the registry's port with a stored login.
 //!
 //! Exit codes: 0 done, 1 refused or failed, 2 the command line is wrong, 3 no node could be reached, 141 nobody read the output
 //! to its end.
@@ -13,14 +13,18 @@ mod confirm;
 mod hold;
 mod holders;
 mod invocation;
+mod logins;
 mod loss;
 mod old_secret;
 mod output;
 mod overview;
 mod placement_rules;
+mod plan;
 mod platforms;
+mod program;
 mod progress;
 mod reference;
+mod review;
 mod transfer;
 mod values;
 mod voters;
@@ -48,7 +52,7 @@ const COMMIT: &str = git_version::git_version!(
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} ({COMMIT})", env!("CARGO_PKG_VERSION")));
 
-/// Administer an Argosy cluster.
+/// Work with an Argosy registry, and administer its cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "clusterctl",
@@ -70,6 +74,12 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Log in to a registry, to use its commands with an account's rights.
+    Login(commands::login::Arguments),
+    /// End the stored login.
+    Logout,
+    /// Show who the commands act as.
+    Whoami,
     /// Manage the cluster secret and certificates.
     #[command(subcommand)]
     Certs(certs::Command),
@@ -187,16 +197,20 @@ enum Command {
     Man(help::ManArguments),
 }
 
+fn program() -> clap::Command {
+    program::complete(Arguments::command())
+}
+
 // Commands may block on files: connections are served by the workers.
 #[tokio::main(worker_threads = 4)]
 async fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
-    let done = match invocation::read(&Arguments::command(), &words) {
+    let done = match invocation::read(&program(), &words) {
         Ok(matches) => run(&matches).await,
         Err(error) => Err(error),
     };
     match done {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) | Err(CommandError::DryRun) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("clusterctl: {error}");
             ExitCode::from(error.exit_code())
@@ -212,6 +226,11 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
     // What needs no node needs no secret.
     let nodes = || arguments.access.endpoints(matches);
     match arguments.command {
+        Command::Login(login) => {
+            commands::login::login(&arguments.access, matches, output, login).await
+        }
+        Command::Logout => commands::login::logout(&arguments.access, output).await,
+        Command::Whoami => commands::login::whoami(&nodes()?, output).await,
         Command::Certs(command) => certs::run(nodes, secret_file, output, command).await,
         Command::Init(init) => init::run(&nodes()?, output, init).await,
         Command::Status(status) => status::run(&nodes()?, output, status).await,
@@ -253,9 +272,9 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Repair(command) => repair::run(&nodes()?, command, output).await,
         Command::Scrub(command) => scrub::run(&nodes()?, command, output).await,
         Command::Completions { shell } => {
-            help::completions(Arguments::command(), shell);
+            help::completions(program(), shell);
             Ok(())
         }
-        Command::Man(man) => help::man(Arguments::command(), man),
+        Command::Man(man) => help::man(program(), man),
     }
 }

@@ -1,5 +1,7 @@
 //! Tables for people, JSON for programs.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
@@ -69,6 +71,18 @@ pub(crate) fn moment(unix_ms: u64) -> String {
 /// Somebody else's text, with the characters that would steer a terminal escaped.
 pub(crate) fn printable(text: &str) -> String {
     input::printable(text).into_owned()
+}
+
+/// A line on standard error, once: a plan and its reply carry the same warnings.
+pub(crate) fn remark(label: &str, text: &str) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if PRINTED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .insert(text.to_owned())
+    {
+        eprintln!("clusterctl: {label}: {}", printable(text));
+    }
 }
 
 /// Prints a list: as a JSON array, or as a table with one row for each item.

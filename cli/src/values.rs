@@ -31,3 +31,10 @@ pub(crate) fn period_ms(text: &str) -> Result<u64, DurationError> {
 pub(crate) fn period_or_zero_ms(text: &str) -> Result<u64, DurationError> {
     input::period(text).and(duration_or_zero_ms(text))
 }
+
+/// [`duration_ms`], or seconds, in which the older commands take their `--timeout`.
+pub(crate) fn timeout_ms(text: &str) -> Result<u64, DurationError> {
+    text.parse::<u32>()
+        .map(|seconds| u64::from(seconds) * 1000)
+        .or_else(|_| duration_ms(text))
+}

@@ -244,7 +244,7 @@ impl Node {
         let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = web.stop.clone();
-        let http = fronts::serve_http(&parts, listeners, probes, web, clients);
+        let http = fronts::serve_http(&parts, listeners, probes, web, clients, &keeper);
         say_started(config);
         Ok(Node {
             raft,

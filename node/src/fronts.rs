@@ -159,9 +159,11 @@ pub(crate) fn serve_http(
     probes: Probes,
     web: WebServices,
     clients: Clients,
+    keeper: &Keeper,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (config, security, stop) = (parts.config, parts.security, web.stop.clone());
     let gate = Some(security.gate(config));
+    let calls = web_calls(parts, &web, Dialer::live(keeper.credentials()));
     let front = Front::with_parts(
         parts.registry.clone(),
         front_options(config),
@@ -169,7 +171,7 @@ pub(crate) fn serve_http(
         clients,
         gate,
     );
-    front.attach(parts.remotes);
+    front.attach(parts.remotes, calls);
     let https = security.tls.clone().map(|tls| Https {
         plain: front.clone().plain_router(tls.clone()),
         tls,
@@ -210,6 +212,17 @@ pub(crate) fn serve_http(
     async move {
         tokio::join!(main, OptionFuture::from(metrics));
     }
+}
+
+fn web_calls(parts: &Parts<'_>, web: &WebServices, dialer: Dialer) -> rpc::WebCalls {
+    rpc::WebCalls::new(rpc::WebAdapters {
+        raft: parts.raft.clone(),
+        admin: web.admin.clone(),
+        catalog: web.catalog.clone(),
+        cluster: web.cluster.clone(),
+        governance: web.governance.clone(),
+        gc: GcFront::new(parts.registry.clone(), parts.raft.clone(), dialer),
+    })
 }
 
 fn front_options(config: &Config) -> FrontOptions {

@@ -70,6 +70,20 @@ schema! {
     admin, "argosy.admin.v1.rs"
 }
 
+mod plan;
+
+/// Where the registry's port serves calls of `clusterctl` as gRPC-Web.
+pub const GRPC_WEB_PREFIX: &str = "/api/grpc";
+
+/// Why a login is refused a command.
+pub const OPERATORS_ONLY: &str =
+    "this command needs an operator's credentials, such as --identity; a login is not enough";
+
+/// The path of a call that is named like `Content/DeleteTag`.
+pub fn admin_path(call: &str) -> String {
+    format!("/argosy.admin.v1.{call}")
+}
+
 impl admin::EdgeCache {
     /// `None` before the first read.
     pub fn hit_percent(&self) -> Option<u64> {

@@ -19,4 +19,4 @@ def submit(page: Page, button: str, **fields: str) -> None:
 
 def confirm(within: Locator, button: str) -> None:
     within.get_by_role("button", name=button).click()
-    within.page.get_by_role("dialog").get_by_role("button", name=button).click()
+    submit(within.page, "Confirm")

@@ -17,8 +17,9 @@ def help_pages() -> dict[str, str]:
         page = run(binary(program), *words, "--help", stdin="", COLUMNS="100", **NO_SECRET)
         # clap shows the current value of a variable.
         yield " ".join((program, *words)), re.sub(r"\[env: (\w+)=[^]]*\]", r"[env: \1]", page)
-        commands = page.partition("\nCommands:\n")[2].partition("\n\n")[0]
-        for word in re.findall(r"^  (?!help\b)([\w-]+)", commands, re.M):
+        # They stand under "Commands:", or under the headings of tasks.
+        sections = re.findall(r"^(?!Arguments|Example|.*ptions).+:\n((?:  .*\n?)+)", page, re.M)
+        for word in re.findall(r"^  (?!help\b)([a-z][\w-]*)", "".join(sections), re.M):
             yield from walk(program, *words, word)
 
     return {command: page for program in PROGRAMS for command, page in walk(program)}

@@ -9,10 +9,13 @@ use proto::admin::StatusRequest;
 use proto::admin::admin_client::AdminClient;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
 use trust::{ANY_NODE, Credentials, Dialer};
 
-use super::{CommandError, STATUS_TIME, request_until, status};
+use super::server::Server;
+use super::{CommandError, Connection, STATUS_TIME, request_until, status};
 use crate::invocation::Invocation;
+use crate::review::Review;
 
 /// Time to connect to one node. A busy one may miss the first attempts: the system makes others after one and three seconds.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -25,6 +28,20 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Streams that wait for their turn must leave most of the connection's window to the one that is read.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
+#[derive(Clone, Debug)]
+enum Identity {
+    Operator(Box<(Credentials, Dialer)>),
+    /// It reaches one server, and no node by its own address.
+    Login(Server),
+}
+
+impl Identity {
+    fn operator(credentials: Credentials) -> Identity {
+        let dialer = Dialer::new(&credentials);
+        Identity::Operator(Box::new((credentials, dialer)))
+    }
+}
+
 /// Where nodes are, and how they are told who asks.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoints {
@@ -33,8 +50,7 @@ pub(crate) struct Endpoints {
     first: Arc<AtomicUsize>,
     /// Stalled nodes are looked for once, before the command's first request.
     is_probed: Arc<AtomicBool>,
-    credentials: Credentials,
-    dialer: Dialer,
+    identity: Identity,
     /// The name that their certificates must have.
     name: String,
     invocation: Invocation,
@@ -49,13 +65,25 @@ impl Endpoints {
         credentials: Credentials,
         invocation: Invocation,
     ) -> Endpoints {
+        Endpoints::with_identity(addresses, Identity::operator(credentials), invocation)
+    }
+
+    /// The registry's port, with a login.
+    pub(crate) fn of_server(server: Server, invocation: Invocation) -> Endpoints {
+        Endpoints::with_identity(Vec::new(), Identity::Login(server), invocation)
+    }
+
+    fn with_identity(
+        addresses: Vec<String>,
+        identity: Identity,
+        invocation: Invocation,
+    ) -> Endpoints {
         Endpoints {
             addresses,
             first: Arc::default(),
             is_probed: Arc::default(),
-            dialer: Dialer::new(&credentials),
             name: ANY_NODE.to_owned(),
-            credentials,
+            identity,
             invocation,
             relay: None,
         }
@@ -67,8 +95,36 @@ impl Endpoints {
     }
 
     /// Who asks.
-    pub(crate) fn credentials(&self) -> &Credentials {
-        &self.credentials
+    pub(crate) fn credentials(&self) -> Result<&Credentials, CommandError> {
+        Ok(&self.operator()?.0)
+    }
+
+    fn operator(&self) -> Result<&(Credentials, Dialer), CommandError> {
+        match &self.identity {
+            Identity::Operator(operator) => Ok(operator),
+            Identity::Login(_) => Err(CommandError::Denied(proto::OPERATORS_ONLY.to_owned())),
+        }
+    }
+
+    /// `None` for an operator.
+    pub(crate) fn server(&self) -> Option<&Server> {
+        match &self.identity {
+            Identity::Operator(_) => None,
+            Identity::Login(server) => Some(server),
+        }
+    }
+
+    /// The command line's conditions on a plan.
+    pub(crate) fn review(&self) -> &Review {
+        &self.invocation.review
+    }
+
+    /// [`Endpoints::channel`], or the server of a login.
+    pub(crate) async fn connection(&self) -> Result<Connection, CommandError> {
+        match self.server() {
+            Some(server) => Ok(server.connection()),
+            None => Ok(Connection::new(self.channel().await?.map_err(Into::into))),
+        }
     }
 
     /// Whichever node of the same cluster is at `address`.
@@ -113,8 +169,7 @@ impl Endpoints {
     /// The same nodes, asked by somebody else.
     pub(crate) fn with(&self, credentials: &Credentials) -> Endpoints {
         let mut others = self.clone();
-        others.dialer = Dialer::new(credentials);
-        others.credentials = credentials.clone();
+        others.identity = Identity::operator(credentials.clone());
         others.relay = others
             .relay
             .map(|(id, through)| (id, Box::new(through.with(credentials))));
@@ -128,6 +183,7 @@ impl Endpoints {
 
     /// Connects to the first that answers.
     pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
+        self.operator()?;
         let mut direct = Box::pin(self.connect_past_stalled());
         let Some((id, through)) = &self.relay else {
             return direct.await;
@@ -216,7 +272,8 @@ impl Endpoints {
 
     fn endpoint(&self, address: &str, relay_to: Option<u64>) -> Result<Endpoint, CommandError> {
         let mut endpoint = self
-            .dialer
+            .operator()?
+            .1
             .endpoint(address, &self.name)
             .map_err(|error| {
                 CommandError::Usage(format!("{address:?} is not host:port ({error})"))

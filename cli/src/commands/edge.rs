@@ -47,7 +47,7 @@ pub(crate) struct Warm {
     #[arg(long)]
     allow_partial: bool,
     /// Stop waiting after this long. The edges continue.
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = timeout_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
     timeout: u64,
 }
 
@@ -65,13 +65,6 @@ fn image(text: &str) -> Result<WarmImage, &'static str> {
         reference: reference.to_owned(),
         ..WarmImage::default()
     })
-}
-
-/// The other commands take their --timeout in seconds.
-fn timeout_ms(text: &str) -> Result<u64, input::DurationError> {
-    text.parse::<u32>()
-        .map(|seconds| u64::from(seconds) * 1000)
-        .or_else(|_| values::duration_ms(text))
 }
 
 pub(crate) async fn run(

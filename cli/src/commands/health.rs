@@ -18,7 +18,7 @@ pub(crate) enum JobCommand {
 
 /// `None` from a node older than 0.3.0.
 async fn verdict(endpoints: &Endpoints) -> Result<Option<HealthVerdict>, CommandError> {
-    match HealthClient::new(endpoints.channel().await?)
+    match HealthClient::new(endpoints.connection().await?)
         .check(request(HealthRequest {}))
         .await
     {

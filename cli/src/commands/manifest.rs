@@ -2,14 +2,14 @@
 
 use clap::Subcommand;
 use proto::admin::{
-    DeleteManifestRequest, DeletedManifest, DeletedManifestsRequest, ListManifestsRequest,
-    ListedManifest, RestoreManifestRequest,
+    DeleteManifestReply, DeleteManifestRequest, DeletedManifest, DeletedManifestsRequest,
+    ListManifestsRequest, ListedManifest, RestoreManifestReply, RestoreManifestRequest,
 };
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
-use crate::reference;
+use crate::{plan, reference};
 
 /// What to do with manifests.
 #[derive(Debug, Subcommand)]
@@ -85,12 +85,14 @@ pub(crate) async fn run(
         }
         Command::Restore { repository, digest } => {
             let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
-            let mut client = client::gc(endpoints).await?;
             let request = client::request(RestoreManifestRequest {
                 repository: repository.clone(),
                 digest: digest.clone(),
             });
-            let tags = client.restore_manifest(request).await?.into_inner().tags;
+            let RestoreManifestReply { tags } =
+                plan::submit(endpoints, format, "Gc/RestoreManifest", request)
+                    .await?
+                    .into_inner();
             match format {
                 Format::Json => println!("{:#}", json!({ "tags": tags })),
                 Format::Table if tags.is_empty() => println!("restored {repository}@{digest}"),
@@ -110,11 +112,14 @@ async fn delete(
     wanted: DeleteManifestRequest,
 ) -> Result<(), CommandError> {
     let image = format!("{}@{}", wanted.repository, wanted.digest);
-    let done = client::content(endpoints)
-        .await?
-        .delete_manifest(client::request(wanted))
-        .await?
-        .into_inner();
+    let done: DeleteManifestReply = plan::submit(
+        endpoints,
+        format,
+        "Content/DeleteManifest",
+        client::request(wanted),
+    )
+    .await?
+    .into_inner();
     if format == Format::Json {
         println!(
             "{:#}",

@@ -16,6 +16,7 @@ pub(crate) mod health;
 pub(crate) mod help;
 pub(crate) mod init;
 pub(crate) mod leader;
+pub(crate) mod login;
 pub(crate) mod manifest;
 pub(crate) mod member;
 pub(crate) mod placement;

@@ -1,17 +1,17 @@
 //! `clusterctl repo`.
 
 use std::io::IsTerminal as _;
-use std::time::Duration;
 
 use clap::Subcommand;
-use proto::admin::{ListRepositoriesRequest, Repository, RepositoryRequest, SetDescriptionRequest};
+use proto::admin::{
+    DeleteRepositoryReply, ListRepositoriesRequest, Repository, RepositoryRequest,
+    SetDescriptionRequest,
+};
 use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
-
-/// Each manifest is a log entry.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(3600);
+use crate::plan;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -77,17 +77,7 @@ pub(crate) async fn run(
             yes,
         } => {
             let wanted = RepositoryRequest { name };
-            if !yes && std::io::stdin().is_terminal() {
-                confirm(
-                    content
-                        .get_repository(request(wanted.clone()))
-                        .await?
-                        .get_ref(),
-                )?;
-            }
-            let mut call = request(wanted.clone());
-            call.set_timeout(DELETE_TIMEOUT);
-            let deleted = content.delete_repository(call).await?.into_inner();
+            let deleted = delete(endpoints, format, &wanted, yes).await?;
             match format {
                 Format::Json => println!("{:#}", json!(deleted)),
                 Format::Table => println!(
@@ -167,12 +157,56 @@ fn show(format: Format, one: &Repository) {
     }
 }
 
-fn confirm(one: &Repository) -> Result<(), CommandError> {
-    crate::confirm::confirm(
-        &format!(
-            "delete {} tags and {} manifests of {}?",
-            one.tags, one.manifests, one.name
-        ),
-        "nothing was deleted",
-    )
+/// On a terminal it shows the plan, and deletes only what was confirmed.
+async fn delete(
+    endpoints: &Endpoints,
+    format: Format,
+    wanted: &RepositoryRequest,
+    yes: bool,
+) -> Result<DeleteRepositoryReply, CommandError> {
+    let mut review = endpoints.review().clone();
+    let call = "Content/DeleteRepository";
+    // No deadline: each manifest is a log entry.
+    let request = || tonic::Request::new(wanted.clone());
+    if yes || review.dry_run || !review.plan_id.is_empty() || !std::io::stdin().is_terminal() {
+        return Ok(plan::submit(endpoints, format, call, request())
+            .await?
+            .into_inner());
+    }
+    review.dry_run = true;
+    loop {
+        let change = plan::Change {
+            call,
+            review: &review,
+            works_without_plan: false,
+        };
+        let (deleted, planned, _) = match change.send(endpoints, request()).await {
+            Err(CommandError::NoPlans) if !review.strict => {
+                crate::confirm::confirm(
+                    &format!("delete all of {}?", wanted.name),
+                    "nothing was deleted",
+                )?;
+                return Ok(plan::submit(endpoints, format, call, request())
+                    .await?
+                    .into_inner());
+            }
+            outcome => outcome?,
+        };
+        if let Some(deleted) = deleted {
+            return Ok(deleted);
+        }
+        let planned = planned.unwrap_or_default();
+        let again = if review.dry_run {
+            ""
+        } else {
+            "the repository has changed; "
+        };
+        let question = format!(
+            "{again}this {} of {}; continue?",
+            planned.summary(),
+            wanted.name
+        );
+        crate::confirm::confirm(&question, "nothing was deleted")?;
+        (review.dry_run, review.plan_id) = (false, planned.id);
+    }
 }

@@ -8,7 +8,7 @@ use proto::admin::{AddSyncRequest, ListRemotesRequest, RemoteName, SyncStatus};
 use proto::resource::{SyncRule, SyncRun};
 use serde_json::json;
 
-use super::access::report;
+use super::access::change;
 use super::remote::Connection;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
@@ -159,14 +159,14 @@ pub(crate) async fn run(
         }
         Command::Remove { name } => {
             let done = format!("removed sync {name}");
-            report(
+            change(
+                endpoints,
                 format,
-                remotes()
-                    .await?
-                    .remove_sync(request(RemoteName { name }))
-                    .await?,
+                "Remotes/RemoveSync",
+                request(RemoteName { name }),
                 &done,
-            );
+            )
+            .await?;
         }
     }
     Ok(())
@@ -213,13 +213,7 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
         proxy,
         replace: add.replace,
     };
-    report(
-        format,
-        RemotesClient::new(endpoints.channel().await?)
-            .add_sync(request(add))
-            .await?,
-        &done,
-    );
+    change(endpoints, format, "Remotes/AddSync", request(add), &done).await?;
     Ok(())
 }
 

@@ -2,14 +2,14 @@
 
 use clap::Subcommand;
 use proto::admin::{
-    DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagRequest, TagEvent, TagHistoryRequest,
-    TagState,
+    DeleteTagReply, DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagReply,
+    RestoreTagRequest, TagEvent, TagHistoryRequest, TagState,
 };
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
-use crate::reference;
+use crate::{plan, reference};
 
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
@@ -82,13 +82,15 @@ pub(crate) async fn run(
             revision,
         } => {
             let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
-            let mut client = client::gc(endpoints).await?;
             let request = client::request(RestoreTagRequest {
                 repository: repository.clone(),
                 tag: tag.clone(),
                 revision,
             });
-            let restored = client.restore_tag(request).await?.into_inner();
+            let restored: RestoreTagReply =
+                plan::submit(endpoints, format, "Gc/RestoreTag", request)
+                    .await?
+                    .into_inner();
             match format {
                 Format::Json => println!(
                     "{:#}",
@@ -120,6 +122,7 @@ fn marks(state: &TagState) -> String {
         (state.signature == "present", "unverified"),
         (state.signature == "untrusted", "untrusted"),
         (!state.immutable_by.is_empty(), "immutable"),
+        (state.has_unsupported_os, "system out of support"),
         (found.critical > 0, &format!("{} critical", found.critical)),
         (found.high > 0, &format!("{} high", found.high)),
     ];
@@ -184,10 +187,7 @@ async fn delete(
         repository: repository.clone(),
         tag: tag.clone(),
     });
-    client::content(endpoints)
-        .await?
-        .delete_tag(request)
-        .await?;
+    plan::submit::<DeleteTagReply>(endpoints, format, "Content/DeleteTag", request).await?;
     match format {
         Format::Json => println!("{:#}", json!({ "repository": repository, "tag": tag })),
         Format::Table => println!("deleted {repository}:{tag}"),

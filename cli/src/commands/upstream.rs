@@ -6,7 +6,7 @@ use proto::admin::{AddUpstreamRequest, ListRemotesRequest, RemoteName, UpstreamS
 use proto::resource::Upstream;
 use serde_json::json;
 
-use super::access::report;
+use super::access::change;
 use super::remote::Connection;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
@@ -58,7 +58,6 @@ pub(crate) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
-    let mut remotes = RemotesClient::new(endpoints.channel().await?);
     match command {
         Command::Add(add) => {
             let done = format!(
@@ -81,10 +80,17 @@ pub(crate) async fn run(
                 proxy,
                 replace: add.replace,
             };
-            report(format, remotes.add_upstream(request(add)).await?, &done);
+            change(
+                endpoints,
+                format,
+                "Remotes/AddUpstream",
+                request(add),
+                &done,
+            )
+            .await?;
         }
         Command::List => {
-            let listed = remotes
+            let listed = RemotesClient::new(endpoints.channel().await?)
                 .list_upstreams(request(ListRemotesRequest {}))
                 .await?
                 .into_inner()
@@ -105,11 +111,14 @@ pub(crate) async fn run(
         Command::Remove { name } => {
             let done = format!("removed upstream {name} and its cache");
             // No deadline: a large cache takes a while.
-            report(
+            change(
+                endpoints,
                 format,
-                remotes.remove_upstream(RemoteName { name }).await?,
+                "Remotes/RemoveUpstream",
+                tonic::Request::new(RemoteName { name }),
                 &done,
-            );
+            )
+            .await?;
         }
     }
     Ok(())

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use proto::admin::{AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, WebhookStatus};
+use proto::admin::{
+    AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, WebhookStatus,
+};
 use serde_json::json;
 
-use super::access::{read_text, report};
+use super::access::{change, read_text};
 use super::policy;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
+use crate::plan;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -71,15 +74,16 @@ pub(crate) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
-    let mut events = client::events(endpoints).await?;
     match command {
         Command::Add(add) => {
             let name = add.name.clone();
-            let secret = events
-                .add_webhook(request(add.into_request()?))
-                .await?
-                .into_inner()
-                .secret;
+            let added = plan::submit(
+                endpoints,
+                format,
+                "Events/AddWebhook",
+                request(add.into_request()?),
+            );
+            let AddWebhookReply { secret } = added.await?.into_inner();
             match format {
                 Format::Json => println!(
                     "{:#}",
@@ -103,7 +107,8 @@ pub(crate) async fn run(
             policy::unset(endpoints, format, "allowed-host", &host, &done).await?;
         }
         Command::List => {
-            let webhooks = events
+            let webhooks = client::events(endpoints)
+                .await?
                 .list_webhooks(request(ListWebhooksRequest {}))
                 .await?
                 .into_inner()
@@ -121,13 +126,14 @@ pub(crate) async fn run(
         }
         Command::Remove { name } => {
             let done = format!("removed webhook {name}");
-            report(
+            change(
+                endpoints,
                 format,
-                events
-                    .remove_webhook(request(RemoveWebhookRequest { name }))
-                    .await?,
+                "Events/RemoveWebhook",
+                request(RemoveWebhookRequest { name }),
                 &done,
-            );
+            )
+            .await?;
         }
     }
     Ok(())

@@ -4,8 +4,11 @@ use crate::authenticate::Access;
 use crate::bearer::IssuedToken;
 use crate::error::AccessError;
 use crate::kinds::Logouts;
-use crate::login::Login;
+use crate::login::{Login, Proof};
 use crate::session::Session;
+
+/// Marks a session token that `clusterctl` sends as a bearer token.
+pub const SESSION_PREFIX: &str = "argosy-session.";
 
 const ISSUER: &str = "argosy-ui";
 
@@ -24,8 +27,12 @@ impl Access {
     /// Starts a session for a caller who has just proved who they are. It ends with what their login rests on.
     pub fn start_session(&self, session: &Session) -> Result<IssuedToken, AccessError> {
         let identity = &session.identity;
-        let login = identity.login.as_ref().filter(|_| {
-            identity.scopes.is_none() && session.id().is_none() && !session.is_anonymous()
+        // A session would work without a certificate's key, and outlive it.
+        let login = identity.login.as_ref().filter(|login| {
+            identity.scopes.is_none()
+                && session.id().is_none()
+                && !session.is_anonymous()
+                && !matches!(login.proof, Proof::Certificate)
         });
         let login =
             login.ok_or_else(|| AccessError::bad("these credentials cannot start a session"))?;

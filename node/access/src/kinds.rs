@@ -130,7 +130,11 @@ impl Kind for Tokens {
     }
 
     fn feature_level(body: &pb::AccessToken) -> u32 {
-        guards_if(!body.role.is_empty() || !body.repositories.is_empty())
+        if body.is_login {
+            metadata::feature_level::PLANS_LEVEL
+        } else {
+            guards_if(!body.role.is_empty() || !body.repositories.is_empty())
+        }
     }
 
     fn team(body: &pb::AccessToken) -> &str {

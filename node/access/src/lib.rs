@@ -36,6 +36,7 @@ pub mod vault;
 
 pub use authenticate::{Access, Credentials, Mode};
 pub use bearer::IssuedToken;
+pub use browser::SESSION_PREFIX;
 pub use error::{AccessError, SourceError};
 pub use limit::TokenLimit;
 pub use options::{AccessOptions, LdapOptions, LoginSource, SsoOptions, TokenServerOptions};

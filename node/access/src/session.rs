@@ -81,6 +81,14 @@ impl Session {
         self.identity.session_id()
     }
 
+    /// The personal or robot token that the caller has presented itself.
+    pub fn token_id(&self) -> Option<&str> {
+        let login = self.identity.login.as_ref()?;
+        login
+            .token_id()
+            .filter(|_| self.identity.scopes.is_none() && self.id().is_none())
+    }
+
     /// `None` for any token: it must not extend its own life.
     pub fn person(&self) -> Option<Person<'_>> {
         let login = self

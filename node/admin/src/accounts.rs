@@ -1,14 +1,14 @@
 //! Local users, robots and their tokens.
 
 use access::htpasswd::Htpasswd;
-use access::kinds::{Locks, PasswordPolicy, Robots, Users};
+use access::kinds::{Locks, PasswordPolicy, Robots, Tokens, Users};
 use access::{Access, Name, Subject};
 use metadata::command::Command;
 use metadata::resource::{self, ABSENT, Invalid, Kind, SINGLETON, Stored};
 use metadata::view::MetadataView;
 use proto::resource as pb;
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
@@ -23,7 +23,7 @@ impl Admin {
         self.put_user(principal, name, password, false).await
     }
 
-    /// Changes a password. Bearer tokens from the old one end; personal tokens stay.
+    /// Changes a password. Bearer tokens and logins from the old one end; personal tokens stay.
     pub async fn set_password(
         &self,
         principal: &Principal,
@@ -72,12 +72,14 @@ impl Admin {
                 (Some(_), false) => return Err(AdminError::Exists(subject)),
                 (None, true) => return Err(AdminError::NotFound(subject)),
             };
-            Ok(vec![resource::put::<Users>(
-                name.as_str(),
-                pb::User { password_hash },
-                Some(expected),
-            )?]
-            .into())
+            let logins =
+                deletions::<Tokens>(view, "", |token| token.is_login && token.owner == subject)?;
+            let last =
+                resource::put::<Users>(name.as_str(), pb::User { password_hash }, Some(expected))?;
+            Ok(Proposal {
+                last: Some(last),
+                ..logins.into()
+            })
         })
         .await
     }
@@ -86,9 +88,9 @@ impl Admin {
     pub async fn import_users(&self, principal: &Principal, htpasswd: &[u8]) -> Result<Change> {
         let file = Htpasswd::parse(htpasswd)?;
         self.change(principal, |view| {
-            let mut plan = Plan {
+            let mut plan = Proposal {
                 warnings: file.warnings,
-                ..Plan::default()
+                ..Proposal::default()
             };
             for (name, password_hash) in file.users {
                 let user = pb::User { password_hash };

@@ -12,7 +12,7 @@ use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
 use oci::RepositoryName;
 use runtime::Job;
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::{Admin, AdminError, Change, Principal, Result, deadline};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl Admin {
         self.log.require_level(RESOURCES_LEVEL, deadline()).await?;
         self.ensure_token_keys().await?;
         self.change(principal, |view| {
-            let mut plan = Plan::default();
+            let mut plan = Proposal::default();
             if !resource::is_login_required(view)? {
                 plan.commands.push(resource::put::<LoginRequired>(SINGLETON, LoginRequired {}, None)?);
             }

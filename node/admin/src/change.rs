@@ -1,13 +1,14 @@
 //! How a change is made: plan it on a fresh state, propose it, and wait for the other nodes.
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use metadata::command::Command;
+use metadata::command::{ChangeResources, Command};
 use metadata::ids::{LogIndex, NodeId};
 use metadata::resource;
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
 
-use crate::{Admin, AdminError, Principal, Result, deadline};
+use crate::plan::Planner;
+use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
 /// Proposals under way at once, so that they share commits.
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
@@ -41,19 +42,50 @@ impl From<Change> for proto::admin::AccessChange {
 
 /// The commands of a change.
 #[derive(Default)]
-pub(crate) struct Plan {
+pub(crate) struct Proposal {
     /// In any order.
     pub(crate) commands: Vec<Command>,
     /// After all others, so that an interrupted change can be repeated.
     pub(crate) last: Option<Command>,
+    /// Besides those that the changed resources give.
     pub(crate) warnings: Vec<String>,
+    /// What the plan's ID covers, although the plan does not show it.
+    pub(crate) hidden: String,
 }
 
-impl From<Vec<Command>> for Plan {
-    fn from(commands: Vec<Command>) -> Plan {
-        Plan {
+impl Proposal {
+    /// Its changes of resources as one command; `None` if it has another command.
+    pub(crate) fn merged(&self) -> Option<ChangeResources> {
+        let mut all = ChangeResources::default();
+        for command in self.commands.iter().chain(&self.last).cloned() {
+            match command {
+                Command::PutResource(put) => all.puts.push(put),
+                Command::DeleteResource(delete) => all.deletes.push(delete),
+                Command::ChangeResources(change) => {
+                    all.puts.extend(change.puts);
+                    all.deletes.extend(change.deletes);
+                }
+                _ => return None,
+            }
+        }
+        Some(all)
+    }
+}
+
+/// A proposal with its plan, which the review has yet to admit.
+pub(crate) struct Prepared {
+    proposal: Proposal,
+    changed: usize,
+    revision: LogIndex,
+    pub(crate) resources: ChangeResources,
+    pub(crate) planner: Planner,
+}
+
+impl From<Vec<Command>> for Proposal {
+    fn from(commands: Vec<Command>) -> Proposal {
+        Proposal {
             commands,
-            ..Plan::default()
+            ..Proposal::default()
         }
     }
 }
@@ -62,7 +94,7 @@ impl Admin {
     pub(crate) async fn change(
         &self,
         principal: &Principal,
-        plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
+        plan: impl FnOnce(&dyn MetadataView) -> Result<Proposal>,
     ) -> Result<Change> {
         principal.authorize()?;
         self.change_unchecked(principal, plan).await
@@ -72,20 +104,56 @@ impl Admin {
     pub(crate) async fn change_unchecked(
         &self,
         principal: &Principal,
-        plan: impl FnOnce(&dyn MetadataView) -> Result<Plan>,
+        plan: impl FnOnce(&dyn MetadataView) -> Result<Proposal>,
     ) -> Result<Change> {
+        let prepared = self.prepare(principal, plan).await?;
+        self.commit(principal, prepared).await
+    }
+
+    /// Works out the commands, and from them the plan, so that every door gets the same warnings.
+    pub(crate) async fn prepare(
+        &self,
+        principal: &Principal,
+        propose: impl FnOnce(&dyn MetadataView) -> Result<Proposal>,
+    ) -> Result<Prepared> {
         let authority = principal.authority().ok();
         if authority.is_none() {
             self.access.count_own_change(principal.name())?;
         }
-        let planned = self.read_unchecked(|view| {
-            let mut plan = plan(view)?;
-            let changed = plan.commands.len() + usize::from(plan.last.is_some());
-            self.keep_an_admin(view, principal, &mut plan)?;
-            Ok((plan, changed, resource::revision(view)?))
-        });
-        let (plan, changed, revision) = planned.await?;
-        if authority.is_some_and(|authority| !authority.is_admin()) {
+        self.read_unchecked(|view| {
+            let (mut proposal, mut planner) = (propose(view)?, Planner::default());
+            let changed = proposal.commands.len() + usize::from(proposal.last.is_some());
+            let resources = proposal.merged().unwrap_or_default();
+            self.keep_an_admin(view, principal, &mut proposal)?;
+            planner.warn(std::mem::take(&mut proposal.warnings));
+            planner.bind(&[proposal.hidden.as_bytes()]);
+            let after = documents::state_after(view, &resources);
+            documents::compare([view, &after], authority.as_ref(), &resources, &mut planner)?;
+            planner.warn(self.unknown_subjects(&after, &resources)?);
+            Ok(Prepared {
+                proposal,
+                changed,
+                revision: resource::revision(view)?,
+                resources,
+                planner,
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn commit(&self, principal: &Principal, prepared: Prepared) -> Result<Change> {
+        let Prepared {
+            proposal: plan,
+            changed,
+            revision,
+            planner,
+            ..
+        } = prepared;
+        let mut warnings = self.admit(planner, false)?;
+        if principal
+            .authority()
+            .is_ok_and(|authority| !authority.is_admin())
+        {
             // Only writes count, so that a revocation always works.
             let writes = plan
                 .commands
@@ -114,7 +182,6 @@ impl Admin {
                 revision = admin.propose(last, &name).await?;
             }
             // Only a warning: a revocation must work while the bucket is down.
-            let mut warnings = plan.warnings;
             if admin
                 .log
                 .await_archived(revision, std::time::Instant::now() + ARCHIVE_TIMEOUT)
@@ -131,6 +198,13 @@ impl Admin {
             })
         })
         .await
+    }
+
+    /// Passes a plan through the review. Returns its warnings and notes, for replies that have no place for a plan.
+    pub(crate) fn admit(&self, planner: Planner, is_own_dry_run: bool) -> Result<Vec<String>> {
+        let plan = planner.finish();
+        let remarks = [&plan.warnings[..], &plan.notes].concat();
+        self.review.admit(plan, is_own_dry_run).map(|()| remarks)
     }
 
     /// A caller that goes away does not stop `task` halfway.

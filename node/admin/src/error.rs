@@ -53,6 +53,9 @@ pub enum AdminError {
     /// The cluster's configuration does not allow it.
     #[error("{0}")]
     Precondition(String),
+    /// The caller's review stopped the change at its plan.
+    #[error(transparent)]
+    Held(crate::Held),
     /// Somebody else changed the same resource.
     #[error("a concurrent change interfered; try again")]
     Conflict,

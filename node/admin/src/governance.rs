@@ -9,13 +9,19 @@ use metadata::policy::Quotas;
 use metadata::resource::Kind as _;
 use oci::{Reference, RepositoryName};
 use policy::Policies;
+use policy::retention::Retentions;
+use policy::scan::Scans;
 use proto::admin::{
-    AffectedImages, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict, RetainReply,
+    AffectedImages, AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict,
 };
 use registry::Registry;
+use tokio::sync::Semaphore;
 
-use crate::change::Plan;
-use crate::{Admin, AdminError, Change, Principal, Result, blocking, documents, remotes, removal};
+use crate::change::{Prepared, Proposal};
+use crate::documents::parse;
+use crate::{Admin, Change, Principal, Result, blocking, documents, plan, remotes, removal};
+
+static FORECASTS: Semaphore = Semaphore::const_new(2);
 
 /// The service. Clones share everything.
 #[derive(Clone)]
@@ -25,6 +31,8 @@ pub struct Governance {
     pub(crate) cache: Arc<mirror::cache::Cache>,
     pub(crate) policies: Arc<Policies>,
 }
+
+crate::reviewed_by_admin!(Governance);
 
 impl Governance {
     /// The service of the node that these belong to.
@@ -48,53 +56,39 @@ impl Governance {
         principal: &Principal,
         kinds: &[String],
     ) -> Result<Vec<DescribedResource>> {
+        self.select(principal, kinds, false).await
+    }
+
+    /// [`Governance::get`]; with `is_mine`, only what the caller's side has made and can apply.
+    pub async fn select(
+        &self,
+        principal: &Principal,
+        kinds: &[String],
+        is_mine: bool,
+    ) -> Result<Vec<DescribedResource>> {
         let authority = principal.authority()?;
         self.admin
-            .read_unchecked(|view| documents::get(view, &authority, kinds))
+            .read_unchecked(|view| documents::get(view, &authority, kinds, is_mine))
             .await
     }
 
     /// Makes the resources what the document says. A new quota has counted what exists when this returns.
     pub async fn apply(&self, principal: &Principal, request: &ApplyRequest) -> Result<ApplyReply> {
-        let authority = principal.authority()?;
-        let planned = self.admin.read_unchecked(|view| {
-            let mut changes =
-                documents::changes(view, &authority, &request.document, request.prune)?;
-            remotes::complete(view, &self.cache, &mut changes.command.puts)?;
-            self.admin.check_disabling(view, &mut changes)?;
-            Ok(changes)
-        });
-        let documents::Changes {
-            command,
-            listed,
-            warnings,
-        } = planned.await?;
-        if !authority.is_admin()
-            && command
-                .puts
-                .iter()
-                .any(|put| put.kind == policy::retention::Retentions::NAME)
-        {
-            self.registry.require_deletes()?;
-        }
-        let changed = listed.iter().filter(|one| one.action != "keep").count();
-        let mut plan = Plan {
-            last: (changed > 0).then_some(Command::ChangeResources(command)),
-            warnings,
-            ..Plan::default()
-        };
+        let (prepared, listed) = self.prepare_document(principal, request).await?;
+        let prepared = self
+            .note_rules(principal, prepared, request.dry_run)
+            .await?;
         if request.dry_run {
-            self.admin
-                .look(|view| self.admin.keep_an_admin(view, principal, &mut plan))?;
+            let warnings = self.admin.admit(prepared.planner, true)?;
             return Ok(ApplyReply {
                 resources: listed,
                 change: None,
-                warnings: plan.warnings,
+                warnings,
             });
         }
         let mut change = Change {
-            changed,
-            ..self.admin.change_unchecked(principal, |_| Ok(plan)).await?
+            changed: listed.iter().filter(|one| one.action != "keep").count(),
+            ..self.admin.commit(principal, prepared).await?
         };
         if listed.iter().any(|one| one.kind == Quotas::NAME)
             && self.policies.count_quotas().await.is_err()
@@ -103,15 +97,6 @@ impl Governance {
                 .warnings
                 .push("a quota is still counting what exists; the leader continues".to_owned());
         }
-        if listed
-            .iter()
-            .any(|one| one.kind == policy::scan::Scans::NAME && one.action != "delete")
-            && !self.policies.has_scanner()
-        {
-            change
-                .warnings
-                .push("no scanner is configured; set scan.trivy on every node".to_owned());
-        }
         Ok(ApplyReply {
             resources: listed,
             change: Some(change.into()),
@@ -119,57 +104,103 @@ impl Governance {
         })
     }
 
+    async fn prepare_document(
+        &self,
+        principal: &Principal,
+        request: &ApplyRequest,
+    ) -> Result<(Prepared, Vec<AppliedResource>)> {
+        let authority = principal.authority()?;
+        let files = request
+            .files
+            .iter()
+            .map(|file| (file.name.as_str(), file.text.as_str()));
+        let lists = parse::resources(&Vec::from_iter(
+            files.chain([("", request.document.as_str())]),
+        ))?;
+        // As `user disable` and the UI send it.
+        let is_command = parse::is_json(&request.document)
+            && lists.len() == 1
+            && lists.values().all(|entries| entries.len() == 1);
+        let (mut listed, mut notes) = (Vec::new(), Vec::new());
+        let prepared = self.admin.prepare(principal, |view| {
+            let mut changes = documents::changes(view, &authority, lists, request.prune)?;
+            remotes::complete_document(view, &self.cache, &mut changes)?;
+            self.admin.check_disabling(view, &mut changes, is_command)?;
+            let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
+            if !authority.is_admin() && puts(Retentions::NAME) {
+                self.registry.require_deletes()?;
+            }
+            if puts(Scans::NAME) && !self.policies.has_scanner() {
+                changes
+                    .warnings
+                    .push("no scanner is configured; set scan.trivy on every node".to_owned());
+            }
+            (listed, notes) = (changes.listed, changes.notes);
+            let is_changed = listed.iter().any(|one| one.action != "keep");
+            let last = is_changed.then_some(Command::ChangeResources(changes.command));
+            Ok(Proposal {
+                last,
+                warnings: changes.warnings,
+                ..Proposal::default()
+            })
+        });
+        let mut prepared = prepared.await?;
+        prepared.planner.note(notes);
+        Ok((prepared, listed))
+    }
+
+    /// Adds the effect of changed rules on the images that exist.
+    async fn note_rules(
+        &self,
+        principal: &Principal,
+        mut prepared: Prepared,
+        is_own_dry_run: bool,
+    ) -> Result<Prepared> {
+        if !plan::concerns_images(&prepared.resources) {
+            return Ok(prepared);
+        }
+        let is_preview = is_own_dry_run || self.admin.review.is_preview();
+        // A change that is held counts against no rate limit.
+        let slot = if is_preview || self.admin.review.may_hold() {
+            principal.authority()?.long_call()?
+        } else {
+            None
+        };
+        // A forecast holds all tags of a repository.
+        let turn = FORECASTS.acquire().await.ok();
+        let admin = self.admin.clone();
+        let noted = blocking(move || {
+            let pulls = admin.look(|view| {
+                let after = documents::state_after(view, &prepared.resources);
+                plan::note_rules(
+                    [view, &after],
+                    &prepared.resources,
+                    is_preview.then(|| admin.now_ms()),
+                    &mut prepared.planner,
+                )
+            })?;
+            Ok((prepared, pulls, (slot, turn)))
+        });
+        let (mut prepared, pulls, _held) = noted.await?;
+        pulls.note(&self.policies, &mut prepared.planner).await;
+        Ok(prepared)
+    }
+
     /// Removes a rule, a grant, a membership or a trusted key.
     pub async fn remove(&self, principal: &Principal, kind: &str, name: &str) -> Result<Change> {
         let authority = principal.authority()?;
-        self.admin
-            .change_unchecked(principal, |view| {
-                let delete = documents::removal(view, &authority, kind, name)?;
-                Ok(Plan::from(vec![if delete.kind == SsoIdentities::NAME {
+        let prepared = self.admin.prepare(principal, |view| {
+            let delete = documents::removal(view, &authority, kind, name)?;
+            Ok(Proposal::from(vec![
+                if delete.kind == SsoIdentities::NAME {
                     removal::unbinding(view, delete)?
                 } else {
                     Command::DeleteResource(delete)
-                }]))
-            })
-            .await
-    }
-
-    /// Runs the retention rules now, or shows what they would do.
-    pub async fn retain(
-        &self,
-        principal: &Principal,
-        pattern: &str,
-        dry_run: bool,
-    ) -> Result<RetainReply> {
-        let authority = principal.authority()?;
-        let patterns = if !pattern.is_empty() {
-            authority.require(pattern)?;
-            vec![pattern.to_owned()]
-        } else if authority.is_admin() {
-            vec!["*".to_owned()]
-        } else {
-            principal.teams()
-        };
-        if !dry_run && !matches!(principal, Principal::Operator) {
-            self.registry.require_deletes()?;
-        }
-        let (policies, subject) = (self.policies.clone(), principal.name().to_owned());
-        let turn = authority.long_call()?;
-        let run = self
-            .admin
-            .work
-            .token()
-            .run_until_cancelled_owned(async move {
-                let _turn = turn;
-                policies.retain_all(&patterns, dry_run, &subject).await
-            });
-        self.admin
-            .tracked(async move {
-                Ok(run
-                    .await
-                    .ok_or_else(|| AdminError::Unavailable("this node is stopping".to_owned()))??)
-            })
-            .await
+                },
+            ]))
+        });
+        let prepared = self.note_rules(principal, prepared.await?, false).await?;
+        self.admin.commit(principal, prepared).await
     }
 
     /// An image's findings and signatures, and whether it may be pulled.
@@ -204,7 +235,31 @@ impl Governance {
         self.inspect(principal, name, reference).await
     }
 
-    /// A page of the images with a finding, among those that the principal may pull.
+    /// Queues a scan of an image that has no result and that no rule would scan. Pushers thus cause one scan for each image.
+    pub async fn ensure_scan(
+        &self,
+        principal: &Principal,
+        name: &str,
+        reference: &str,
+    ) -> Result<ImageVerdict> {
+        let repository = RepositoryName::parse(name)?;
+        principal.require(&repository, Role::Push)?;
+        let verdict = self.inspect(principal, name, reference).await?;
+        let is_covered = self
+            .admin
+            .look(|view| Ok(!metadata::policy::matching::<Scans>(view, &repository)?.is_empty()))?;
+        let has = |state| verdict.scans.iter().any(|scan| scan.state == state);
+        // A rule has new images scanned. A failed scan is tried again, because its cause may be gone.
+        if !has("failed") && (!has("none") || (is_covered && self.policies.has_scanner())) {
+            return Ok(verdict);
+        }
+        self.policies
+            .request_scan(&repository, &Reference::parse(&verdict.digest)?)
+            .await?;
+        self.inspect(principal, name, &verdict.digest).await
+    }
+
+    /// A page of the images with a finding of this ID or package, among those that the principal may pull.
     pub async fn find_vulnerability(
         &self,
         principal: &Principal,
@@ -221,9 +276,13 @@ impl Governance {
         );
         blocking(move || {
             admin.look(|view| {
-                Ok(policy::scan::affected(view, &id, &after, |name| {
-                    principal.require(name, Role::Pull).is_ok()
-                })?)
+                Ok(policy::scan::affected_at(
+                    view,
+                    &id,
+                    &after,
+                    admin.now_ms(),
+                    |name| principal.require(name, Role::Pull).is_ok(),
+                )?)
             })
         })
         .await

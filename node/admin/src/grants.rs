@@ -1,15 +1,19 @@
 //! Grants and local groups. Adding what exists changes nothing.
 
+use std::collections::BTreeSet;
+
 use access::kinds::{Grants, Locks, Memberships, Robots};
 use access::{Name, Role, Rule, Subject};
+use metadata::command::{ChangeResources, Command};
 use metadata::pattern::RepositoryPattern;
-use metadata::resource::{self, Kind, Stored};
+use metadata::query;
+use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 
 use crate::accounts::deletions;
-use crate::change::Plan;
-use crate::{Admin, AdminError, Change, PAGE, Principal, Result, teams};
+use crate::change::Proposal;
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result, plan, teams};
 
 impl Admin {
     /// Gives a subject a role on each of the patterns.
@@ -20,21 +24,65 @@ impl Admin {
         role: &str,
         patterns: &[String],
     ) -> Result<Change> {
-        let (rules, subject) = (rules(subject, role, patterns)?, Subject::parse(subject)?);
-        rules.iter().try_for_each(Rule::check_new)?;
+        self.change_grants(principal, Vec::new(), rules(subject, role, patterns)?)
+            .await
+    }
+
+    /// Replaces a subject's role on a pattern by another, in one step.
+    pub async fn change_role(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        pattern: &str,
+        [from, to]: [&str; 2],
+    ) -> Result<Change> {
+        let (old, new) = (
+            Rule::parse(subject, from, pattern)?,
+            Rule::parse(subject, to, pattern)?,
+        );
+        self.change_grants(
+            principal,
+            Vec::from_iter((old.role != new.role).then_some(old)),
+            vec![new],
+        )
+        .await
+    }
+
+    async fn change_grants(
+        &self,
+        principal: &Principal,
+        removed: Vec<Rule>,
+        added: Vec<Rule>,
+    ) -> Result<Change> {
+        added.iter().try_for_each(Rule::check_new)?;
         let authority = principal.authority()?;
         self.change_unchecked(principal, |view| {
-            let mut plan = Plan::default();
-            for rule in &rules {
+            let mut plan = Proposal::default();
+            for rule in &added {
                 let mut grant = rule.grant();
                 authority.admit::<Grants>(view, &rule.name(), &mut grant)?;
-                plan.warnings
-                    .extend(warning(view, &grant)?.map(|text| format!("the grant {text}")));
+                require_robot(view, &rule.subject)?;
                 add_missing::<Grants>(view, &rule.name(), grant, &mut plan)?;
             }
-            authority.check_room::<Grants>(view, plan.commands.len())?;
-            self.check_known(view, &subject, &mut plan)?;
-            Ok(plan)
+            authority
+                .check_room::<Grants>(view, plan.commands.len().saturating_sub(removed.len()))?;
+            for rule in &removed {
+                let described = format!(
+                    "a grant of {} on {} to {}",
+                    rule.role,
+                    rule.repositories.as_str(),
+                    rule.subject
+                );
+                authority.require(rule.repositories.as_str())?;
+                let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
+                plan.commands
+                    .push(resource::delete_stored::<Grants>(&stored));
+            }
+            let is_replacement = !added.is_empty() && !removed.is_empty();
+            Ok(plan
+                .merged()
+                .filter(|_| is_replacement)
+                .map_or(plan, |both| vec![Command::ChangeResources(both)].into()))
         })
         .await
     }
@@ -58,26 +106,8 @@ impl Admin {
         role: &str,
         patterns: &[String],
     ) -> Result<Change> {
-        let (rules, authority) = (rules(subject, role, patterns)?, principal.authority()?);
-        self.change_unchecked(principal, |view| {
-            let mut plan = Plan::default();
-            for rule in rules {
-                let described = format!(
-                    "a grant of {} on {} to {}",
-                    rule.role,
-                    rule.repositories.as_str(),
-                    rule.subject
-                );
-                authority.require(rule.repositories.as_str())?;
-                let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
-                plan.commands
-                    .push(resource::delete_stored::<Grants>(&stored));
-                plan.warnings
-                    .extend((rule.role == Role::Owner).then(|| left_behind(&rule.subject)));
-            }
-            Ok(plan)
-        })
-        .await
+        self.change_grants(principal, rules(subject, role, patterns)?, Vec::new())
+            .await
     }
 
     /// Adds users of any source, and robots, to a local group. A group exists while it has members.
@@ -89,13 +119,10 @@ impl Admin {
     ) -> Result<Change> {
         let group = group_name(group)?;
         self.change(principal, |view| {
-            let mut plan = Plan::default();
+            let mut plan = Proposal::default();
             for member in members {
                 let member = Subject::account(member)?;
-                self.check_known(view, &member, &mut plan)?;
-                let team = crate::tokens::team_of(view, &member.to_string())?;
-                plan.warnings
-                    .extend((!team.is_empty()).then(|| serves_owners(&team, &member)));
+                require_robot(view, &member)?;
                 let body = pb::Membership {
                     member: member.to_string(),
                     group: group.to_string(),
@@ -122,7 +149,7 @@ impl Admin {
         let group = group_name(group)?;
         let subject = Subject::Group(group.clone());
         self.change(principal, |view| {
-            let mut plan = Plan::default();
+            let mut plan = Proposal::default();
             for member in members {
                 let member = Subject::account(member)?;
                 let described = format!("the membership of {member} in {subject}");
@@ -150,46 +177,84 @@ impl Admin {
         .await
     }
 
-    /// Catches typing errors. A user may come from a source that only knows them at login.
-    fn check_known(
+    /// Warnings of typing errors in the subjects of new grants and memberships. A user may come from a source that only knows
+    /// them at login.
+    pub(crate) fn unknown_subjects(
         &self,
         view: &dyn MetadataView,
-        subject: &Subject,
-        plan: &mut Plan,
-    ) -> Result<()> {
-        match (subject, subject.created(view)?) {
-            (Subject::Robot(_), None) => return Err(AdminError::NotFound(subject.to_string())),
-            (Subject::User(name), None)
-                if Subject::Robot(name.clone()).created(view)?.is_some() =>
-            {
-                plan.warnings.push(format!(
-                    "{subject} is no local account; for the robot, write robot:{name}"
-                ));
-            }
-            (Subject::User(_), None) if self.access.options().sources().is_empty() => {
-                plan.warnings.push(format!("{subject} does not exist yet"));
-            }
-            (Subject::User(name), None)
-                if resource::get::<Locks>(view, name.as_str())?.is_some() =>
-            {
-                plan.warnings.push(format!(
-                    "{subject} was removed, and is locked out until `clusterctl user unlock {name}`"
-                ));
-            }
-            _ => {}
+        change: &ChangeResources,
+    ) -> Result<Vec<String>> {
+        let mut subjects = BTreeSet::new();
+        for put in &change.puts {
+            subjects.extend(match put.kind.as_str() {
+                Grants::NAME => {
+                    resource::get::<Grants>(view, &put.name)?.map(|one| one.body.subject)
+                }
+                Memberships::NAME => {
+                    resource::get::<Memberships>(view, &put.name)?.map(|one| one.body.member)
+                }
+                _ => None,
+            });
         }
-        Ok(())
+        let mut warnings = Vec::new();
+        for subject in subjects.iter().flat_map(|text| Subject::parse(text)) {
+            warnings.extend(match &subject {
+                _ if subject.created(view)?.is_some() => None,
+                Subject::Robot(_) => Some(format!("{subject} does not exist yet")),
+                Subject::User(name) if Subject::Robot(name.clone()).created(view)?.is_some() => {
+                    Some(format!("{subject} is no local account; for the robot, write robot:{name}"))
+                }
+                Subject::User(_) if self.access.options().sources().is_empty() => Some(format!("{subject} does not exist yet")),
+                Subject::User(name) if resource::get::<Locks>(view, name.as_str())?.is_some() => {
+                    Some(format!("{subject} was removed, and is locked out until `clusterctl user unlock {name}`"))
+                }
+                _ => None,
+            });
+        }
+        Ok(warnings)
     }
 }
 
-fn left_behind(owner: &Subject) -> String {
+/// Unlike a file, a command cannot create the robot later.
+fn require_robot(view: &dyn MetadataView, subject: &Subject) -> Result<()> {
+    if matches!(subject, Subject::Robot(_)) && subject.created(view)?.is_none() {
+        return Err(AdminError::NotFound(subject.to_string()));
+    }
+    Ok(())
+}
+
+pub(crate) fn is_ownership(grant: &pb::Grant) -> bool {
+    Rule::of(grant).is_ok_and(|rule| rule.role == Role::Owner)
+}
+
+pub(crate) fn left_behind(owner: &str) -> String {
     format!(
-        "the grants, robot tokens and webhooks that {owner} made stay; the audit log lists them"
+        "ends, but the grants, robot tokens and webhooks that {owner} made stay; the audit log lists them"
     )
 }
 
-fn serves_owners(team: &str, robot: &Subject) -> String {
-    format!("the owners of {team} make the tokens of {robot}, and so get the group's grants")
+/// The warning for a pattern that names a namespace, but nothing in it. That nothing is pushed yet is no reason for one.
+pub(crate) fn lacks_star(
+    view: &dyn MetadataView,
+    pattern: &str,
+) -> std::result::Result<Option<String>, ViewError> {
+    let first = |text: &str| {
+        query::matching_repositories(
+            view,
+            &Vec::from_iter(RepositoryPattern::parse(text)),
+            None,
+            1,
+        )
+    };
+    let meant = if pattern.contains('*') {
+        pattern.replace(".*", "*")
+    } else {
+        format!("{}/*", pattern.trim_end_matches('/'))
+    };
+    let is_mistaken = meant != pattern
+        && first(pattern)?.is_empty()
+        && (pattern.ends_with('/') || !first(&meant)?.is_empty());
+    Ok(is_mistaken.then(|| format!("covers no repository by {pattern}{}", plan::hint(pattern))))
 }
 
 /// What whoever adds the grant should know.
@@ -197,7 +262,31 @@ pub(crate) fn warning(
     view: &dyn MetadataView,
     grant: &pb::Grant,
 ) -> std::result::Result<Option<String>, ViewError> {
-    Ok(beyond_team(view, grant)?.or(shared_prefix(view, grant)?))
+    Ok(beyond_team(view, grant)?
+        .or(shared_prefix(view, grant)?)
+        .or(lacks_star(view, &grant.repositories)?)
+        .or(outranked(view, grant)?))
+}
+
+/// Adding a lower role, or removing one, takes nothing away.
+pub(crate) fn outranked(
+    view: &dyn MetadataView,
+    grant: &pb::Grant,
+) -> std::result::Result<Option<String>, ViewError> {
+    let Ok(rule) = Rule::of(grant) else {
+        return Ok(None);
+    };
+    let own = Grants::of(view, &rule.subject)?;
+    let higher = own
+        .iter()
+        .filter(|own| own.body.repositories == grant.repositories)
+        .find(|own| Rule::of(&own.body).is_ok_and(|own| own.role > rule.role));
+    Ok(higher.map(|own| {
+        format!(
+            "makes no difference, because {} also has the role {} there",
+            grant.subject, own.body.role
+        )
+    }))
 }
 
 fn shared_prefix(
@@ -242,8 +331,11 @@ fn beyond_team(
         .map(|_| format!("reaches beyond the team of robot:{name}, whose owners make its tokens")))
 }
 
-fn group_name(text: &str) -> Result<Name> {
-    Ok(Name::group(text.strip_prefix("group:").unwrap_or(text))?)
+pub(crate) fn group_name(text: &str) -> std::result::Result<Name, Invalid> {
+    let is_prefixed = text
+        .get(..6)
+        .is_some_and(|start| start.eq_ignore_ascii_case("group:"));
+    Name::group(if is_prefixed { &text[6..] } else { text })
 }
 
 fn rules(subject: &str, role: &str, patterns: &[String]) -> Result<Vec<Rule>> {
@@ -257,7 +349,7 @@ fn add_missing<K: Kind>(
     view: &dyn MetadataView,
     name: &str,
     body: K::Body,
-    plan: &mut Plan,
+    plan: &mut Proposal,
 ) -> Result<()> {
     if resource::get::<K>(view, name)?.is_none() {
         plan.commands.push(resource::put::<K>(name, body, None)?);
@@ -269,7 +361,7 @@ fn remove_existing<K: Kind>(
     view: &dyn MetadataView,
     name: &str,
     described: String,
-    plan: &mut Plan,
+    plan: &mut Proposal,
 ) -> Result<()> {
     resource::get::<K>(view, name)?.ok_or(AdminError::NotFound(described))?;
     plan.commands.push(resource::delete::<K>(name, None));

@@ -9,7 +9,7 @@ use metadata::resource::{self, ABSENT, Kind, SINGLETON};
 use metadata::view::MetadataView;
 use proto::resource::AdminGuard;
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::{Admin, AdminError, Principal, Result, documents};
 
 metadata::plain_kind! {
@@ -34,7 +34,7 @@ impl Admin {
         &self,
         view: &dyn MetadataView,
         principal: &Principal,
-        plan: &mut Plan,
+        plan: &mut Proposal,
     ) -> Result<()> {
         let is_admin = principal.session().is_some() && principal.authorize().is_ok();
         let Some(mut change) = is_admin.then(|| merged(plan)).flatten() else {
@@ -46,7 +46,7 @@ impl Admin {
             return Ok(());
         } else if left.is_empty() {
             return Err(AdminError::Precondition(
-                "this would remove the last administrator; first give somebody else the role admin on *, or use clusterctl".to_owned(),
+                "this would remove the last administrator; first give somebody else the role admin on *, or use an operator's credentials".to_owned(),
             ));
         }
         let seen = resource::get::<Guard>(view, SINGLETON)?.map_or(ABSENT, |guard| guard.revision);
@@ -113,19 +113,8 @@ impl Admin {
 }
 
 /// The plan as one command, if it can take a login or a role away.
-fn merged(plan: &Plan) -> Option<ChangeResources> {
-    let mut all = ChangeResources::default();
-    for command in plan.commands.iter().chain(&plan.last).cloned() {
-        match command {
-            Command::PutResource(put) => all.puts.push(put),
-            Command::DeleteResource(delete) => all.deletes.push(delete),
-            Command::ChangeResources(change) => {
-                all.puts.extend(change.puts);
-                all.deletes.extend(change.deletes);
-            }
-            _ => return None,
-        }
-    }
+fn merged(plan: &Proposal) -> Option<ChangeResources> {
+    let all = plan.merged()?;
     let deletes = all
         .deletes
         .iter()

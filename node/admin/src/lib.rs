@@ -20,12 +20,16 @@ mod governance;
 mod grants;
 mod health;
 mod last_admin;
+mod listing;
+mod login;
 mod namespaces;
+mod plan;
 mod preview;
 mod principal;
 mod releases;
 mod remotes;
 mod removal;
+mod retention;
 mod retention_pause;
 mod secrets;
 mod self_service;
@@ -56,6 +60,7 @@ pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
 pub use namespaces::{Namespace, QuotaUse};
+pub use plan::{Held, Review, ReviewOptions, Reviewed};
 pub use preview::Preview;
 pub use principal::Principal;
 pub use remotes::Remotes;
@@ -87,7 +92,32 @@ pub struct Admin {
     access: Arc<Access>,
     peers: Arc<dyn Peers>,
     work: Shutdown,
+    review: Review,
 }
+
+impl Reviewed for Admin {
+    fn reviewed(&self, review: &Review) -> Admin {
+        Admin {
+            review: review.clone(),
+            ..self.clone()
+        }
+    }
+}
+
+/// For a service that makes its changes through its field `admin`.
+macro_rules! reviewed_by_admin {
+    ($service:ty) => {
+        impl crate::Reviewed for $service {
+            fn reviewed(&self, review: &crate::Review) -> Self {
+                Self {
+                    admin: self.admin.reviewed(review),
+                    ..self.clone()
+                }
+            }
+        }
+    };
+}
+use reviewed_by_admin;
 
 impl Admin {
     /// Starts the service, and its background task until `work` closes.
@@ -102,6 +132,7 @@ impl Admin {
             access,
             peers,
             work,
+            review: Review::default(),
         };
         admin
             .work

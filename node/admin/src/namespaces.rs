@@ -11,7 +11,9 @@ use proto::admin::{CreateTokenReply, CreateTokenRequest, DescribedResource};
 use proto::resource::{Grant, Robot};
 
 use crate::teams::{self, Authority};
-use crate::{Admin, ListedToken, PAGE, Principal, Result, blocking, documents, tokens};
+use crate::{
+    Admin, ListedToken, PAGE, Principal, Result, Review, Reviewed as _, blocking, documents, tokens,
+};
 
 const RULES: [&str; 4] = ["immutable", "retention", "scan", "signature"];
 const NAMESPACES_MAX: usize = 1000;
@@ -106,7 +108,7 @@ impl Admin {
                 tokens: tokens::list(view, None, |owner| {
                     Ok(team.owns(&tokens::team_of(view, owner)?))
                 })?,
-                rules: documents::get(view, &team, &RULES.map(str::to_owned))?
+                rules: documents::get(view, &team, &RULES.map(str::to_owned), false)?
                     .into_iter()
                     .take(PAGE)
                     .collect(),
@@ -126,7 +128,12 @@ impl Admin {
         principal
             .authority()?
             .require_delegated(role < Role::Owner)?;
-        let (admin, principal, team) = (self.clone(), principal.clone(), team.to_owned());
+        // Three changes, of which a review could hold the second and leave half a robot.
+        let (admin, principal, team) = (
+            self.reviewed(&Review::default()),
+            principal.clone(),
+            team.to_owned(),
+        );
         self.tracked(async move {
             let robot = Robot {
                 description: token.description.clone(),

@@ -1,5 +1,6 @@
 //! Releases: many tags of many repositories move in one log entry, and move back in one.
 
+mod commit;
 mod file;
 mod past;
 mod records;
@@ -9,14 +10,13 @@ mod since;
 use std::collections::{BTreeMap, BTreeSet};
 
 use access::{Name, Role};
-use metadata::command::{Command, Publish, PutResource, TagUpdate, TagUpdates};
+use metadata::command::{Publish, PutResource, TagUpdate, TagUpdates};
 use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::policy::Releases;
 use metadata::query;
 use metadata::record::ManifestRecord;
 use metadata::resource::{self, ABSENT, Invalid};
-use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::admin::{ApplyRequest, NamedRelease};
@@ -24,7 +24,8 @@ use proto::resource::{Release, ReleasedTag};
 
 use self::file::Move;
 pub(crate) use self::file::parse;
-use crate::{AdminError, Governance, Principal, Result, blocking, deadline};
+use crate::plan::{Planner, Pulls, TagMove};
+use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const MANIFESTS_MAX: usize = 5000;
 const ATTEMPTS: usize = 5;
@@ -46,7 +47,7 @@ struct Draft<'a> {
     publish: Publish,
     copied: BTreeSet<(RepositoryName, Digest)>,
     promoted: Vec<Promoted>,
-    tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
+    tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagMove>>,
 }
 
 impl Draft<'_> {
@@ -74,7 +75,12 @@ impl Draft<'_> {
             });
         }
         self.copy(from, to, digest)?;
-        let before = self.set(to, tag.clone(), Some(digest))?;
+        let before = self.set(
+            to,
+            tag.clone(),
+            Some(digest),
+            Some(from).filter(|from| *from != to),
+        )?;
         let shown = before.map(|before| before.to_string());
         if expected.is_some_and(|expected| expected != before) {
             return Err(AdminError::Precondition(format!(
@@ -93,7 +99,12 @@ impl Draft<'_> {
     fn finish(self, record: PutResource) -> Publish {
         let repositories = self.tags.into_iter().map(|(repository, tags)| TagUpdates {
             repository,
-            tags: tags.into_values().collect(),
+            tags: Vec::from_iter(tags.into_values().map(|one| TagUpdate {
+                tag: one.tag,
+                digest: one.after,
+                exists: one.before.is_some(),
+                source_time: None,
+            })),
         });
         Publish {
             removed: Vec::new(),
@@ -110,17 +121,17 @@ impl Draft<'_> {
         repository: &RepositoryName,
         tag: Tag,
         digest: Option<Digest>,
+        source: Option<&RepositoryName>,
     ) -> Result<Option<Digest>> {
         let before = query::tag(self.view, repository, &tag)?.map(|record| record.digest);
-        self.tags.entry(repository.clone()).or_default().insert(
-            tag.clone(),
-            TagUpdate {
-                tag,
-                digest,
-                exists: before.is_some(),
-                source_time: None,
-            },
-        );
+        let one = TagMove {
+            source: source.cloned(),
+            ..TagMove::new(repository, tag.clone(), before, digest)
+        };
+        self.tags
+            .entry(repository.clone())
+            .or_default()
+            .insert(tag, one);
         Ok(before)
     }
 
@@ -186,7 +197,7 @@ impl Draft<'_> {
             }
         }
         for (tag, attached) in closure.tags {
-            self.set(to, tag, Some(attached))?;
+            self.set(to, tag, Some(attached), None)?;
         }
         if self.copied.len() > MANIFESTS_MAX {
             return Err(Invalid(format!(
@@ -302,7 +313,7 @@ impl Governance {
                 }
                 let problem = if stored.body.is_rolled_back {
                     "it was rolled back already".to_owned()
-                } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
+                } else if draft.set(&repository, Tag::parse(&one.tag)?, before, None)?
                     != Digest::parse(&one.after).ok()
                 {
                     format!("{repository}:{} has moved since", one.tag)
@@ -389,12 +400,18 @@ impl Governance {
                     Some(revision),
                 )?;
                 let promoted = std::mem::take(&mut draft.promoted);
-                let publish = draft.finish(record);
-                Ok((release, publish, promoted))
+                let mut planner = Planner::default();
+                let pulls = Pulls::of_moves(
+                    view,
+                    &mut planner,
+                    draft.tags.values().flat_map(BTreeMap::values),
+                )?;
+                Ok((release, draft.finish(record), promoted, planner, pulls))
             });
-            let (release, publish, promoted) = planned.await?;
+            let (release, publish, promoted, mut planner, pulls) = planned.await?;
             self.check_pull_rules(promoted).await?;
-            if self.commit(principal, publish, dry_run).await? {
+            pulls.note(&self.policies, &mut planner).await;
+            if self.commit(principal, publish, planner, dry_run).await? {
                 return Ok(NamedRelease {
                     name: name.to_owned(),
                     release: Some(release),
@@ -402,38 +419,5 @@ impl Governance {
             }
         }
         Err(AdminError::Conflict)
-    }
-
-    /// False if a concurrent change calls for a new plan.
-    async fn commit(&self, principal: &Principal, publish: Publish, dry_run: bool) -> Result<bool> {
-        let (admin, command, subject) = (
-            self.admin.clone(),
-            Command::Publish(publish),
-            principal.name().to_owned(),
-        );
-        let response = if dry_run {
-            let trial = |view: &dyn MetadataView| {
-                metadata::apply::try_out(view, command)
-                    .map_err(|error| AdminError::Internal(error.to_string()))
-            };
-            blocking(move || admin.look(trial)).await?
-        } else {
-            let propose =
-                async move { Ok(admin.log.propose(command, &subject, deadline()).await?) };
-            self.admin.tracked(propose).await?.response
-        };
-        match response {
-            Response::Rejected(
-                Rejection::PreconditionFailed { .. }
-                | Rejection::StaleResource { .. }
-                | Rejection::NotDeleted
-                | Rejection::ManifestUnknown,
-            ) => Ok(false),
-            Response::Rejected(Rejection::OutOfBounds) => {
-                Err(Invalid("the release does not fit one log entry; split it".to_owned()).into())
-            }
-            Response::Rejected(rejection) => Err(rejection.into()),
-            _ => Ok(true),
-        }
     }
 }

@@ -7,7 +7,6 @@ use access::Name;
 use access::vault::Vault;
 use metadata::command::{ChangeResources, Command, PutResource};
 use metadata::event;
-use metadata::query::browse;
 use metadata::resource::{self, ABSENT, Invalid, Kind};
 use metadata::view::MetadataView;
 use mirror::cache::{self, Cache, Upstreams};
@@ -15,9 +14,11 @@ use mirror::sync::{self, Progress, Rules};
 use mirror::{MirrorError, normalize_endpoint};
 use prost::Message as _;
 use proto::admin::{AddSyncRequest, AddUpstreamRequest, SyncStatus, UpstreamStatus};
-use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule};
+use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
 
-use crate::change::Plan;
+use crate::change::Proposal;
+use crate::documents::Changes;
+use crate::plan::Action;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 /// Of each kind.
@@ -29,6 +30,8 @@ pub struct Remotes {
     pub(crate) admin: Admin,
     cache: Arc<Cache>,
 }
+
+crate::reviewed_by_admin!(Remotes);
 
 impl From<MirrorError> for AdminError {
     fn from(error: MirrorError) -> AdminError {
@@ -66,46 +69,79 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
     })
 }
 
-/// Holds the upstreams and sync rules of a document to the checks of their own commands, and adds the rules' progress.
-pub(crate) fn complete(
-    view: &dyn MetadataView,
-    cache: &Cache,
-    puts: &mut Vec<PutResource>,
-) -> Result<()> {
+/// Checks the upstreams and sync rules among `puts`, from a document or a command, and adds the rules' progress.
+fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>) -> Result<()> {
     let (upstreams, rules) = (after::<Upstreams>(view, puts)?, after::<Rules>(view, puts)?);
     let configured = cache.configured();
     let all = upstreams
-        .values()
-        .chain(configured.map(|(_, upstream)| upstream));
-    let has_two_defaults = all.filter(|upstream| upstream.is_default).count() > 1;
+        .iter()
+        .map(|(name, upstream)| (name.as_str(), upstream))
+        .chain(configured);
+    let defaults =
+        Vec::from_iter(all.filter_map(|(name, upstream)| upstream.is_default.then_some(name)));
     for PutResource { kind, name, .. } in puts.clone() {
-        let (endpoint, secret) = if let Some(rule) =
-            rules.get(&name).filter(|_| kind == Rules::NAME)
-        {
+        if let Some(rule) = rules.get(&name).filter(|_| kind == Rules::NAME) {
             puts.push(resource::put_command::<Progress>(
                 &name,
                 fresh_progress(view, &name, rule)?,
                 None,
             )?);
-            (&rule.endpoint, sync::secret_name(&name))
-        } else if let Some(upstream) = upstreams.get(&name).filter(|_| kind == Upstreams::NAME) {
-            if configured.is_some_and(|(taken, _)| taken == name) {
-                return Err(Invalid(format!(
-                    "the upstream {name} is set in the node's configuration"
-                ))
-                .into());
-            } else if upstream.is_default && has_two_defaults {
-                return Err(
-                    Invalid(format!("the upstream {name} would be a second default")).into(),
-                );
+        } else if kind == Upstreams::NAME {
+            require_unconfigured(cache, &name)?;
+            if let Some(other) = defaults
+                .iter()
+                .find(|other| **other != name && defaults.contains(&name.as_str()))
+            {
+                return Err(AdminError::Precondition(format!(
+                    "the upstream {name} would be a second default: {other} is the default already"
+                )));
             }
-            (&upstream.endpoint, cache::secret_name(&name))
-        } else {
-            continue;
+        }
+    }
+    Ok(())
+}
+
+fn require_unconfigured(cache: &Cache, name: &str) -> Result<()> {
+    if cache.configured().is_some_and(|(taken, _)| taken == name) {
+        return Err(AdminError::Precondition(format!(
+            "the upstream {name} is set in the node's configuration"
+        )));
+    }
+    Ok(())
+}
+
+/// [`complete`] for a document, which has no secrets: its entries must fit those that are stored.
+pub(crate) fn complete_document(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    changes: &mut Changes,
+) -> Result<()> {
+    complete(view, cache, &mut changes.command.puts)?;
+    for PutResource {
+        kind,
+        name,
+        body,
+        expected,
+        ..
+    } in &changes.command.puts
+    {
+        let (endpoint, secret) = match kind.as_str() {
+            Rules::NAME => (
+                SyncRule::decode(body.clone()).unwrap_or_default().endpoint,
+                sync::secret_name(name),
+            ),
+            Upstreams::NAME => (
+                Upstream::decode(body.clone()).unwrap_or_default().endpoint,
+                cache::secret_name(name),
+            ),
+            _ => continue,
         };
-        let checked = cache
-            .connector()
-            .check_stored(&endpoint.clone().unwrap_or_default(), &secret);
+        let mut endpoint = endpoint.unwrap_or_default();
+        // What `get` prints must apply to a new cluster.
+        if *expected == Some(ABSENT) && !std::mem::take(&mut endpoint.username).is_empty() {
+            changes.warnings.push(format!("the {kind} {name} fails until `clusterctl {kind} add --replace` gives it its password"));
+        }
+        let checked = cache.connector().check_stored(&endpoint, &secret);
         checked.map_err(|error| Invalid(format!("the {kind} {name}: {error}")))?;
     }
     Ok(())
@@ -146,10 +182,6 @@ fn put<K: Kind>(
     let existing = resource::get::<K>(view, name)?.map(|stored| stored.revision);
     if existing.is_some() && !replace {
         return Err(AdminError::Exists(format!("the {} {name}", K::NAME)));
-    } else if existing.is_none()
-        && resource::list::<K>(view, "", None, REMOTES_MAX)?.len() == REMOTES_MAX
-    {
-        return Err(too_many(K::NAME));
     }
     Ok(resource::put_command::<K>(
         name,
@@ -220,53 +252,45 @@ impl Remotes {
         } else {
             upstream.namespace.to_lowercase()
         };
-        let listed = self.upstreams(principal).await?;
-        for other in listed
-            .iter()
-            .filter(|other| other.name != name || other.is_configured)
-        {
-            if other.name == name {
-                return Err(AdminError::Precondition(format!(
-                    "the upstream {name} is set in the node's configuration"
-                )));
-            } else if upstream.is_default
-                && other
-                    .upstream
-                    .as_ref()
-                    .is_some_and(|other| other.is_default)
-            {
-                return Err(AdminError::Precondition(format!(
-                    "the upstream {} is the default already",
-                    other.name
-                )));
-            }
-        }
-        let is_new = listed.iter().all(|other| other.name != name);
-        self.admin.change(principal, |view| {
-            let pushed = browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| is_new)?.0.pop();
-            Ok(Plan {
-                last: Some(Command::PutResource(put::<Upstreams>(view, &name, upstream, request.replace)?)),
-                commands: vec![secret],
-                warnings: pushed.map(|pushed| format!("repositories that exist under {name}/, such as {pushed}, stay local")).into_iter().collect(),
-            })
+        let put =
+            |view: &dyn MetadataView| put::<Upstreams>(view, &name, upstream, request.replace);
+        self.admin
+            .change(principal, |view| self.proposal(view, put(view)?, secret))
+            .await
+    }
+
+    /// One entry, or an old sync rule would make the run that the new one asks for.
+    fn proposal(
+        &self,
+        view: &dyn MetadataView,
+        put: PutResource,
+        secret: Command,
+    ) -> Result<Proposal> {
+        let mut puts = vec![put];
+        complete(view, &self.cache, &mut puts)?;
+        let last = Some(Command::ChangeResources(ChangeResources {
+            puts,
+            deletes: Vec::new(),
+        }));
+        Ok(Proposal {
+            last,
+            ..vec![secret].into()
         })
-        .await
     }
 
     /// Removes an upstream with what is cached of it.
     pub async fn remove_upstream(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = name.to_lowercase();
-        if self
+        let listed = self
             .upstreams(principal)
             .await?
-            .iter()
-            .any(|one| one.name == name && one.is_configured)
-        {
-            return Err(AdminError::Precondition(format!(
-                "the upstream {name} is set in the node's configuration"
-            )));
+            .into_iter()
+            .find(|one| one.name == name);
+        require_unconfigured(&self.cache, &name)?;
+        if listed.is_none() && self.admin.review.is_preview() {
+            return Err(AdminError::NotFound(format!("the upstream {name}")));
         }
-        let removal = self.admin.change(principal, |view| {
+        let removal = self.admin.prepare(principal, |view| {
             let commands = vec![
                 resource::delete::<Upstreams>(&name, None),
                 Vault::delete_command(&cache::secret_name(&name)),
@@ -275,7 +299,15 @@ impl Remotes {
                 .map(|_| commands.into())
                 .unwrap_or_default())
         });
-        let (mut change, cache) = (removal.await?, self.cache.clone());
+        let mut removal = removal.await?;
+        removal.planner.count(
+            Action::DeleteImage,
+            listed.map_or(0, |one| one.cached_manifests),
+        );
+        let (mut change, cache) = (
+            self.admin.commit(principal, removal).await?,
+            self.cache.clone(),
+        );
         // Also without the upstream, so that an interrupted removal can be repeated.
         let purged = name.clone();
         change.changed += self
@@ -323,22 +355,9 @@ impl Remotes {
         for prefix in [&mut rule.strip_prefix, &mut rule.add_prefix] {
             *prefix = prefix.trim_matches('/').to_owned();
         }
+        let put = |view: &dyn MetadataView| put::<Rules>(view, name, rule, request.replace);
         self.admin
-            .change(principal, |view| {
-                let progress = fresh_progress(view, name, &rule)?;
-                // In one entry, or the old rule would make the run that the new one asks for.
-                let both = ChangeResources {
-                    puts: vec![
-                        put::<Rules>(view, name, rule, request.replace)?,
-                        resource::put_command::<Progress>(name, progress, None)?,
-                    ],
-                    deletes: Vec::new(),
-                };
-                Ok(Plan {
-                    last: Some(Command::ChangeResources(both)),
-                    ..vec![secret].into()
-                })
-            })
+            .change(principal, |view| self.proposal(view, put(view)?, secret))
             .await
     }
 
@@ -350,7 +369,7 @@ impl Remotes {
             .change(principal, |view| {
                 resource::get::<Rules>(view, name)?
                     .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
-                Ok(Plan {
+                Ok(Proposal {
                     last: Some(resource::delete::<Rules>(name, None)),
                     ..vec![
                         resource::delete::<Progress>(name, None),

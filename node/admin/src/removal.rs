@@ -12,7 +12,7 @@ use policy::scan::Scans;
 use policy::signature::Signatures;
 
 use crate::accounts::deletions;
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::documents::{self, Changes};
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
@@ -30,7 +30,7 @@ impl Admin {
         };
         self.change_unchecked(principal, |view| {
             let (owner, prefix) = (account.to_string(), account.prefix());
-            let mut plan = Plan::from(deletions::<Grants>(view, &prefix, |_| true)?);
+            let mut plan = Proposal::from(deletions::<Grants>(view, &prefix, |_| true)?);
             plan.commands
                 .extend(deletions::<Memberships>(view, &prefix, |_| true)?);
             plan.commands
@@ -57,11 +57,12 @@ impl Admin {
         .await
     }
 
-    /// A misspelt name must not pass for an account that is locked out.
+    /// A misspelt name must not pass for an account that is locked out. A file may name one that a new cluster lacks.
     pub(crate) fn check_disabling(
         &self,
         view: &dyn MetadataView,
         changes: &mut Changes,
+        is_command: bool,
     ) -> Result<()> {
         let after = documents::state_after(view, &changes.command);
         let has_sources = self
@@ -82,7 +83,10 @@ impl Admin {
                 Subject::User(name) if has_sources => changes.warnings.push(format!(
                     "user:{name} is no local account, so check the spelling"
                 )),
-                account => return Err(AdminError::NotFound(account.to_string())),
+                account if is_command => return Err(AdminError::NotFound(account.to_string())),
+                account => changes.warnings.push(format!(
+                    "the disabled account {account} does not exist, so check the spelling"
+                )),
             }
         }
         Ok(())
@@ -94,7 +98,7 @@ impl Admin {
         name: &Name,
         is_local: bool,
         sources: &ClusterSources,
-        plan: &mut Plan,
+        plan: &mut Proposal,
     ) -> Result<()> {
         let user = Subject::User(name.clone());
         let is_bound = resource::get::<SsoIdentities>(view, name.as_str())?.is_some();

@@ -10,7 +10,7 @@ use oci::{Digest, RepositoryName, Tag};
 use proto::admin::SkippedImages;
 use proto::resource::{SkippedImage, StorageImport, SyncProgress, SyncRun};
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Remotes, Result};
 
 /// Archives with a record; a further one is refused.
@@ -104,7 +104,7 @@ pub(crate) fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
     Ok(all)
 }
 
-fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Plan> {
+fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
     let unknown = || AdminError::NotFound(format!("a skipped image of {source}"));
     // A rule's warnings end with its next run.
     let is_dismissable =
@@ -176,7 +176,7 @@ impl Remotes {
                 .into());
             }
             // Records whose images have all arrived make room.
-            let (mut plan, mut others) = (Plan::default(), 0);
+            let (mut plan, mut others) = (Proposal::default(), 0);
             for other in resource::list::<Imports>(view, ARCHIVE_PREFIX, None, usize::MAX)?
                 .into_iter()
                 .filter(|other| other.name != name)

@@ -5,14 +5,15 @@ use std::time::Duration;
 use access::kinds::{Robots, TokenUses, Tokens};
 use access::{Name, Subject, personal};
 use metadata::command::{ChangeResources, Command};
-use metadata::resource::{self, ABSENT, Invalid};
-use metadata::view::MetadataView;
+use metadata::resource::{self, ABSENT, Invalid, Stored};
+use metadata::view::{MetadataView, ViewError};
 use proto::admin::{CreateTokenReply, CreateTokenRequest};
 use proto::resource::{AccessToken, TokenUse};
 use runtime::Job;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
 /// For one account, unless an administrator makes them.
@@ -52,16 +53,67 @@ pub struct ListedToken {
     pub last_used_unix_ms: Option<u64>,
 }
 
-fn require_any(principal: &Principal) -> Result<()> {
-    if principal.person().is_some() {
+/// Before the state is read: a token may turn out to be a login's.
+pub(crate) fn require_any(principal: &Principal) -> Result<()> {
+    if principal.person().is_some() || token_id(principal).is_some() {
         Ok(())
     } else {
         principal.authority().map(drop)
     }
 }
 
+fn token_id(principal: &Principal) -> Option<&str> {
+    principal.session()?.token_id()
+}
+
+/// The caller's token, if `clusterctl login` made it.
+pub(crate) fn login_token(
+    view: &dyn MetadataView,
+    principal: &Principal,
+) -> Result<Option<Stored<AccessToken>>> {
+    let stored = token_id(principal)
+        .map(|id| resource::get::<Tokens>(view, id))
+        .transpose()?;
+    Ok(stored.flatten().filter(|stored| stored.body.is_login))
+}
+
+/// Whose tokens a caller manages: administrators all, owners those of their robots, and users their own.
+pub(crate) struct Manager<'p> {
+    own: Option<&'p str>,
+    authority: Option<Authority>,
+}
+
+impl<'p> Manager<'p> {
+    /// Refuses those who manage none.
+    pub(crate) fn of(view: &dyn MetadataView, principal: &'p Principal) -> Result<Manager<'p>> {
+        if principal.person().is_some() || login_token(view, principal)?.is_some() {
+            Ok(Manager {
+                own: Some(principal.name()),
+                authority: principal.authority().ok(),
+            })
+        } else {
+            Ok(Manager {
+                own: None,
+                authority: Some(principal.authority()?),
+            })
+        }
+    }
+
+    pub(crate) fn manages(&self, view: &dyn MetadataView, owner: &str) -> Result<bool> {
+        let team = team_of(view, owner)?;
+        Ok(self.own == Some(owner)
+            || self
+                .authority
+                .as_ref()
+                .is_some_and(|authority| authority.owns(&team)))
+    }
+}
+
 /// Empty unless `owner` is a team's robot.
-pub(crate) fn team_of(view: &dyn MetadataView, owner: &str) -> Result<String> {
+pub(crate) fn team_of(
+    view: &dyn MetadataView,
+    owner: &str,
+) -> std::result::Result<String, ViewError> {
     let Ok(Subject::Robot(name)) = Subject::parse(owner) else {
         return Ok(String::new());
     };
@@ -70,23 +122,38 @@ pub(crate) fn team_of(view: &dyn MetadataView, owner: &str) -> Result<String> {
         .unwrap_or_default())
 }
 
-/// Administrators manage every token, owners those of their robots, and users their own.
-fn manages(view: &dyn MetadataView, principal: &Principal, owner: &str) -> Result<bool> {
-    let team = team_of(view, owner)?;
-    Ok((principal.person().is_some() && principal.name() == owner)
-        || principal
-            .authority()
-            .is_ok_and(|authority| authority.owns(&team)))
-}
-
-fn check_room(view: &dyn MetadataView, owner: &str) -> Result<()> {
-    let all = resource::list::<Tokens>(view, "", None, usize::MAX)?;
-    if all.iter().filter(|token| token.body.owner == owner).count() >= TOKENS_MAX {
+/// Refuses a token beyond the limit, and returns the command that removes an expired one if they have piled up.
+/// Logins have a limit of their own, at which a new one ends the oldest.
+fn make_room(
+    view: &dyn MetadataView,
+    owner: &str,
+    is_login: bool,
+    now_ms: u64,
+) -> Result<Option<Command>> {
+    let own = resource::select::<Tokens, _>(view, None, usize::MAX, |token| {
+        (token.body.owner == owner && token.body.is_login == is_login).then_some(token)
+    })?;
+    if is_login {
+        let oldest = own.iter().min_by_key(|token| token.revision);
+        return Ok(oldest
+            .filter(|_| own.len() >= TOKENS_MAX)
+            .map(resource::delete_stored::<Tokens>));
+    }
+    let (expired, valid): (Vec<_>, Vec<_>) = own
+        .iter()
+        .partition(|token| (1..=now_ms).contains(&token.body.expires_unix_ms));
+    if valid.len() >= TOKENS_MAX {
         return Err(AdminError::Precondition(format!(
             "{owner} has {TOKENS_MAX} tokens; revoke one first"
         )));
     }
-    Ok(())
+    // No more than the limit were ever valid at once, so the oldest of twice as many has expired by earlier clocks too.
+    let oldest = expired
+        .iter()
+        .min_by_key(|token| token.body.expires_unix_ms);
+    Ok(oldest
+        .filter(|_| own.len() >= 2 * TOKENS_MAX)
+        .map(|token| resource::delete_stored::<Tokens>(token)))
 }
 
 /// Records the uses that are news, and drops those of revoked tokens.
@@ -148,6 +215,15 @@ impl Admin {
         principal: &Principal,
         request: CreateTokenRequest,
     ) -> Result<CreateTokenReply> {
+        self.issue(principal, request, false).await
+    }
+
+    pub(crate) async fn issue(
+        &self,
+        principal: &Principal,
+        request: CreateTokenRequest,
+        is_login: bool,
+    ) -> Result<CreateTokenReply> {
         require_any(principal)?;
         let owner = Subject::account(&request.owner)?;
         let person = principal
@@ -172,12 +248,16 @@ impl Admin {
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
         };
         self.change_unchecked(principal, |view| {
-            if !manages(view, principal, &owner.to_string())? {
+            let (manager, name) = (Manager::of(view, principal)?, owner.to_string());
+            if !manager.manages(view, &name)? {
                 principal.authorize()?;
             }
-            if person.is_some() || principal.authorize().is_err() {
-                check_room(view, &owner.to_string())?;
-            }
+            let is_limited = manager.own == Some(&name) || principal.authorize().is_err();
+            let expired = if is_limited {
+                make_room(view, &name, is_login, self.now_ms())?
+            } else {
+                None
+            };
             let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
             let created = created
                 .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
@@ -195,8 +275,10 @@ impl Admin {
                     .collect(),
                 role: request.role.to_lowercase(),
                 repositories: request.repositories,
+                is_login,
             };
-            Ok(vec![resource::put::<Tokens>(&reply.id, token, Some(ABSENT))?].into())
+            let put = resource::put::<Tokens>(&reply.id, token, Some(ABSENT))?;
+            Ok(Vec::from_iter(expired.into_iter().chain([put])).into())
         })
         .await?;
         Ok(reply)
@@ -223,11 +305,14 @@ impl Admin {
     pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
         require_any(principal)?;
         let id = personal::id_of(id).unwrap_or(id);
-        self.change_unchecked(principal, |view| match resource::get::<Tokens>(view, id)? {
-            Some(token) if manages(view, principal, &token.body.owner)? => {
-                Ok(vec![resource::delete_stored::<Tokens>(&token)].into())
+        self.change_unchecked(principal, |view| {
+            let manager = Manager::of(view, principal)?;
+            match resource::get::<Tokens>(view, id)? {
+                Some(token) if manager.manages(view, &token.body.owner)? => {
+                    Ok(vec![resource::delete_stored::<Tokens>(&token)].into())
+                }
+                _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
             }
-            _ => Err(AdminError::NotFound("a token with this ID".to_owned())),
         })
         .await
     }
@@ -239,15 +324,21 @@ impl Admin {
         after: Option<&str>,
     ) -> Result<Vec<ListedToken>> {
         require_any(principal)?;
-        self.read_unchecked(|view| list(view, after, |owner| manages(view, principal, owner)))
-            .await
+        self.read_unchecked(|view| {
+            let manager = Manager::of(view, principal)?;
+            list(view, after, |owner| manager.manages(view, owner))
+        })
+        .await
     }
 
     /// The principal's own tokens.
     pub async fn own_tokens(&self, principal: &Principal) -> Result<Vec<ListedToken>> {
         require_any(principal)?;
-        self.read_unchecked(|view| list(view, None, |owner| Ok(owner == principal.name())))
-            .await
+        self.read_unchecked(|view| {
+            Manager::of(view, principal)?;
+            list(view, None, |owner| Ok(owner == principal.name()))
+        })
+        .await
     }
 
     pub(crate) async fn record_token_uses(self) {

@@ -11,7 +11,7 @@ use proto::admin::{AddWebhookRequest, WebhookStatus};
 use proto::resource::{WebhookProgress, WebhookSecret};
 use webhook::{Progress, Webhooks};
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
@@ -53,7 +53,10 @@ impl Admin {
         self.change_unchecked(principal, |view| {
             let requested = definition.clone();
             authority.admit::<Webhooks>(view, name, &mut definition)?;
-            let mut plan = Plan::default();
+            let mut plan = Proposal {
+                hidden: request.url.clone(),
+                ..Proposal::default()
+            };
             let existing = resource::get::<Webhooks>(view, name)?;
             // Whoever replaces a team's webhook must not send it the events of other teams.
             if let Some(team) = existing
@@ -108,9 +111,9 @@ impl Admin {
             let name = name.as_str();
             let stored =
                 authority.managed::<Webhooks>(view, name, format!("the webhook {name}"))?;
-            Ok(Plan {
+            Ok(Proposal {
                 last: Some(resource::delete_stored::<Webhooks>(&stored)),
-                ..Plan::from(vec![
+                ..Proposal::from(vec![
                     resource::delete::<Progress>(name, None),
                     Vault::delete_command(&webhook::secret_name(name)),
                 ])

@@ -8,6 +8,7 @@ pub mod cloud;
 mod duration;
 mod limits;
 mod measure;
+mod members;
 mod moment;
 mod print;
 mod rate;
@@ -15,6 +16,7 @@ mod toml;
 
 pub use duration::{DurationError, duration, period};
 pub use limits::{InputError, Limits};
+pub use members::{Members, members};
 pub use moment::moment;
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;

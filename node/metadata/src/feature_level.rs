@@ -37,6 +37,9 @@ pub const HISTORY_LEVEL: u32 = 5;
 /// From this level on `apply` counts copies by the survival goal, and caps a rule's write copies at its holders.
 pub const SURVIVAL_LEVEL: u32 = 5;
 
+/// From this level on an image is deleted in one entry that checks its plan, and a new password ends the tokens of logins.
+pub const PLANS_LEVEL: u32 = 5;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",
@@ -87,6 +90,7 @@ impl Command {
             {
                 BUCKET_LEVEL
             }
+            Command::Publish(publish) if publish.removes_tags => PLANS_LEVEL,
             Command::Publish(publish) if publish.needs_guards() => GUARDS_LEVEL,
             Command::ExpireTags(expire)
                 if expire.overrides_owners || !expire.untagged.is_empty() =>

@@ -91,7 +91,7 @@ pub(crate) fn exempt_summary(exempt: &[String]) -> String {
 
 /// The rules that cover one repository.
 pub struct Rules {
-    revision: LogIndex,
+    pub(crate) revision: LogIndex,
     pub(crate) scans: Vec<Stored<ScanRule>>,
     pub(crate) signatures: Vec<Stored<SignatureRule>>,
 }
@@ -256,7 +256,7 @@ impl Policies {
             .await
     }
 
-    async fn refusal_by(
+    pub(crate) async fn refusal_by(
         &self,
         rules: &Rules,
         pull: &Pull<'_>,
@@ -268,10 +268,7 @@ impl Policies {
             } else if requester.looks_for_attachment() && self.is_attachment(pull).await? {
                 return Ok(None);
             } else if self.verify(pull, rule).await?.is_none() {
-                return Ok(Some(format!(
-                    "the image is not signed by a key that the signature rule {} trusts",
-                    rule.name
-                )));
+                return Ok(Some(crate::signature::refusal(&rule.name)));
             }
         }
         let is_blocking = |rule: &&Stored<ScanRule>| {
@@ -371,7 +368,7 @@ impl Policies {
         {
             verdict.scans.push(
                 self.local
-                    .look(|view| scan::show(view, repository, image))?,
+                    .look(|view| scan::show(view, repository, image, self.clock.unix_ms()))?,
             );
         }
         Ok(verdict)

@@ -6,6 +6,7 @@
 mod class;
 mod error;
 mod exceptions;
+mod forecast;
 mod gate;
 mod platforms;
 mod pulls;
@@ -25,6 +26,7 @@ use runtime::{Clock, Job, Shutdown};
 
 pub use error::PolicyError;
 pub use exceptions::{Action, Login, ManifestRequest};
+pub use forecast::Forecast;
 pub use gate::{Pull, Requester, Rules};
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ mod schedule_tests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,15 +17,16 @@ use metadata::command::{Command, ExpireTags};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, policy, query, resource};
 use mirror::{MirrorError, Result};
-use oci::{RepositoryName, Tag, glob_matches};
+use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
 use runtime::{Job, Shutdown};
 
-use self::plan::{Plan, Times, plan};
+use self::plan::{Plan, Times, decide, plan};
 pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;
 
 const LISTED_MAX: usize = 10_000;
+const UNTAGGED_REASON: &str = "untagged, and not pulled";
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
 
@@ -61,15 +62,60 @@ fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
     commands
 }
 
+/// For each repository in which a run deletes anything, a hash of what that is.
+pub type Fingerprints = BTreeMap<RepositoryName, Digest>;
+
+/// What a run deletes, beyond what its reply says.
+#[derive(Default)]
+pub struct Deletions {
+    /// To confirm the run with.
+    pub fingerprints: Fingerprints,
+    /// The first 10,000 manifests, as `REPOSITORY@DIGEST`.
+    pub manifests: Vec<String>,
+    /// Listed or not.
+    pub manifest_count: u64,
+    /// The first 10,000 indexes that go while a platform keeps a tag, with that platform.
+    pub unlisted: Vec<(RepositoryName, Digest, Digest)>,
+    /// Tags that go by an administrator's rule, although an owner has made them immutable.
+    pub overruled_tags: u64,
+}
+
 /// The plans of several repositories as one reply.
 #[derive(Default)]
 struct Tally {
+    deletions: Deletions,
     reply: RetainReply,
     kept: Vec<TagDecision>,
 }
 
 impl Tally {
     fn add(&mut self, name: &RepositoryName, plan: Plan) {
+        let deletions = &mut self.deletions;
+        deletions
+            .fingerprints
+            .extend(plan.fingerprint().map(|hash| (name.clone(), hash)));
+        let listed = plan
+            .freed
+            .manifests
+            .iter()
+            .take(LISTED_MAX - deletions.manifests.len());
+        deletions
+            .manifests
+            .extend(listed.map(|digest| format!("{name}@{digest}")));
+        deletions.manifest_count += plan.freed.manifests.len() as u64;
+        let unlisted = plan
+            .freed
+            .unlisted
+            .iter()
+            .take(LISTED_MAX - deletions.unlisted.len());
+        deletions
+            .unlisted
+            .extend(unlisted.map(|(index, platform)| (name.clone(), *index, *platform)));
+        deletions.overruled_tags += plan
+            .decisions
+            .iter()
+            .filter(|one| one.is_deleted && one.overrides_owners)
+            .count() as u64;
         let reply = &mut self.reply;
         let note =
             |(count, list): (&mut u64, &mut Vec<TagDecision>), tag: String, is_deleted, reason| {
@@ -83,7 +129,7 @@ impl Tally {
                     });
                 }
             };
-        reply.freed_bytes += plan.freed_bytes;
+        reply.freed_bytes += plan.freed.bytes;
         for one in plan.decisions {
             let into = if one.is_deleted {
                 (&mut reply.deleted_tags, &mut reply.tags)
@@ -97,7 +143,7 @@ impl Tally {
                 (&mut reply.deleted_untagged, &mut reply.untagged),
                 digest.to_string(),
                 true,
-                "untagged, and not pulled".to_owned(),
+                UNTAGGED_REASON.to_owned(),
             );
         }
     }
@@ -115,18 +161,38 @@ pub fn preview(
     names: &[RepositoryName],
     now_ms: u64,
 ) -> std::result::Result<RetainReply, ViewError> {
-    let (mut tally, now) = (Tally::default(), Now::read(view, now_ms)?);
-    let times = Times {
-        now,
-        pulls_known_since: crate::pulls::known_since(view)?.unwrap_or(Stamp {
-            unix_ms: now_ms,
-            log_time: None,
-        }),
-    };
+    let (mut tally, times) = (Tally::default(), times_of(view, now_ms)?);
     for name in names {
         tally.add(name, plan(view, name, times)?);
     }
     Ok(tally.finish())
+}
+
+/// Visits each tag, or else untagged image, that a run on any state would delete, with the reason.
+pub fn each_expired(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    now_ms: u64,
+    mut visit: impl FnMut(Option<&Tag>, Digest, &str),
+) -> std::result::Result<(), ViewError> {
+    let plan = decide(view, name, times_of(view, now_ms)?)?;
+    for one in plan.decisions.iter().filter(|one| one.is_deleted) {
+        visit(Some(&one.tag), one.digest, &one.reason);
+    }
+    plan.untagged
+        .iter()
+        .for_each(|(digest, _)| visit(None, *digest, UNTAGGED_REASON));
+    Ok(())
+}
+
+fn times_of(view: &dyn MetadataView, now_ms: u64) -> std::result::Result<Times, ViewError> {
+    Ok(Times {
+        now: Now::read(view, now_ms)?,
+        pulls_known_since: crate::pulls::known_since(view)?.unwrap_or(Stamp {
+            unix_ms: now_ms,
+            log_time: None,
+        }),
+    })
 }
 
 impl Policies {
@@ -143,6 +209,20 @@ impl Policies {
         dry_run: bool,
         subject: &str,
     ) -> Result<RetainReply> {
+        Ok(self
+            .retain_confirmed(patterns, dry_run, subject, None)
+            .await?
+            .0)
+    }
+
+    /// [`Policies::retain_all`], which leaves a repository alone where it would delete anything but what is `confirmed`.
+    pub async fn retain_confirmed(
+        &self,
+        patterns: &[String],
+        dry_run: bool,
+        subject: &str,
+        confirmed: Option<&Fingerprints>,
+    ) -> Result<(RetainReply, Deletions)> {
         let (mut tally, mut after) = (Tally::default(), None::<RepositoryName>);
         self.local.barrier().await?;
         if self
@@ -150,7 +230,7 @@ impl Policies {
             .look(|view| resource::list::<Retentions>(view, "", None, 1))?
             .is_empty()
         {
-            return Ok(RetainReply::default());
+            return Ok(Default::default());
         }
         while let Some(name) = self
             .local
@@ -165,13 +245,23 @@ impl Policies {
             {
                 continue;
             }
-            tally.add(&name, self.retain_in(&name, dry_run, subject).await?);
+            tally.add(
+                &name,
+                self.retain_in(&name, dry_run, subject, confirmed).await?,
+            );
         }
-        Ok(tally.finish())
+        let deletions = std::mem::take(&mut tally.deletions);
+        Ok((tally.finish(), deletions))
     }
 
     /// A tag that moves, or a rule that changes, makes it plan again.
-    async fn retain_in(&self, name: &RepositoryName, dry_run: bool, subject: &str) -> Result<Plan> {
+    async fn retain_in(
+        &self,
+        name: &RepositoryName,
+        dry_run: bool,
+        subject: &str,
+        confirmed: Option<&Fingerprints>,
+    ) -> Result<Plan> {
         let (local, mut earlier) = (&self.local.acting_as(subject.to_owned()), Plan::default());
         let times = Times {
             pulls_known_since: self.pulls_known_since().await?,
@@ -182,6 +272,10 @@ impl Policies {
             let mut plan = local
                 .scan(move |view| plan(view, &repository, times))
                 .await?;
+            if confirmed.is_some_and(|confirmed| confirmed.get(name).copied() != plan.fingerprint())
+            {
+                break;
+            }
             let commands = if dry_run {
                 Vec::new()
             } else {

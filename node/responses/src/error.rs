@@ -53,7 +53,8 @@ impl HttpError {
         }
     }
 
-    fn detail(mut self, detail: Value) -> HttpError {
+    /// Sets the detail of its first error.
+    pub fn detail(mut self, detail: Value) -> HttpError {
         if let Some(first) = self.errors.first_mut() {
             first.2 = detail;
         }

@@ -53,9 +53,10 @@ impl From<AdminError> for HttpError {
             }
             AdminError::Invalid(_) | AdminError::Corrupt(_) => (StatusCode::BAD_REQUEST, "INVALID"),
             AdminError::NotFound(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),
-            AdminError::Exists(_) | AdminError::Conflict | AdminError::Precondition(_) => {
-                (StatusCode::CONFLICT, "CONFLICT")
-            }
+            AdminError::Exists(_)
+            | AdminError::Conflict
+            | AdminError::Held(_)
+            | AdminError::Precondition(_) => (StatusCode::CONFLICT, "CONFLICT"),
             AdminError::EventsGone { .. } => (StatusCode::GONE, "GONE"),
             AdminError::NoSpace(_) => (StatusCode::INSUFFICIENT_STORAGE, "UNAVAILABLE"),
             AdminError::Unavailable(_) => {

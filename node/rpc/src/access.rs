@@ -3,24 +3,18 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use access::kinds::{Disabled, Grants, Memberships, Robots, TokenUses, Tokens, Users};
 use admin::Admin;
-use admin::snapshot::TrustedKeys;
 use consensus::RaftNode;
 use metadata::ids::LogIndex;
 use metadata::log::MetadataLog as _;
-use metadata::resource::Kind;
-use prost::Message as _;
 use proto::admin as wire;
 use proto::admin::access_server::{Access, AccessServer};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
+use super::caller::open;
 use super::peers::CONFIRM_TIMEOUT;
 use super::reply::{OPERATOR, Reply, changed, reply};
 use super::status::of_admin;
-
-/// A page ends after this many bytes, well within a gRPC message.
-const PAGE_BYTES: usize = 1 << 20;
 
 pub(super) struct AccessService {
     admin: Admin,
@@ -29,31 +23,6 @@ pub(super) struct AccessService {
 
 pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> AccessServer<AccessService> {
     AccessServer::new(AccessService { admin, raft })
-}
-
-impl AccessService {
-    async fn page<K: Kind>(&self, after: &str) -> Reply<wire::ListAccessReply> {
-        let after = Some(after).filter(|after| !after.is_empty());
-        let listed = self
-            .admin
-            .list::<K>(OPERATOR, after)
-            .await
-            .map_err(of_admin)?;
-        let mut reply = wire::ListAccessReply::default();
-        let mut bytes = 0;
-        for stored in listed {
-            bytes += stored.name.len() + stored.body.encoded_len();
-            reply.resources.push(wire::ListedResource {
-                name: stored.name,
-                revision: stored.revision.0,
-                body: stored.body.encode_to_vec().into(),
-            });
-            if bytes > PAGE_BYTES {
-                break;
-            }
-        }
-        Ok(Response::new(reply))
-    }
 }
 
 #[tonic::async_trait]
@@ -143,11 +112,11 @@ impl Access for AccessService {
         &self,
         request: Request<wire::AddRobotRequest>,
     ) -> Reply<wire::AccessChange> {
-        let wanted = request.into_inner();
+        let (admin, who, wanted) = open(&self.admin, request)?;
         changed(
-            self.admin
+            admin
                 .add_robot(
-                    OPERATOR,
+                    &who,
                     &wanted.name,
                     wanted.robot.unwrap_or_default(),
                     wanted.replace,
@@ -160,36 +129,31 @@ impl Access for AccessService {
         &self,
         request: Request<wire::RemoveAccountRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.admin
-                .remove_account(OPERATOR, &request.get_ref().subject)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        changed(admin.remove_account(&who, &wanted.subject).await)
     }
 
     async fn create_token(
         &self,
         request: Request<wire::CreateTokenRequest>,
     ) -> Reply<wire::CreateTokenReply> {
-        reply(self.admin.issue_token(OPERATOR, request.into_inner()).await)
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        reply(admin.issue_token(&who, wanted).await)
     }
 
     async fn revoke_token(
         &self,
         request: Request<wire::RevokeTokenRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.admin
-                .revoke_token(OPERATOR, &request.get_ref().id)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        changed(admin.revoke_token(&who, &wanted.id).await)
     }
 
     async fn add_members(&self, request: Request<wire::GroupRequest>) -> Reply<wire::AccessChange> {
-        let wanted = request.get_ref();
+        let (admin, who, wanted) = open(&self.admin, request)?;
         changed(
-            self.admin
-                .add_members(OPERATOR, &wanted.group, &wanted.members)
+            admin
+                .add_members(&who, &wanted.group, &wanted.members)
                 .await,
         )
     }
@@ -198,19 +162,19 @@ impl Access for AccessService {
         &self,
         request: Request<wire::GroupRequest>,
     ) -> Reply<wire::AccessChange> {
-        let wanted = request.get_ref();
+        let (admin, who, wanted) = open(&self.admin, request)?;
         changed(
-            self.admin
-                .remove_members(OPERATOR, &wanted.group, &wanted.members)
+            admin
+                .remove_members(&who, &wanted.group, &wanted.members)
                 .await,
         )
     }
 
     async fn add_grants(&self, request: Request<wire::GrantRequest>) -> Reply<wire::AccessChange> {
-        let grant = request.get_ref();
+        let (admin, who, grant) = open(&self.admin, request)?;
         changed(
-            self.admin
-                .add_grants(OPERATOR, &grant.subject, &grant.role, &grant.repositories)
+            admin
+                .add_grants(&who, &grant.subject, &grant.role, &grant.repositories)
                 .await,
         )
     }
@@ -219,10 +183,10 @@ impl Access for AccessService {
         &self,
         request: Request<wire::GrantRequest>,
     ) -> Reply<wire::AccessChange> {
-        let grant = request.get_ref();
+        let (admin, who, grant) = open(&self.admin, request)?;
         changed(
-            self.admin
-                .remove_grants(OPERATOR, &grant.subject, &grant.role, &grant.repositories)
+            admin
+                .remove_grants(&who, &grant.subject, &grant.role, &grant.repositories)
                 .await,
         )
     }
@@ -231,18 +195,25 @@ impl Access for AccessService {
         &self,
         request: Request<wire::ListAccessRequest>,
     ) -> Reply<wire::ListAccessReply> {
-        let wanted = request.get_ref();
-        match wanted.kind.as_str() {
-            Users::NAME => self.page::<Users>(&wanted.after).await,
-            Robots::NAME => self.page::<Robots>(&wanted.after).await,
-            Tokens::NAME => self.page::<Tokens>(&wanted.after).await,
-            TokenUses::NAME => self.page::<TokenUses>(&wanted.after).await,
-            Disabled::NAME => self.page::<Disabled>(&wanted.after).await,
-            Memberships::NAME => self.page::<Memberships>(&wanted.after).await,
-            TrustedKeys::NAME => self.page::<TrustedKeys>(&wanted.after).await,
-            Grants::NAME => self.page::<Grants>(&wanted.after).await,
-            other => Err(Status::invalid_argument(format!("unknown kind {other:?}"))),
-        }
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        let after = Some(wanted.after.as_str()).filter(|after| !after.is_empty());
+        let resources = admin.list_stored(&who, &wanted.kind, after).await;
+        reply(resources.map(|resources| wire::ListAccessReply { resources }))
+    }
+
+    async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Reply<wire::WhoAmIReply> {
+        let (_, who, _) = open(&self.admin, request)?;
+        reply(who.describe())
+    }
+
+    async fn login(&self, request: Request<wire::LoginRequest>) -> Reply<wire::LoginReply> {
+        let (admin, who, _) = open(&self.admin, request)?;
+        reply(admin.login(&who).await)
+    }
+
+    async fn logout(&self, request: Request<wire::LogoutRequest>) -> Reply<wire::LogoutReply> {
+        let (admin, who, _) = open(&self.admin, request)?;
+        reply(admin.end_login(&who).await)
     }
 
     async fn await_revision(

@@ -8,6 +8,7 @@ use proto::admin as wire;
 use proto::admin::audit_server::{Audit, AuditServer};
 use tonic::{Request, Response};
 
+use super::caller::open;
 use super::reply::{OPERATOR, Reply};
 use super::status::of_admin;
 
@@ -45,7 +46,7 @@ impl Audit for AuditService {
         &self,
         request: Request<wire::ListEventsRequest>,
     ) -> Reply<wire::ListEventsReply> {
-        let wanted = request.into_inner();
+        let (admin, who, wanted) = open(&self.0, request)?;
         let filter = EventFilter {
             principal: wanted.principal,
             action: wanted.action,
@@ -54,9 +55,8 @@ impl Audit for AuditService {
             hides_scanner: false,
         };
         let before = Some(wanted.before).filter(|before| *before > 0);
-        let page = self
-            .0
-            .events(OPERATOR, &filter, before, wanted.limit as usize)
+        let page = admin
+            .events(&who, &filter, before, wanted.limit as usize)
             .await
             .map_err(of_admin)?;
         Ok(Response::new(wire::ListEventsReply {

@@ -5,7 +5,8 @@ use proto::admin as wire;
 use proto::admin::content_server::{Content, ContentServer};
 use tonic::Request;
 
-use super::reply::{OPERATOR, Reply, changed, reply};
+use super::caller::open;
+use super::reply::{Reply, changed, reply};
 
 const PAGE: usize = 500;
 
@@ -21,37 +22,29 @@ impl Content for ContentService {
         &self,
         request: Request<wire::ListRepositoriesRequest>,
     ) -> Reply<wire::RepositoryPage> {
-        let wire::ListRepositoriesRequest { search, after, all } = request.into_inner();
-        reply(
-            self.0
-                .repositories(
-                    OPERATOR,
-                    Query {
-                        search,
-                        after,
-                        limit: PAGE,
-                    },
-                    all,
-                )
-                .await,
-        )
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        let query = Query {
+            search: wanted.search,
+            after: wanted.after,
+            limit: PAGE,
+        };
+        reply(catalog.repositories(&who, query, wanted.all).await)
     }
 
     async fn get_repository(
         &self,
         request: Request<wire::RepositoryRequest>,
     ) -> Reply<wire::Repository> {
-        reply(self.0.repository(OPERATOR, &request.get_ref().name).await)
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        reply(catalog.repository(&who, &wanted.name).await)
     }
 
     async fn delete_repository(
         &self,
         request: Request<wire::RepositoryRequest>,
     ) -> Reply<wire::DeleteRepositoryReply> {
-        let deleted = self
-            .0
-            .delete_repository(OPERATOR, &request.get_ref().name)
-            .await;
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        let deleted = catalog.delete_repository(&who, &wanted.name).await;
         reply(deleted.map(|deleted_manifests| wire::DeleteRepositoryReply { deleted_manifests }))
     }
 
@@ -59,10 +52,10 @@ impl Content for ContentService {
         &self,
         request: Request<wire::DeleteManifestRequest>,
     ) -> Reply<wire::DeleteManifestReply> {
-        let wanted = request.get_ref();
+        let (catalog, who, wanted) = open(&self.0, request)?;
         reply(
-            self.0
-                .delete_with_platforms(OPERATOR, &wanted.repository, &wanted.digest)
+            catalog
+                .delete_with_platforms(&who, &wanted.repository, &wanted.digest)
                 .await,
         )
     }
@@ -71,32 +64,24 @@ impl Content for ContentService {
         &self,
         request: Request<wire::SetDescriptionRequest>,
     ) -> Reply<wire::AccessChange> {
-        let wanted = request.get_ref();
+        let (catalog, who, wanted) = open(&self.0, request)?;
         changed(
-            self.0
-                .set_description(OPERATOR, &wanted.name, &wanted.description)
+            catalog
+                .set_description(&who, &wanted.name, &wanted.description)
                 .await,
         )
     }
 
     async fn list_tags(&self, request: Request<wire::ListTagsRequest>) -> Reply<wire::TagPage> {
-        let wire::ListTagsRequest {
-            repository,
-            search,
-            after,
-        } = request.into_inner();
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        let query = Query {
+            search: wanted.search,
+            after: wanted.after,
+            limit: PAGE,
+        };
         reply(
-            self.0
-                .tags(
-                    OPERATOR,
-                    &repository,
-                    Query {
-                        search,
-                        after,
-                        limit: PAGE,
-                    },
-                    TagOrder::Name,
-                )
+            catalog
+                .tags(&who, &wanted.repository, query, TagOrder::Name)
                 .await,
         )
     }
@@ -105,15 +90,15 @@ impl Content for ContentService {
         &self,
         request: Request<wire::ListManifestsRequest>,
     ) -> Reply<wire::ManifestPage> {
-        let wanted = request.into_inner();
+        let (catalog, who, wanted) = open(&self.0, request)?;
         let query = Query {
             search: String::new(),
             after: wanted.after,
             limit: PAGE,
         };
         reply(
-            self.0
-                .manifests(OPERATOR, &wanted.repository, query, wanted.untagged)
+            catalog
+                .manifests(&who, &wanted.repository, query, wanted.untagged)
                 .await,
         )
     }
@@ -122,12 +107,10 @@ impl Content for ContentService {
         &self,
         request: Request<wire::DeleteTagRequest>,
     ) -> Reply<wire::DeleteTagReply> {
-        let wanted = request.get_ref();
-        reply(
-            self.0
-                .delete_tag(OPERATOR, &wanted.repository, &wanted.tag)
-                .await
-                .map(|()| wire::DeleteTagReply {}),
-        )
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        let deleted = catalog
+            .delete_tag(&who, &wanted.repository, &wanted.tag)
+            .await;
+        reply(deleted.map(|()| wire::DeleteTagReply {}))
     }
 }

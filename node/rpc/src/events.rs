@@ -7,6 +7,7 @@ use proto::admin as wire;
 use proto::admin::events_server::{Events, EventsServer};
 use tonic::Request;
 
+use super::caller::open;
 use super::reply::{OPERATOR, Reply, changed, reply};
 
 const PAGE: usize = 200;
@@ -51,7 +52,8 @@ impl Events for EventsService {
         &self,
         request: Request<wire::AddWebhookRequest>,
     ) -> Reply<wire::AddWebhookReply> {
-        let added = self.0.add_webhook(OPERATOR, request.get_ref()).await;
+        let (admin, who, wanted) = open(&self.0, request)?;
+        let added = admin.add_webhook(&who, &wanted).await;
         reply(added.map(|secret| wire::AddWebhookReply {
             secret: secret.unwrap_or_default(),
         }))
@@ -61,20 +63,18 @@ impl Events for EventsService {
         &self,
         request: Request<wire::RemoveWebhookRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.0
-                .remove_webhook(OPERATOR, &request.get_ref().name)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.0, request)?;
+        changed(admin.remove_webhook(&who, &wanted.name).await)
     }
 
     async fn list_webhooks(
         &self,
-        _request: Request<wire::ListWebhooksRequest>,
+        request: Request<wire::ListWebhooksRequest>,
     ) -> Reply<wire::ListWebhooksReply> {
+        let (admin, who, _) = open(&self.0, request)?;
         reply(
-            self.0
-                .webhooks(OPERATOR)
+            admin
+                .webhooks(&who)
                 .await
                 .map(|webhooks| wire::ListWebhooksReply { webhooks }),
         )

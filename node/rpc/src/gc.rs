@@ -5,11 +5,11 @@ mod immediate;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::gc::replies::{candidate, deleted_manifest, round_reply, status_reply};
+use admin::catalog::Catalog;
+use admin::gc::replies::{candidate, round_reply, status_reply};
 use consensus::RaftNode;
 use metadata::entry::OPERATOR;
-use metadata::ids::LogIndex;
-use oci::{Digest, RepositoryName, Tag};
+use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
 use proto::admin::gc_server::{Gc, GcServer};
@@ -20,7 +20,9 @@ use tonic::{Request, Response, Status};
 use trust::Dialer;
 
 use super::audit::Auditor;
+use super::caller::open;
 use super::explain::explain_reply;
+use super::reply::{Reply, reply};
 use super::{Members, status, was_forwarded};
 
 /// A round on the leader may scan every manifest.
@@ -34,6 +36,7 @@ const PAGE: usize = 1_000;
 pub struct GcFront {
     registry: Arc<Registry>,
     members: Members,
+    catalog: Option<Catalog>,
 }
 
 impl GcFront {
@@ -42,7 +45,22 @@ impl GcFront {
         GcFront {
             registry,
             members: Members::new(raft, dialer),
+            catalog: None,
         }
+    }
+
+    /// For tag histories and restores, which are the same for every door.
+    pub(crate) fn with_catalog(self, catalog: Catalog) -> GcFront {
+        GcFront {
+            catalog: Some(catalog),
+            ..self
+        }
+    }
+
+    fn catalog(&self) -> Result<&Catalog, Status> {
+        self.catalog
+            .as_ref()
+            .ok_or_else(|| Status::unimplemented("this server has no catalog"))
     }
 
     /// To be mounted on the gRPC front.
@@ -77,10 +95,6 @@ fn digest(text: &str) -> Result<Digest, Status> {
 
 fn repository(text: &str) -> Result<RepositoryName, Status> {
     RepositoryName::parse(text).map_err(|error| Status::invalid_argument(error.to_string()))
-}
-
-fn tag(text: &str) -> Result<Tag, Status> {
-    Tag::parse(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 fn page(limit: u32) -> usize {
@@ -199,71 +213,47 @@ impl Gc for GcFront {
     async fn tag_history(
         &self,
         request: Request<wire::TagHistoryRequest>,
-    ) -> Result<Response<wire::TagHistoryReply>, Status> {
-        let wanted = request.into_inner();
-        let (name, tag) = (repository(&wanted.repository)?, tag(&wanted.tag)?);
-        let history = self.registry.tag_history(&name, &tag, page(wanted.limit));
-        let events = history.await.map_err(failed)?.into_iter().map(|change| {
-            let digest = change.digest.map(|digest| digest.to_string());
-            wire::TagEvent {
-                revision: change.index.0,
-                digest: digest.unwrap_or_default(),
-                proposed_at_unix_ms: change.proposed_at.0,
-                subject: change.subject,
-            }
-        });
-        let events = events.collect();
-        Ok(Response::new(wire::TagHistoryReply { events }))
+    ) -> Reply<wire::TagHistoryReply> {
+        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let events = catalog
+            .tag_events(&who, &wanted.repository, &wanted.tag, page(wanted.limit))
+            .await;
+        reply(events.map(|events| wire::TagHistoryReply { events }))
     }
 
     async fn restore_tag(
         &self,
         request: Request<wire::RestoreTagRequest>,
-    ) -> Result<Response<wire::RestoreTagReply>, Status> {
-        let wanted = request.into_inner();
-        let (name, tag) = (repository(&wanted.repository)?, tag(&wanted.tag)?);
-        let revision = wanted.revision.map(LogIndex);
-        let restored = self.registry.restore_tag(&name, &tag, revision, OPERATOR);
-        let (digest, is_manifest_restored) = restored.await.map_err(failed)?;
-        Ok(Response::new(wire::RestoreTagReply {
-            digest: digest.to_string(),
-            is_manifest_restored,
-        }))
+    ) -> Reply<wire::RestoreTagReply> {
+        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        reply(
+            catalog
+                .restore_tag(&who, &wanted.repository, &wanted.tag, wanted.revision)
+                .await,
+        )
     }
 
     async fn deleted_manifests(
         &self,
         request: Request<wire::DeletedManifestsRequest>,
-    ) -> Result<Response<wire::DeletedManifestsReply>, Status> {
-        let wanted = request.into_inner();
-        let name = match wanted.repository.as_str() {
-            "" => None,
-            name => Some(repository(name)?),
-        };
-        let position = after(&wanted.after);
-        let listed = self
-            .registry
-            .deleted_manifests(name.as_ref(), position, page(wanted.limit));
-        let listed = listed.await.map_err(failed)?;
-        let undelete_ms = self.registry.gc_options().undelete_ms;
-        let manifests = listed.items.into_iter();
-        Ok(Response::new(wire::DeletedManifestsReply {
-            manifests: manifests
-                .map(|deleted| deleted_manifest(deleted, undelete_ms))
-                .collect(),
-            next: listed.next.unwrap_or_default().into(),
-            now_ms: listed.now.0,
-        }))
+    ) -> Reply<wire::DeletedManifestsReply> {
+        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let name = Some(wanted.repository.as_str()).filter(|name| !name.is_empty());
+        reply(
+            catalog
+                .deleted_from(&who, name, after(&wanted.after), page(wanted.limit))
+                .await,
+        )
     }
 
     async fn restore_manifest(
         &self,
         request: Request<wire::RestoreManifestRequest>,
-    ) -> Result<Response<wire::RestoreManifestReply>, Status> {
-        let wanted = request.into_inner();
-        let (name, digest) = (repository(&wanted.repository)?, digest(&wanted.digest)?);
-        let restored = self.registry.restore_manifest(&name, &digest, OPERATOR);
-        let tags = texts(&restored.await.map_err(failed)?);
-        Ok(Response::new(wire::RestoreManifestReply { tags }))
+    ) -> Reply<wire::RestoreManifestReply> {
+        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let tags = catalog
+            .restore(&who, &wanted.repository, &wanted.digest)
+            .await;
+        reply(tags.map(|tags| wire::RestoreManifestReply { tags }))
     }
 }

@@ -1,11 +1,11 @@
 //! The gRPC adapter for the health verdict.
 
-use admin::Principal;
 use admin::cluster::Cluster;
 use proto::admin::health_server::{Health, HealthServer};
 use proto::admin::{HealthRequest, HealthVerdict};
 use tonic::Request;
 
+use super::caller::Caller;
 use super::reply::{Reply, reply};
 
 pub(super) struct HealthService(Cluster);
@@ -16,7 +16,7 @@ pub(super) fn service(cluster: Cluster) -> HealthServer<HealthService> {
 
 #[tonic::async_trait]
 impl Health for HealthService {
-    async fn check(&self, _: Request<HealthRequest>) -> Reply<HealthVerdict> {
-        reply(self.0.health(&Principal::Operator).await)
+    async fn check(&self, request: Request<HealthRequest>) -> Reply<HealthVerdict> {
+        reply(self.0.health(&Caller::of(&request)?.principal).await)
     }
 }

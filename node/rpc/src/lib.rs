@@ -1,12 +1,15 @@
 //! The gRPC adapters of administration: they translate between `clusterctl` and the services.
 //!
-//! They act as the operator, so the server must let only operators and nodes reach them.
+//! The calls that `calls.rs` lists as open act as their caller. The others act as the operator, so the server must let only
+//! operators and nodes reach them.
 //!
 //! This crate must not know listeners, configuration or certificates' files.
 
 mod access;
 mod audit;
 mod backup;
+mod caller;
+mod calls;
 mod content;
 mod edge;
 mod events;
@@ -17,12 +20,14 @@ mod health;
 mod members;
 mod peers;
 mod placement;
+mod plans;
 mod policies;
 mod remotes;
 mod reply;
 mod snapshot;
 pub mod status;
 mod upgrade;
+mod web;
 
 use std::sync::Arc;
 
@@ -38,6 +43,7 @@ pub use heal::{HealFront, health_name, milliseconds, state_name};
 pub use members::{Members, OPERATOR_HEADER, refusal, unreachable, was_forwarded};
 pub use placement::PlacementFront;
 pub use reply::{Reply, reply};
+pub use web::{WebAdapters, WebCalls};
 
 /// The services behind the adapters.
 pub struct Adapters {
@@ -72,7 +78,7 @@ pub struct Adapters {
 impl Adapters {
     /// Not generic, so that tonic's code for these services is compiled in this crate.
     pub fn into_routes(self) -> Routes {
-        Routes::new(snapshot::service(self.snapshots, self.raft.clone()))
+        let routes = Routes::new(snapshot::service(self.snapshots, self.raft.clone()))
             .add_service(edge::service(self.registry, self.cache))
             .add_service(access::service(self.admin.clone(), self.raft))
             .add_service(health::service(self.cluster))
@@ -81,10 +87,11 @@ impl Adapters {
             .add_service(events::service(self.admin))
             .add_service(policies::service(self.governance))
             .add_service(remotes::service(self.remotes))
+            .add_service(self.gc.with_catalog(self.catalog.clone()).into_service())
             .add_service(content::service(self.catalog))
-            .add_service(self.gc.into_service())
             .add_service(self.heal.into_service())
             .add_service(self.placement.into_service())
-            .add_service(self.backup.into_service())
+            .add_service(self.backup.into_service());
+        plans::around(routes)
     }
 }

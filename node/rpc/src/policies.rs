@@ -5,6 +5,7 @@ use proto::admin as wire;
 use proto::admin::policies_server::{Policies, PoliciesServer};
 use tonic::Request;
 
+use super::caller::open;
 use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct PoliciesService(Governance);
@@ -16,34 +17,29 @@ pub(super) fn service(governance: Governance) -> PoliciesServer<PoliciesService>
 #[tonic::async_trait]
 impl Policies for PoliciesService {
     async fn apply(&self, request: Request<wire::ApplyRequest>) -> Reply<wire::ApplyReply> {
-        reply(self.0.apply(OPERATOR, request.get_ref()).await)
+        let (governance, who, wanted) = open(&self.0, request)?;
+        reply(governance.apply(&who, &wanted).await)
     }
 
     async fn get(&self, request: Request<wire::GetRequest>) -> Reply<wire::GetReply> {
-        reply(
-            self.0
-                .get(OPERATOR, &request.get_ref().kinds)
-                .await
-                .map(|resources| wire::GetReply { resources }),
-        )
+        let (governance, who, wanted) = open(&self.0, request)?;
+        let resources = governance.select(&who, &wanted.kinds, wanted.mine).await;
+        reply(resources.map(|resources| wire::GetReply {
+            resources,
+            is_mine: wanted.mine,
+        }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::AccessChange> {
-        changed(
-            self.0
-                .remove(OPERATOR, &request.get_ref().kind, &request.get_ref().name)
-                .await,
-        )
+        let (governance, who, wanted) = open(&self.0, request)?;
+        changed(governance.remove(&who, &wanted.kind, &wanted.name).await)
     }
 
     async fn retain(&self, request: Request<wire::RetainRequest>) -> Reply<wire::RetainReply> {
+        let (governance, who, wanted) = open(&self.0, request)?;
         reply(
-            self.0
-                .retain(
-                    OPERATOR,
-                    &request.get_ref().repositories,
-                    request.get_ref().dry_run,
-                )
+            governance
+                .retain(&who, &wanted.repositories, wanted.dry_run)
                 .await,
         )
     }
@@ -59,25 +55,28 @@ impl Policies for PoliciesService {
         &self,
         request: Request<wire::ImageRequest>,
     ) -> Reply<wire::ImageVerdict> {
+        let (governance, who, image) = open(&self.0, request)?;
         reply(
-            self.0
-                .request_scan(
-                    OPERATOR,
-                    &request.get_ref().repository,
-                    &request.get_ref().reference,
-                )
+            governance
+                .request_scan(&who, &image.repository, &image.reference)
+                .await,
+        )
+    }
+
+    async fn ensure_scan(&self, request: Request<wire::ImageRequest>) -> Reply<wire::ImageVerdict> {
+        let (governance, who, image) = open(&self.0, request)?;
+        reply(
+            governance
+                .ensure_scan(&who, &image.repository, &image.reference)
                 .await,
         )
     }
 
     async fn inspect(&self, request: Request<wire::ImageRequest>) -> Reply<wire::ImageVerdict> {
+        let (governance, who, image) = open(&self.0, request)?;
         reply(
-            self.0
-                .inspect(
-                    OPERATOR,
-                    &request.get_ref().repository,
-                    &request.get_ref().reference,
-                )
+            governance
+                .inspect(&who, &image.repository, &image.reference)
                 .await,
         )
     }
@@ -86,9 +85,10 @@ impl Policies for PoliciesService {
         &self,
         request: Request<wire::FindVulnerabilityRequest>,
     ) -> Reply<wire::AffectedImages> {
+        let (governance, who, wanted) = open(&self.0, request)?;
         reply(
-            self.0
-                .find_vulnerability(OPERATOR, &request.get_ref().id, &request.get_ref().after)
+            governance
+                .find_vulnerability(&who, &wanted.id, &wanted.after)
                 .await,
         )
     }
@@ -97,28 +97,35 @@ impl Policies for PoliciesService {
         &self,
         request: Request<wire::ApplyRequest>,
     ) -> Reply<wire::NamedRelease> {
-        reply(self.0.apply_release(OPERATOR, request.get_ref()).await)
+        let (governance, who, wanted) = open(&self.0, request)?;
+        reply(governance.apply_release(&who, &wanted).await)
     }
 
     async fn roll_back_release(
         &self,
         request: Request<wire::RollBackRequest>,
     ) -> Reply<wire::NamedRelease> {
+        let (governance, who, wanted) = open(&self.0, request)?;
         reply(
-            self.0
-                .roll_back_team_release(OPERATOR, &request.get_ref().name, &request.get_ref().team)
+            governance
+                .roll_back_team_release(&who, &wanted.name, &wanted.team)
                 .await,
         )
     }
 
     async fn rewind(&self, request: Request<wire::RewindRequest>) -> Reply<wire::RewindReply> {
-        reply(self.0.rewind(OPERATOR, request.get_ref()).await)
+        let (governance, who, wanted) = open(&self.0, request)?;
+        reply(governance.rewind(&who, &wanted).await)
     }
 
-    async fn list_releases(&self, _: Request<wire::ListReleasesRequest>) -> Reply<wire::Releases> {
+    async fn list_releases(
+        &self,
+        request: Request<wire::ListReleasesRequest>,
+    ) -> Reply<wire::Releases> {
+        let (governance, who, _) = open(&self.0, request)?;
         reply(
-            self.0
-                .releases(OPERATOR)
+            governance
+                .releases(&who)
                 .await
                 .map(|releases| wire::Releases { releases }),
         )

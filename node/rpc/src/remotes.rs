@@ -5,6 +5,7 @@ use proto::admin as wire;
 use proto::admin::remotes_server::{self, RemotesServer};
 use tonic::Request;
 
+use super::caller::open;
 use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct RemotesService(Remotes);
@@ -19,18 +20,16 @@ impl remotes_server::Remotes for RemotesService {
         &self,
         request: Request<wire::AddUpstreamRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(self.0.add_upstream(OPERATOR, request.into_inner()).await)
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.add_upstream(&who, wanted).await)
     }
 
     async fn remove_upstream(
         &self,
         request: Request<wire::RemoteName>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.0
-                .remove_upstream(OPERATOR, &request.get_ref().name)
-                .await,
-        )
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.remove_upstream(&who, &wanted.name).await)
     }
 
     async fn list_upstreams(
@@ -46,11 +45,13 @@ impl remotes_server::Remotes for RemotesService {
     }
 
     async fn add_sync(&self, request: Request<wire::AddSyncRequest>) -> Reply<wire::AccessChange> {
-        changed(self.0.add_sync(OPERATOR, request.into_inner()).await)
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.add_sync(&who, wanted).await)
     }
 
     async fn remove_sync(&self, request: Request<wire::RemoteName>) -> Reply<wire::AccessChange> {
-        changed(self.0.remove_sync(OPERATOR, &request.get_ref().name).await)
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.remove_sync(&who, &wanted.name).await)
     }
 
     async fn run_sync(&self, request: Request<wire::RemoteName>) -> Reply<wire::RunSyncReply> {

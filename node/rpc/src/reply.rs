@@ -6,7 +6,7 @@ use tonic::{Response, Status};
 
 use crate::status::of_admin;
 
-/// The server's guard lets only operators and nodes reach these adapters.
+/// For the calls that are closed to logins.
 pub(crate) const OPERATOR: &Principal = &Principal::Operator;
 
 /// The outcome of a unary call.

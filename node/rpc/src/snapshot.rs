@@ -23,6 +23,7 @@ use registry::BodyError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::caller::open;
 use super::reply::{OPERATOR, Reply, changed};
 use super::status::of_admin;
 
@@ -180,11 +181,11 @@ impl Snapshot for SnapshotService {
         &self,
         request: Request<wire::TrustKeyRequest>,
     ) -> Reply<wire::AccessChange> {
-        let wanted = request.into_inner();
+        let (snapshots, who, wanted) = open(&self.snapshots, request)?;
         changed(
-            self.snapshots
+            snapshots
                 .trust(
-                    OPERATOR,
+                    &who,
                     &wanted.name,
                     wanted.key.unwrap_or_default(),
                     wanted.replace,
@@ -197,11 +198,8 @@ impl Snapshot for SnapshotService {
         &self,
         request: Request<wire::DistrustKeyRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.snapshots
-                .distrust(OPERATOR, &request.get_ref().name)
-                .await,
-        )
+        let (snapshots, who, wanted) = open(&self.snapshots, request)?;
+        changed(snapshots.distrust(&who, &wanted.name).await)
     }
 }
 

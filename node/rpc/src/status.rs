@@ -25,7 +25,7 @@ pub fn of_admin(error: AdminError) -> Status {
         AdminError::Invalid(_) => Status::invalid_argument(message),
         AdminError::NotFound(_) => Status::not_found(message),
         AdminError::Exists(_) => Status::already_exists(message),
-        AdminError::Precondition(_) => Status::failed_precondition(message),
+        AdminError::Precondition(_) | AdminError::Held(_) => Status::failed_precondition(message),
         AdminError::Corrupt(_) => Status::data_loss(message),
         AdminError::NoSpace(_) | AdminError::Throttled(_) => Status::resource_exhausted(message),
         AdminError::Conflict => Status::aborted(message),

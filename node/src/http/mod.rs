@@ -99,6 +99,7 @@ pub struct Front {
     mirror: OnceLock<Arc<mirror::cache::Cache>>,
     policies: OnceLock<Arc<policy::Policies>>,
     pending: OnceLock<Pending>,
+    calls: OnceLock<rpc::WebCalls>,
 }
 
 /// What the main port serves besides `/v2/`.
@@ -158,11 +159,14 @@ impl Front {
             mirror: OnceLock::new(),
             policies: OnceLock::new(),
             pending: OnceLock::new(),
+            calls: OnceLock::new(),
         })
     }
 
-    /// Lets upstreams serve what is not here and policies refuse pulls, and holds clients back during a takeover.
-    pub(crate) fn attach(&self, remotes: &crate::remotes::Remotes) {
+    /// Lets upstreams serve what is not here and policies refuse pulls, holds clients back during a takeover, and
+    /// serves the calls of `clusterctl login`.
+    pub(crate) fn attach(&self, remotes: &crate::remotes::Remotes, calls: rpc::WebCalls) {
+        self.calls.get_or_init(|| calls);
         self.mirror.get_or_init(|| remotes.cache.clone());
         self.policies.get_or_init(|| remotes.policies.clone());
         self.pending.get_or_init(|| remotes.pending.clone());

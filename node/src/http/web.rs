@@ -1,4 +1,4 @@
-//! Admits the requests of the REST API and the web UI: origin, login, body and concurrency limits.
+//! Admits the requests of the REST API, the web UI and `clusterctl login`: origin, login, body and concurrency limits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +26,11 @@ const TURNS: usize = 16;
 /// Of each kind that mostly waits: long polls, and what needs no quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
+const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
+
+/// The extension of a gRPC-Web response that refuses access, although its HTTP status is 200.
+#[derive(Clone)]
+struct Denial(String);
 
 pub(super) struct Web {
     front: Arc<Front>,
@@ -88,7 +93,10 @@ impl Web {
         let path = head.parts.uri.path();
         let (is_ui, is_map) = (
             path.starts_with("/ui"),
-            matches!(path, "/ui/cluster" | "/api/v1/cluster" | "/api/v1/health"),
+            matches!(
+                path,
+                "/ui/cluster" | "/api/v1/cluster" | "/api/v1/health" | HEALTH_CALL
+            ),
         );
         let needs_quorum = !(is_map
             || matches!(path, "/ui/logout" | "/api/v1/openapi.json")
@@ -106,9 +114,20 @@ impl Web {
         }
         let turn = tokio::time::timeout_at(head.caller.deadline.into(), pool.acquire()).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
-        self.routes
-            .handle(&head.parts, body.unwrap_or_default(), call)
-            .await
+        let body = body.unwrap_or_default();
+        let Some(calls) = self
+            .front
+            .calls
+            .get()
+            .filter(|_| path.starts_with(proto::GRPC_WEB_PREFIX))
+        else {
+            return self.routes.handle(&head.parts, body, call).await;
+        };
+        let (mut response, denial) = calls.serve(&head.parts, body, call.who().clone()).await;
+        if let Some(reason) = denial {
+            response.extensions_mut().insert(Denial(reason));
+        }
+        Ok(response.map(Body::new))
     }
 
     fn anonymous(&self, parts: &Parts) -> Call {
@@ -141,7 +160,11 @@ impl Web {
         }
         let response = web::render(call, &head.parts, outcome).await;
         if let Some(gate) = &self.front.gate {
-            gate.log(head, &response, refusal.as_deref());
+            let denial = response
+                .extensions()
+                .get::<Denial>()
+                .map(|denial| denial.0.as_str());
+            gate.log(head, &response, refusal.as_deref().or(denial));
         }
         // A download streams within the budget of blob transfers.
         if response

@@ -46,18 +46,6 @@ async function copy(button) {
   setTimeout(() => button.classList.remove("copied"), 1500);
 }
 
-function confirmFirst(event) {
-  const form = event.target;
-  if (!form.dataset.confirm) return;
-  event.preventDefault();
-  const dialog = document.getElementById("confirm");
-  dialog.querySelector("p").textContent = form.dataset.confirm;
-  dialog.querySelector("[value=yes]").textContent = form.dataset.verb;
-  dialog.returnValue = "";
-  dialog.onclose = () => dialog.returnValue === "yes" && form.submit();
-  dialog.showModal();
-}
-
 async function keepLive(live) {
   if (!document.hidden) {
     let fresh = null;
@@ -72,8 +60,6 @@ async function keepLive(live) {
   }
   setTimeout(keepLive, 2000, live);
 }
-
-document.addEventListener("submit", confirmFirst);
 
 document.addEventListener("click", (event) => {
   const button = event.target.closest("[data-copy]");

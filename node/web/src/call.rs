@@ -8,7 +8,7 @@ use admin::catalog::Catalog;
 use admin::cluster::Cluster;
 use admin::gc::GarbageCollection;
 use admin::snapshot::Snapshots;
-use admin::{Admin, Principal};
+use admin::{Admin, Principal, Review, Reviewed as _};
 use async_trait::async_trait;
 use cookie::Cookie;
 use http::header::{COOKIE, ORIGIN};
@@ -72,6 +72,8 @@ pub struct Call {
     pub(super) posted_to: Option<String>,
     /// Empty unless a page is rendered again after an error.
     pub(super) draft: Draft,
+    /// Every change that `services` make passes through it.
+    pub(super) review: Review,
 }
 
 pub(super) fn cookie(parts: &Parts, name: &str) -> Option<String> {
@@ -102,6 +104,7 @@ impl Call {
             is_identified: false,
             posted_to: (!parts.method.is_safe()).then(|| parts.uri.path().to_owned()),
             draft: Draft::default(),
+            review: Review::default(),
             is_https: headers::text(&parts.headers, ORIGIN)
                 .or(origin.as_deref())
                 .is_some_and(|origin| origin.starts_with("https:")),
@@ -124,6 +127,23 @@ impl Call {
         // Also without a quorum, so that the error page shows the visitor's menu.
         self.is_identified = true;
         if needs_quorum { refreshed } else { Ok(()) }
+    }
+
+    pub(super) fn set_review(&mut self, review: Review) {
+        let all = &self.services;
+        self.services = Arc::new(WebServices {
+            has_ui: all.has_ui,
+            stop: all.stop.clone(),
+            admin: all.admin.reviewed(&review),
+            access: all.access.clone(),
+            catalog: all.catalog.reviewed(&review),
+            cluster: all.cluster.clone(),
+            gc: all.gc.clone(),
+            snapshots: all.snapshots.reviewed(&review),
+            governance: all.governance.reviewed(&review),
+            remotes: all.remotes.reviewed(&review),
+        });
+        self.review = review;
     }
 
     /// The caller, once identified.
@@ -151,6 +171,10 @@ impl Call {
                     password,
                 }
             }
+            Credentials::Bearer(token) => match token.strip_prefix(access::SESSION_PREFIX) {
+                Some(session) => Credentials::Session(session.to_owned()),
+                None => Credentials::Bearer(token),
+            },
             credentials => credentials,
         };
         self.authenticate(&credentials).await

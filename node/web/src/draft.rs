@@ -7,10 +7,10 @@ use http::StatusCode;
 pub(super) struct Draft(pub(super) Vec<(String, String)>);
 
 impl Draft {
-    /// Empty for the button that removes a row: its fields are not the form's.
+    /// Empty for the buttons of a row: their fields are not the form's.
     pub(super) fn of_body(body: &[u8]) -> Draft {
         let draft = Draft(form_urlencoded::parse(body).into_owned().collect());
-        if draft.is("action", "remove") {
+        if draft.is("action", "remove") || draft.is("action", "change") {
             Draft::default()
         } else {
             draft

@@ -13,38 +13,69 @@ use crate::draft::{Draft, Refused};
 use crate::{api, error, ui};
 
 /// Every route under `/api/` and `/ui/`.
-pub struct Routes(Router);
+pub struct Routes {
+    router: Router,
+    operations: Vec<api::Operation>,
+}
 
 impl Default for Routes {
     fn default() -> Routes {
-        Routes(api::router().merge(ui::router()))
+        let (router, operations) = api::router();
+        Routes {
+            router: router.merge(ui::router()),
+            operations,
+        }
     }
 }
 
 impl Routes {
-    /// Runs the handler of a request whose caller is identified. A form that fails gets its page again.
+    /// Runs the handler of a request whose caller is identified.
     pub async fn handle(
         &self,
         parts: &Parts,
         body: Bytes,
         call: &mut Call,
     ) -> Result<Response, HttpError> {
-        let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-        let mut response = self.route(request, call).await?;
+        let mut parts = parts.clone();
+        encode_repository(&mut parts.uri);
+        if parts.method.is_safe() {
+            self.route(parts, body, call).await
+        } else if let Some(operation) = self.operations.iter().find(|one| one.matches(&parts)) {
+            let (review, body) = operation.read(&mut parts, body)?;
+            call.set_review(review);
+            let outcome = self.route(parts, body, call).await;
+            api::with_plan(&call.review, outcome).await
+        } else {
+            self.submit(parts, body, call).await
+        }
+    }
+
+    /// A form whose change needs a confirmation gets its plan, and one that fails gets its page again.
+    async fn submit(
+        &self,
+        mut parts: Parts,
+        body: Bytes,
+        call: &mut Call,
+    ) -> Result<Response, HttpError> {
+        call.set_review(ui::review_of(&body));
+        let outcome = self.route(parts.clone(), body.clone(), call).await;
+        if let Some(page) = ui::confirmation(call, &parts, &body) {
+            return page;
+        }
+        let mut response = outcome?;
         if let Some(refused) = response.extensions_mut().remove::<Refused>() {
-            let mut again = Request::from_parts(parts.clone(), Body::empty());
-            (*again.method_mut(), call.draft) = (Method::GET, Draft::of_body(&body));
-            response = self.route(again, call).await?;
+            (parts.method, call.draft) = (Method::GET, Draft::of_body(&body));
+            response = self.route(parts, Bytes::new(), call).await?;
             *response.status_mut() = refused.status;
             response.extensions_mut().insert(refused);
         }
         Ok(response)
     }
 
-    async fn route(&self, mut request: Request<Body>, call: &Call) -> Result<Response, HttpError> {
-        encode_repository(request.uri_mut());
+    async fn route(&self, parts: Parts, body: Bytes, call: &Call) -> Result<Response, HttpError> {
+        let mut request = Request::from_parts(parts, Body::from(body));
         request.extensions_mut().insert(call.clone());
-        let Ok(response) = self.0.clone().oneshot(request).await;
+        let Ok(response) = self.router.clone().oneshot(request).await;
         error::of_response(response).await
     }
 }

@@ -13,6 +13,14 @@ use crate::endpoint;
 use crate::envelope::Format;
 
 const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
+/// The actions of the events that have a repository.
+const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
+    tag.set tag.delete tag.restore";
+/// What comes before the dot in the other actions.
+const OBJECTS: &str = "acme-challenge allowed-host audit-retention auth autopilot backup backup-schedule bucket certs cluster content \
+    description disabled gc grant immutable leader logout member membership node password-policy placement quota rebalance release \
+    replication retention robot scan scrub secret signature snapshot-export snapshot-import sso-identity sync token trusted-key \
+    upgrade-hold upstream user user-lock user-removal webhook";
 const DEFAULT_BACKLOG: u64 = 100_000;
 const PATTERNS_MAX: usize = 64;
 
@@ -99,6 +107,19 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
 /// The name of a webhook's secret in the vault.
 pub fn secret_name(name: &str) -> String {
     format!("webhook/{name}")
+}
+
+/// The first of its action patterns that no event for it can match.
+pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
+    let any = |known: &str, pattern: &str| known.split(' ').any(|one| glob_matches(pattern, one));
+    webhook.actions.iter().map(String::as_str).find(|pattern| {
+        let object = pattern
+            .split_once('.')
+            .map(|(object, _)| object)
+            .or(pattern.ends_with('*').then_some(*pattern));
+        let is_of_cluster = object.is_some_and(|object| any(OBJECTS, object));
+        !(any(CONTENT_ACTIONS, pattern) || (webhook.repositories.is_empty() && is_of_cluster))
+    })
 }
 
 pub(crate) fn wants(webhook: &Webhook, event: &Event) -> bool {

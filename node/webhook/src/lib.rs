@@ -14,4 +14,4 @@ mod kinds;
 pub use dispatch::Dispatcher;
 pub use endpoint::{new_secret, signing_secret};
 pub use hosts::AllowedHosts;
-pub use kinds::{Progress, Webhooks, definition, secret_name, statuses};
+pub use kinds::{Progress, Webhooks, definition, secret_name, statuses, unknown_action};

@@ -77,6 +77,12 @@ def test_client_certificates(tmp_path, setting, without, signed):
         for issuer, expected in [(ca, signed), (stranger, "0 000")]:
             ann = pki.issue(tmp_path, "Ann", issuer)
             assert curl(node, ca.file, "/v2/a/tags/list", "--cert", ann.file, "--key", ann.key_file) == expected
+        ann = pki.issue(tmp_path, "Ann", ca)
+        (tmp_path / "frame").write_bytes(bytes(5))
+        login = ["--cert", ann.file, "--key", ann.key_file, "--data-binary", f"@{tmp_path}/frame"]
+        login += ["-H", "Content-Type: application/grpc-web+proto", "-D", f"{tmp_path}/head"]
+        curl(node, ca.file, "/api/grpc/argosy.admin.v1.Access/Login", *login)
+        assert ("grpc-status: 7" if "login" in setting else " 401") in (tmp_path / "head").read_text()
 
 
 @contextlib.contextmanager

@@ -116,6 +116,9 @@ def test_a_file_applies_whole_and_reads_back():
         file.write_text(upstream.format("a", "default = true") + upstream.format("b", "default = true"))
         assert "second default" in refused(node, "apply", "-f", file)
         file.write_text(upstream.format("a", 'username = "ci"'))
+        assert "add --replace" in refused(node, "apply", "-f", file, "--strict")
+        admin(node, "apply", "-f", file)
+        file.write_text(upstream.format("a", 'username = "other"'))
         assert "add --replace" in refused(node, "apply", "-f", file)
         admin(node, "check")
 

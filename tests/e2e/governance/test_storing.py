@@ -96,6 +96,7 @@ def test_retention_explains_itself_and_can_be_undone(cluster, name):
     assert 11_000 <= plan["freed_bytes"] < 12_000
     assert len(registry.tag_names(app)) == 8
     children = [one["digest"] for one in registry.manifest(app, "b1").json()["manifests"]]
+    assert plan.pop("plan")["counts"] == {"delete-tag": 2, "delete-image": 4}
     assert admin(cluster.nodes[1], "retention", "run", app) == plan
     assert [digest_of(registry, app, one) for one in ("b1", "b2", *children)] == [None] * 4
 

@@ -4,6 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from harness import artifacts
+from harness.browser import submit
 from harness.cluster import Cluster
 from harness.images import root_file_system
 from harness.probes import admin
@@ -21,10 +22,6 @@ def node():
 
 def digest_of(node, name, tag):
     return node.registry().manifest(name, tag, "HEAD").header("Docker-Content-Digest")
-
-
-def confirm(page, verb):
-    page.get_by_role("dialog").get_by_role("button", name=verb).click()
 
 
 def test_find_an_image_roll_it_back_and_watch_nodes_die(page, tmp_path):
@@ -54,7 +51,7 @@ def test_find_an_image_roll_it_back_and_watch_nodes_die(page, tmp_path):
         assert page.evaluate("navigator.clipboard.readText()") == f"docker pull {third.host}/shop/web:stable"
         page.get_by_role("link", name="History").click()
         page.get_by_role("button", name="Roll back").click()
-        confirm(page, "Roll back")
+        submit(page, "Confirm")
         expect(page.get_by_role("status")).to_contain_text(f"now points to {digests[0][7:19]}")
         assert digest_of(second, "shop/web", "stable") == digests[0]
 
@@ -106,7 +103,7 @@ def test_without_logins_there_is_no_administration_and_no_undelete(page, node):
         assert page.goto(f"{node.url}/ui/{path}").status == 403, path
     page.goto(f"{node.url}/ui/repositories/open/app/-/images/v1")
     page.get_by_role("button", name="Delete image").click()
-    confirm(page, "Delete")
+    submit(page, "Confirm")
     page.get_by_role("link", name="Deleted images").click()
     expect(page.get_by_role("heading", name="Restoring needs a login")).to_be_visible()
     assert image["digest"][7:19] not in page.content()
@@ -126,7 +123,7 @@ def test_only_our_own_pages_can_post(page, node, host):
     assert node.registry().tag_names("csrf/app") == ["v1"]
     page.goto(f"{url}/ui/repositories/csrf/app")
     page.get_by_role("button", name="Delete repository").click()
-    confirm(page, "Delete")
+    submit(page, "Confirm")
     expect(page.get_by_role("status")).to_contain_text("Deleted 1 manifest")
 
 

@@ -92,7 +92,7 @@ def test_a_user_manages_their_tokens_and_password(page, secured):
     assert caller(token, node).manifest("team/app", "v1").status == 200
     page.get_by_role("link", name="Done").click()
     page.get_by_role("button", name="Revoke").click()
-    page.get_by_role("dialog").get_by_role("button", name="Revoke").click()
+    submit(page, "Confirm")
     expect(page.get_by_role("heading", name="No tokens")).to_be_visible()
     assert ping(token, secured.nodes[2]) == 401
     submit(page, "Change password", Current_password="wrong", New_password="new one")
@@ -130,7 +130,7 @@ def test_an_administrator_runs_the_registry(page, secured):
     page.get_by_role("button", name="Run now").click()
     expect(page.get_by_role("status")).to_contain_text("Finished a round")
     page.goto(f"{node.url}/ui/repositories/undo/app/-/deleted")
-    page.get_by_role("row", name="v1").get_by_role("button", name="Restore").click()
+    confirm(page.get_by_role("row", name="v1"), "Restore")
     expect(page.get_by_role("link", name="linux/arm64")).to_be_visible()
     for child in root.manifest("undo/app", "v1").json()["manifests"]:
         assert root.manifest("undo/app", child["digest"]).status == 200
@@ -162,13 +162,17 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     expect(page.get_by_role("status")).to_contain_text("expected a duration")
     expect(page.get_by_label("Pushed within")).to_have_value("soon")
     submit(page, "Save rule", Pushed_within="", Keep_the_last="1")
+    expect(page.get_by_role("heading", name="lets retention delete 2 tags")).to_be_visible()
+    submit(page, "Confirm")
     expect(page.get_by_role("status")).to_contain_text("Saved")
     submit(page, "Save rule", Repositories="ruled/*", Keep_the_last="9")
-    expect(page.get_by_role("status")).to_contain_text("exists; edit it")
+    expect(page.get_by_role("row", name="keep_last: 1 9")).to_contain_text("update")
+    page.get_by_role("link", name="Cancel").click()
     page.get_by_role("link", name="Dry run").click()
     expect(page.get_by_role("row", name="ruled/app:old")).to_contain_text("delete")
     page.get_by_role("link", name="Scans").click()
     submit(page, "Save rule", Repositories="ruled/*", Block_from="high")
+    submit(page, "Confirm")
     page.goto(f"{node.url}/ui/repositories/ruled/app/-/images/live")
     expect(page.get_by_text("Pulls are refused")).to_contain_text(re.compile("has not been scanned|high"))
 
@@ -272,7 +276,7 @@ def test_the_examples_in_a_form_mean_what_they_say(page, secured, path):
     expect(page.get_by_role("button", name="Save rule")).to_be_visible()
     for field in page.locator("main input[placeholder]").all():
         field.fill(field.get_attribute("placeholder").replace("team/", "hinted/"))
-    page.get_by_role("button", name="Save rule").click()
+    confirm(page.get_by_role("main"), "Save rule")
     expect(page.get_by_role("status")).to_contain_text("Saved the rule")
     if kind in ("immutable", "retention"):
         submit(
@@ -282,7 +286,7 @@ def test_the_examples_in_a_form_mean_what_they_say(page, secured, path):
             Tags="all",
             **{"Keep_the_last": "1"} if kind == "retention" else {},
         )
-        expect(page.get_by_role("status")).to_contain_text("covers only the tag named all")
+        expect(page.get_by_text("covers only the tag named all")).to_be_visible()
     for rule in admin(node, kind, "list"):
         if rule["repositories"] == "hinted/*":
             admin(node, kind, "remove", "hinted/*", *filter(None, [rule.get("tags")]))

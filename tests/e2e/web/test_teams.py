@@ -71,11 +71,12 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     page.get_by_role("link", name="Signatures").click()
     page.get_by_label("Refuse unsigned").select_option("true")
     submit(page, "Preview", Keys_or_certificates=public_key(key).read_text())
-    expect(page.get_by_role("heading", name="would refuse 1 of 1 tag")).to_be_visible()
+    expect(page.get_by_role("heading", name="refuses pulls of 1 tag")).to_be_visible()
     assert robot.manifest(shop.app, "live").status == 200
     submit(page, "Save rule")
     page.get_by_role("link", name="Edit").click()
     submit(page, "Save rule", Exempt=f"robot:{shop.name}.ci")
+    submit(page, "Confirm")
     expect(page.get_by_role("row", name=shop.all)).to_contain_text(re.compile(r"yes\s*robot:"))
     page.goto(f"{node.url}/ui/repositories/{shop.app}")
     expect(page.locator("tbody tr")).to_have_text([re.compile(r"Refused\s+the image is not signed")])
@@ -84,7 +85,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     page.get_by_role("link", name="Rewind").click()
     page.get_by_label("Back to").fill(before)
     submit(page, "Preview")
-    confirm(page.get_by_role("main"), "Rewind")
+    submit(page, "Rewind")
     expect(page.get_by_role("status")).to_contain_text("Rewound 1 tag and restored 1 manifest.")
     assert digest_of(caller(member, node), shop.app, "live") == shop.image["digest"]
     page.goto(f"{node.url}/ui/repositories/{shop.app}")
@@ -288,3 +289,28 @@ def test_an_administrator_applies_a_release_and_adds_remotes(page, node, shop):
         assert [one["name"] for one in admin(node, command, "list")] == ["far"]
         confirm(page.get_by_role("table"), "Remove")
         expect(page.get_by_role("status")).to_contain_text("Removed far")
+
+
+def test_an_owner_deletes_several_tags_and_changes_a_role(page, node, shop):
+    for tag in ("a", "b"):
+        artifacts.image(shop.registry, shop.app, tag)
+    member = add_user(node, f"{shop.name}-dev", "push", shop.all)
+    page.goto(f"{node.url}/ui/repositories/{shop.app}")
+    log_in(page, shop.name)
+    for tag in ("a", "b"):
+        page.get_by_label(f"Choose {tag}", exact=True).check()
+    submit(page, "Delete chosen tags")
+    artifacts.image(shop.registry, shop.app, "a")
+    submit(page, "Confirm")
+    expect(page.get_by_role("status")).to_contain_text("no longer the plan")
+    assert set(shop.states()) == {"a", "b", "live"}
+    submit(page, "Confirm")
+    expect(page.get_by_role("status")).to_contain_text("Deleted 2 tags")
+    assert set(shop.states()) == {"live"}
+
+    page.get_by_role("link", name=shop.all).click()
+    page.get_by_label(f"Role of user:{shop.name}-dev").select_option("pull")
+    confirm(page.get_by_role("row", name=f"user:{shop.name}-dev"), "Change")
+    expect(page.get_by_role("status")).to_contain_text("now has pull")
+    assert caller(member, node).request("POST", f"/v2/{shop.app}/blobs/uploads/").status == 403
+    assert caller(member, node).manifest(shop.app, "live").status == 200

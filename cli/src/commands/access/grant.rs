@@ -5,8 +5,8 @@ use proto::admin::GrantRequest;
 use proto::resource::Grant;
 use serde_json::json;
 
-use super::{all, report};
-use crate::client::{self, CommandError, Endpoints, request};
+use super::{all, change};
+use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
@@ -55,25 +55,25 @@ pub(crate) async fn run(
     match command {
         Command::Add(grants) => {
             let done = format!("granted {} to {}", grants.described(), grants.subject);
-            report(
+            change(
+                endpoints,
                 format,
-                client::access(endpoints)
-                    .await?
-                    .add_grants(grants.request())
-                    .await?,
+                "Access/AddGrants",
+                grants.request(),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::Remove(grants) => {
             let done = format!("revoked {} from {}", grants.described(), grants.subject);
-            report(
+            change(
+                endpoints,
                 format,
-                client::access(endpoints)
-                    .await?
-                    .remove_grants(grants.request())
-                    .await?,
+                "Access/RemoveGrants",
+                grants.request(),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::List { subject } => {
             let mut grants = all::<Grant>(endpoints, "grant").await?;

@@ -7,8 +7,8 @@ use proto::admin::GroupRequest;
 use proto::resource::Membership;
 use serde_json::json;
 
-use super::{all, report, subject};
-use crate::client::{self, CommandError, Endpoints, request};
+use super::{all, change, subject};
+use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
@@ -44,14 +44,14 @@ pub(crate) async fn run(
                 members.join(", "),
                 subject("group", &group)
             );
-            let mut access = client::access(endpoints).await?;
-            report(
+            change(
+                endpoints,
                 format,
-                access
-                    .add_members(request(GroupRequest { group, members }))
-                    .await?,
+                "Access/AddMembers",
+                request(GroupRequest { group, members }),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::Remove { group, members } => {
             let done = match members.as_slice() {
@@ -62,14 +62,14 @@ pub(crate) async fn run(
                     subject("group", &group)
                 ),
             };
-            let mut access = client::access(endpoints).await?;
-            report(
+            change(
+                endpoints,
                 format,
-                access
-                    .remove_members(request(GroupRequest { group, members }))
-                    .await?,
+                "Access/RemoveMembers",
+                request(GroupRequest { group, members }),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::List => {
             let mut groups = BTreeMap::<String, Vec<String>>::new();

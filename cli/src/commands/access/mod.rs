@@ -8,7 +8,7 @@ pub(crate) mod token;
 pub(crate) mod user;
 
 use std::collections::BTreeSet;
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::Path;
 
 use proto::admin::{AccessChange, ListAccessRequest};
@@ -19,6 +19,10 @@ use tonic::Response;
 use super::policy;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
+use crate::plan;
+
+/// An ID token can take several kilobytes.
+const PASSWORD_INPUT_MAX_BYTES: u64 = 16 << 10;
 
 /// Prints `done`, or the change as JSON. Warnings go to standard error.
 pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str) {
@@ -39,9 +43,25 @@ pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str)
     }
 }
 
+/// Makes a change that has a plan, and [`report`]s it.
+pub(super) async fn change(
+    endpoints: &Endpoints,
+    format: Format,
+    call: &str,
+    request: tonic::Request<impl plan::Wire>,
+    done: &str,
+) -> Result<(), CommandError> {
+    report(
+        format,
+        plan::submit(endpoints, format, call, request).await?,
+        done,
+    );
+    Ok(())
+}
+
 fn warn(change: &AccessChange) {
     for warning in &change.warnings {
-        eprintln!("clusterctl: warning: {}", output::printable(warning));
+        output::remark("warning", warning);
     }
     for node in &change.unconfirmed_nodes {
         eprintln!(
@@ -144,6 +164,25 @@ pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, Command
             path.display()
         ))),
         Err(error) => Err(CommandError::Usage(format!("{}: {error}", path.display()))),
+    }
+}
+
+/// From standard input, or else from a prompt on a terminal.
+pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, CommandError> {
+    let usage = |message: &str| CommandError::Usage(message.to_owned());
+    if is_piped {
+        let bytes = read_input(Path::new("-"), PASSWORD_INPUT_MAX_BYTES)?;
+        let text = String::from_utf8(bytes).map_err(|_| usage("the password is not UTF-8"))?;
+        Ok(text
+            .trim_start_matches('\u{feff}')
+            .trim_end_matches(['\r', '\n'])
+            .to_owned())
+    } else if std::io::stdin().is_terminal() {
+        rpassword::prompt_password(prompt).map_err(|error| usage(&error.to_string()))
+    } else {
+        Err(usage(
+            "there is no terminal to prompt on; use --password-stdin",
+        ))
     }
 }
 

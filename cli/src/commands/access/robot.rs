@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{all, bare, disable, disabled, enable, read_input, report, subject, token, warn};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
+use crate::plan;
 
 const JWKS_MAX_BYTES: u64 = 128 * 1024;
 
@@ -118,10 +119,8 @@ pub(crate) async fn run(
                 robot: Some(robot),
                 replace,
             };
-            let change = client::access(endpoints)
-                .await?
-                .add_robot(request(wanted))
-                .await?;
+            let change =
+                plan::submit(endpoints, format, "Access/AddRobot", request(wanted)).await?;
             if !has_token {
                 report(format, change, &format!("saved {subject}"));
                 return Ok(());
@@ -137,14 +136,14 @@ pub(crate) async fn run(
         Command::Remove { name } => {
             let subject = subject("robot", &name);
             let done = format!("removed {subject}");
-            let mut access = client::access(endpoints).await?;
-            report(
+            super::change(
+                endpoints,
                 format,
-                access
-                    .remove_account(request(RemoveAccountRequest { subject }))
-                    .await?,
+                "Access/RemoveAccount",
+                request(RemoveAccountRequest { subject }),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::Disable { name } => disable(endpoints, format, subject("robot", &name)).await?,
         Command::Enable { name } => enable(endpoints, format, subject("robot", &name)).await?,

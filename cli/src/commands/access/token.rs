@@ -7,7 +7,7 @@ use proto::admin::{CreateTokenRequest, RevokeTokenRequest};
 use proto::resource::{AccessToken, TokenUse};
 use serde_json::json;
 
-use super::{all, report};
+use super::{all, change};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
@@ -75,11 +75,14 @@ pub(crate) async fn run(
             limit,
         } => create(endpoints, format, owner, options, limit).await?,
         Command::Revoke { id } => {
-            let change = client::access(endpoints)
-                .await?
-                .revoke_token(request(RevokeTokenRequest { id }))
-                .await?;
-            report(format, change, "revoked the token");
+            change(
+                endpoints,
+                format,
+                "Access/RevokeToken",
+                request(RevokeTokenRequest { id }),
+                "revoked the token",
+            )
+            .await?;
         }
         Command::List => list(endpoints, format).await?,
     }

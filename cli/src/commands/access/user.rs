@@ -1,20 +1,20 @@
 //! `clusterctl user`.
 
-use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
 
-use super::{all, bare, disable, disabled, enable, read_input, report, subject};
+use super::{
+    all, bare, change, disable, disabled, enable, read_input, read_password, report, subject,
+};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::commands::policy;
 use crate::output::{self, Format};
 
 const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
-const PASSWORD_INPUT_MAX_BYTES: u64 = 4096;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -79,25 +79,9 @@ impl WithPassword {
     }
 
     fn password(&self) -> Result<String, CommandError> {
-        let usage = |message: &str| CommandError::Usage(message.to_owned());
-        if self.password_stdin {
-            let bytes = read_input(Path::new("-"), PASSWORD_INPUT_MAX_BYTES)?;
-            let text = String::from_utf8(bytes).map_err(|_| usage("the password is not UTF-8"))?;
-            return Ok(text
-                .trim_start_matches('\u{feff}')
-                .trim_end_matches(['\r', '\n'])
-                .to_owned());
-        }
-        if !std::io::stdin().is_terminal() {
-            return Err(usage(
-                "there is no terminal to prompt on; use --password-stdin",
-            ));
-        }
-        let prompt =
-            |text| rpassword::prompt_password(text).map_err(|error| usage(&error.to_string()));
-        let password = prompt("Password: ")?;
-        if prompt("Repeat it: ")? != password {
-            return Err(usage("the passwords differ"));
+        let password = read_password(self.password_stdin, "Password: ")?;
+        if !self.password_stdin && read_password(false, "Repeat it: ")? != password {
+            return Err(CommandError::Usage("the passwords differ".to_owned()));
         }
         Ok(password)
     }
@@ -130,14 +114,14 @@ pub(crate) async fn run(
         Command::Remove { name } => {
             let subject = subject("user", &name);
             let done = format!("removed {subject}");
-            report(
+            change(
+                endpoints,
                 format,
-                access()
-                    .await?
-                    .remove_account(request(RemoveAccountRequest { subject }))
-                    .await?,
+                "Access/RemoveAccount",
+                request(RemoveAccountRequest { subject }),
                 &done,
-            );
+            )
+            .await?;
         }
         Command::Import { file } => {
             let htpasswd = read_input(&file, HTPASSWD_MAX_BYTES)?.into();

@@ -90,7 +90,7 @@ pub(crate) async fn run(
                 .map_err(failed)
         }
         Command::Operator { out, name: None } => {
-            save_operator(endpoints()?.credentials(), &out).map_err(failed)
+            save_operator(endpoints()?.credentials()?, &out).map_err(failed)
         }
         Command::Rotate => {
             let file = secret_file.ok_or_else(|| {
@@ -169,8 +169,8 @@ async fn status(endpoints: &Endpoints, format: Format) -> Result<(), CommandErro
     }
     nodes.sort_by_key(|(id, _)| *id);
     let own = Shown {
-        authorities: endpoints.credentials().fingerprints(),
-        not_after_ms: endpoints.credentials().not_after_ms(),
+        authorities: endpoints.credentials()?.fingerprints(),
+        not_after_ms: endpoints.credentials()?.not_after_ms(),
     };
     match format {
         Format::Json => {

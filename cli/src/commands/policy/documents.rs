@@ -1,27 +1,29 @@
-//! `clusterctl apply` and `get`.
+//! `clusterctl apply`, `diff` and `get`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use proto::admin::{ApplyRequest, GetRequest};
+use proto::admin::{ApplyReply, ApplyRequest, GetRequest, NamedDocument};
 use serde_json::{Value, json};
+use tonic::Request;
 
-use super::{Client, Outcome};
-use crate::client::{CommandError, request};
+use super::{Outcome, connect};
+use crate::client::{CommandError, Endpoints, request};
 use crate::commands::access::{read_input, report};
 use crate::output::{self, Format};
+use crate::plan::{self, Change};
+use crate::review::Review;
 
 const FILE_MAX_BYTES: u64 = 2 << 20;
+const DEPTH_MAX: usize = 8;
+const APPLY: &str = "Policies/Apply";
 
 #[derive(Debug, Args)]
-pub(crate) struct Apply {
-    /// The file, or - for standard input.
-    #[arg(short, long, value_name = "FILE")]
+pub(crate) struct Files {
+    /// A file, - for standard input, or a directory, whose .toml and .json files count as one.
+    #[arg(short, long, value_name = "PATH")]
     file: PathBuf,
-    /// Show what would change, and change nothing.
-    #[arg(long)]
-    dry_run: bool,
     /// Also delete the rules, grants, memberships and trusted keys that the file leaves out, of the kinds that it names.
     #[arg(long)]
     prune: bool,
@@ -31,6 +33,9 @@ pub(crate) struct Apply {
 pub(crate) struct Get {
     /// Kinds, such as quota or grant. The default is all; those that are made with a secret are printed as comments.
     kinds: Vec<String>,
+    /// Only what your side has made: the administrators' resources, or those of your teams.
+    #[arg(long)]
+    mine: bool,
 }
 
 pub(super) fn read(path: &Path) -> Result<String, CommandError> {
@@ -38,17 +43,96 @@ pub(super) fn read(path: &Path) -> Result<String, CommandError> {
         .map_err(|_| CommandError::Usage(format!("{}: not UTF-8; save it as such", path.display())))
 }
 
-pub(super) async fn apply(client: &mut Client, format: Format, apply: Apply) -> Outcome {
-    let reply = client
-        .apply(ApplyRequest {
-            document: read(&apply.file)?,
-            dry_run: apply.dry_run,
-            prune: apply.prune,
-        })
-        .await?
-        .into_inner();
+/// Adds the documents below `directory`, in the order of their names. Hidden entries, such as `.git`, are left out.
+fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>) -> Outcome {
+    let failed = |reason: String| CommandError::Usage(format!("{}: {reason}", directory.display()));
+    let entries = std::fs::read_dir(directory)
+        .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = entries.map_err(|error| failed(error.to_string()))?;
+    paths.retain(|path| {
+        !path
+            .file_name()
+            .unwrap_or_default()
+            .as_encoded_bytes()
+            .starts_with(b".")
+    });
+    paths.sort();
+    for path in paths {
+        let extension = path
+            .extension()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .to_lowercase();
+        if path.is_dir() && depth == DEPTH_MAX {
+            return Err(failed(format!(
+                "directories are nested deeper than {DEPTH_MAX} levels"
+            )));
+        } else if path.is_dir() {
+            read_directory(&path, depth + 1, files)?;
+        } else if matches!(extension.as_str(), "toml" | "json") {
+            files.push(NamedDocument {
+                name: path.display().to_string(),
+                text: read(&path)?,
+            });
+        } else if matches!(extension.as_str(), "yaml" | "yml") {
+            // Skipping it would let `--prune` delete what it lists.
+            return Err(CommandError::Usage(format!(
+                "{}: YAML is not read; write it as TOML or JSON",
+                path.display()
+            )));
+        }
+        if files
+            .iter()
+            .map(|file| (file.name.len() + file.text.len()) as u64)
+            .sum::<u64>()
+            > FILE_MAX_BYTES
+        {
+            return Err(failed(format!(
+                "the files are larger than {FILE_MAX_BYTES} bytes together"
+            )));
+        }
+    }
+    Ok(())
+}
+
+impl Files {
+    /// No deadline: a new quota counts what exists.
+    fn request(&self, dry_run: bool) -> Result<Request<ApplyRequest>, CommandError> {
+        let mut wanted = ApplyRequest {
+            dry_run,
+            prune: self.prune,
+            ..ApplyRequest::default()
+        };
+        if self.file.is_dir() {
+            read_directory(&self.file, 0, &mut wanted.files)?;
+            if wanted.files.is_empty() {
+                return Err(CommandError::Usage(format!(
+                    "{} has no .toml or .json file",
+                    self.file.display()
+                )));
+            }
+        } else {
+            wanted.document = read(&self.file)?;
+        }
+        Ok(Request::new(wanted))
+    }
+}
+
+pub(super) async fn apply(endpoints: &Endpoints, format: Format, files: Files) -> Outcome {
+    let review = endpoints.review();
+    let wanted = files.request(review.dry_run)?;
+    let change = Change {
+        call: APPLY,
+        review,
+        works_without_plan: wanted.get_ref().files.is_empty(),
+    };
+    let (reply, plan) = change.make::<ApplyReply>(endpoints, format, wanted).await?;
+    let plan = plan.filter(|_| review.dry_run);
     if format == Format::Json {
-        println!("{:#}", json!(reply));
+        plan::print_json(json!(reply), plan);
+        return Ok(());
+    } else if let Some(plan) = plan {
+        plan::print(&plan, true);
         return Ok(());
     }
     for one in reply.resources.iter().filter(|one| one.action != "keep") {
@@ -59,24 +143,67 @@ pub(super) async fn apply(client: &mut Client, format: Format, apply: Apply) -> 
             output::printable(&one.name)
         );
     }
-    for warning in &reply.warnings {
-        eprintln!("clusterctl: warning: {}", output::printable(warning));
-    }
+    reply
+        .warnings
+        .iter()
+        .for_each(|warning| output::remark("warning", warning));
     match reply.change {
         Some(change) => report(format, tonic::Response::new(change), "applied"),
-        None => println!("dry run: nothing was changed"),
+        None => println!("{}", CommandError::DryRun),
     }
     Ok(())
 }
 
-pub(super) async fn get(client: &mut Client, format: Format, get: Get) -> Outcome {
+pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) -> Outcome {
+    let review = Review {
+        dry_run: true,
+        ..Review::default()
+    };
+    let change = Change {
+        call: APPLY,
+        review: &review,
+        works_without_plan: false,
+    };
+    let outcome = change
+        .make::<ApplyReply>(endpoints, format, files.request(true)?)
+        .await;
+    // As with diff(1), 1 means a difference and nothing else.
+    let plan = outcome
+        .map_err(|error| {
+            if error.exit_code() == 1 {
+                CommandError::Usage(error.to_string())
+            } else {
+                error
+            }
+        })?
+        .1;
+    let plan = plan.unwrap_or_default();
+    match format {
+        Format::Json => println!("{:#}", json!({ "plan": plan })),
+        Format::Table => plan::print_changes(&plan),
+    }
+    if plan.changed > 0 {
+        return Err(CommandError::Refused(format!(
+            "resources that differ: {}",
+            plan.changed
+        )));
+    }
+    Ok(())
+}
+
+pub(super) async fn get(endpoints: &Endpoints, format: Format, get: Get) -> Outcome {
     let (mut all, is_all) = (BTreeMap::<String, Vec<Value>>::new(), get.kinds.is_empty());
-    for one in client
-        .get(request(GetRequest { kinds: get.kinds }))
-        .await?
-        .into_inner()
-        .resources
-    {
+    let wanted = request(GetRequest {
+        kinds: get.kinds,
+        mine: get.mine,
+    });
+    let reply = connect(endpoints).await?.get(wanted).await?.into_inner();
+    if get.mine && !reply.is_mine {
+        return Err(CommandError::Refused(
+            "this node is too old for --mine".to_owned(),
+        ));
+    }
+    for one in reply.resources {
         let entry: Value = serde_json::from_str(&one.json).unwrap_or_default();
         if format == Format::Json {
             // JSON has no comments, and what is printed should apply.

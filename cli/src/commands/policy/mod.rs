@@ -8,15 +8,16 @@ pub(crate) mod scan;
 
 use clap::Subcommand;
 use proto::admin::policies_client::PoliciesClient;
-use proto::admin::{ApplyRequest, GetRequest, RemoveRequest};
+use proto::admin::{ApplyReply, ApplyRequest, GetRequest, RemoveRequest};
 use serde_json::{Value, json};
-use tonic::transport::Channel;
+use tonic::{Request, Response};
 
-use super::access::report;
-use crate::client::{CommandError, Endpoints, request};
+use super::access::{change, report};
+use crate::client::{CommandError, Connection, Endpoints, request};
 use crate::output::{self, Format};
+use crate::plan;
 
-type Client = PoliciesClient<Channel>;
+type Client = PoliciesClient<Connection>;
 type Outcome = Result<(), CommandError>;
 
 #[derive(Debug, Subcommand)]
@@ -39,40 +40,56 @@ pub(crate) enum Command {
     /// Move many tags at once, and move them back.
     #[command(subcommand)]
     Release(release::Command),
-    /// Make resources what a TOML or JSON file says: all of them, or none.
-    Apply(documents::Apply),
+    /// Make resources what TOML or JSON files say: all of them, or none.
+    Apply(documents::Files),
+    /// Show how the resources differ from files. Exits with 1 if they do, and with 2 or 3 on an error.
+    Diff(documents::Files),
     /// Print resources as a file for `apply`.
     Get(documents::Get),
 }
 
 pub(crate) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
-    let client = &mut Client::new(endpoints.channel().await?).max_decoding_message_size(256 << 20);
     match command {
-        Command::Immutable(command) => rules::immutable(client, format, command).await,
-        Command::Quota(command) => rules::quota(client, format, command).await,
-        Command::Retention(command) => retention::run(client, format, command).await,
-        Command::Scan(command) => scan::run(client, format, command).await,
-        Command::Signature(command) => rules::signature(client, format, command).await,
-        Command::Release(command) => release::run(client, format, command).await,
-        Command::Apply(apply) => documents::apply(client, format, apply).await,
-        Command::Get(get) => documents::get(client, format, get).await,
+        Command::Immutable(command) => rules::immutable(endpoints, format, command).await,
+        Command::Quota(command) => rules::quota(endpoints, format, command).await,
+        Command::Retention(command) => retention::run(endpoints, format, command).await,
+        Command::Scan(command) => scan::run(endpoints, format, command).await,
+        Command::Signature(command) => rules::signature(endpoints, format, command).await,
+        Command::Release(command) => release::run(endpoints, format, command).await,
+        Command::Apply(files) => documents::apply(endpoints, format, files).await,
+        Command::Diff(files) => documents::diff(endpoints, format, files).await,
+        Command::Get(get) => documents::get(endpoints, format, get).await,
     }
 }
 
-async fn save(client: &mut Client, format: Format, kind: &str, entry: Value) -> Outcome {
-    let document = json!({ kind: [entry] }).to_string();
+async fn connect(endpoints: &Endpoints) -> Result<Client, CommandError> {
+    Ok(Client::new(endpoints.connection().await?).max_decoding_message_size(256 << 20))
+}
+
+async fn apply_entry(
+    endpoints: &Endpoints,
+    format: Format,
+    kind: &str,
+    entry: Value,
+) -> Result<ApplyReply, CommandError> {
+    let wanted = ApplyRequest {
+        document: json!({ kind: [entry] }).to_string(),
+        ..ApplyRequest::default()
+    };
     // No deadline: a new quota counts what exists.
-    let mut reply = client
-        .apply(ApplyRequest {
-            document,
-            ..ApplyRequest::default()
-        })
-        .await?
-        .into_inner();
+    Ok(
+        plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted))
+            .await?
+            .into_inner(),
+    )
+}
+
+async fn save(endpoints: &Endpoints, format: Format, kind: &str, entry: Value) -> Outcome {
+    let mut reply = apply_entry(endpoints, format, kind, entry).await?;
     let name = reply.resources.pop().unwrap_or_default().name;
     report(
         format,
-        tonic::Response::new(reply.change.unwrap_or_default()),
+        Response::new(reply.change.unwrap_or_default()),
         &format!("saved the {kind} rule {name}"),
     );
     Ok(())
@@ -86,16 +103,10 @@ pub(super) async fn set(
     entry: Value,
     done: &str,
 ) -> Outcome {
-    let wanted = ApplyRequest {
-        document: json!({ kind: [entry] }).to_string(),
-        ..ApplyRequest::default()
-    };
-    let reply = Client::new(endpoints.channel().await?)
-        .apply(request(wanted))
-        .await?;
+    let reply = apply_entry(endpoints, format, kind, entry).await?;
     report(
         format,
-        reply.map(|reply| reply.change.unwrap_or_default()),
+        Response::new(reply.change.unwrap_or_default()),
         done,
     );
     Ok(())
@@ -113,14 +124,7 @@ pub(super) async fn unset(
         kind: kind.to_owned(),
         name: name.to_lowercase(),
     };
-    report(
-        format,
-        Client::new(endpoints.channel().await?)
-            .remove(request(wanted))
-            .await?,
-        done,
-    );
-    Ok(())
+    change(endpoints, format, "Policies/Remove", request(wanted), done).await
 }
 
 /// A node of version 0.2.0 refuses the key even if it is empty.
@@ -131,31 +135,34 @@ fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
     entry
 }
 
-async fn remove(client: &mut Client, format: Format, kind: &str, name: String) -> Outcome {
+async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String) -> Outcome {
     let done = format!("removed the {kind} rule {name}");
-    report(
+    // No deadline: its plan reads every tag under the rule.
+    change(
+        endpoints,
         format,
-        client
-            .remove(request(RemoveRequest {
-                kind: kind.to_owned(),
-                name,
-            }))
-            .await?,
+        "Policies/Remove",
+        Request::new(RemoveRequest {
+            kind: kind.to_owned(),
+            name,
+        }),
         &done,
-    );
-    Ok(())
+    )
+    .await
 }
 
 /// `keys` are those of an entry, or `status`.
 async fn list<const N: usize>(
-    client: &mut Client,
+    endpoints: &Endpoints,
     format: Format,
     kind: &str,
     keys: [&str; N],
 ) -> Outcome {
-    let listed = client
+    let listed = connect(endpoints)
+        .await?
         .get(request(GetRequest {
             kinds: vec![kind.to_owned()],
+            mine: false,
         }))
         .await?
         .into_inner()

@@ -4,14 +4,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{
-    ApplyRequest, ListReleasesRequest, NamedRelease, RewindRequest, RollBackRequest,
+    ApplyRequest, ListReleasesRequest, NamedRelease, RewindReply, RewindRequest, RollBackRequest,
 };
 use proto::resource::ReleasedTag;
 use serde_json::json;
 
-use super::{Client, Outcome, documents};
-use crate::client::{CommandError, request};
+use super::{Outcome, connect, documents};
+use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
+use crate::plan;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -19,9 +20,6 @@ pub(crate) enum Command {
     Apply {
         /// TOML with a name and [[tag]] entries of source, target and optionally expect; - for standard input.
         file: PathBuf,
-        /// Check everything, and change nothing.
-        #[arg(long)]
-        dry_run: bool,
     },
     /// Point every tag of a release to what it was before, in one step.
     Rollback {
@@ -46,36 +44,34 @@ pub(crate) struct Rewind {
     /// Such as '2026-12-27 14:05' (UTC), 2026-12-27T15:05:00+01:00 or '2h ago'.
     #[arg(long, value_name = "TIME")]
     to: String,
-    /// Show what would change, and change nothing.
-    #[arg(long)]
-    dry_run: bool,
 }
 
-pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
-    let (done, verb) = match command {
-        Command::Apply { file, dry_run } => {
+pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
+    let dry_run = endpoints.review().dry_run;
+    let ((done, plan), verb): ((NamedRelease, _), _) = match command {
+        Command::Apply { file } => {
             let wanted = ApplyRequest {
                 document: documents::read(&file)?,
                 dry_run,
-                prune: false,
+                ..ApplyRequest::default()
             };
-            (
-                client.apply_release(request(wanted)).await?,
-                if dry_run { "would release" } else { "released" },
-            )
+            let done =
+                plan::submit_or_try(endpoints, format, "Policies/ApplyRelease", request(wanted))
+                    .await?;
+            (done, if dry_run { "would release" } else { "released" })
         }
-        Command::Rewind(wanted) => return rewind(client, format, wanted).await,
-        Command::Rollback { name, team } => (
-            client
-                .roll_back_release(request(RollBackRequest {
-                    name,
-                    team: team.unwrap_or_default(),
-                }))
-                .await?,
-            "rolled back",
-        ),
+        Command::Rewind(wanted) => return rewind(endpoints, format, wanted).await,
+        Command::Rollback { name, team } => {
+            let wanted = request(RollBackRequest {
+                name,
+                team: team.unwrap_or_default(),
+            });
+            let done = plan::submit(endpoints, format, "Policies/RollBackRelease", wanted).await?;
+            ((done.into_inner(), None), "rolled back")
+        }
         Command::List => {
-            let releases = client
+            let releases = connect(endpoints)
+                .await?
                 .list_releases(request(ListReleasesRequest {}))
                 .await?
                 .into_inner()
@@ -90,13 +86,13 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             return Ok(());
         }
     };
-    let done = done.into_inner();
     if format == Format::Json {
-        println!("{:#}", json!(done));
+        plan::print_json(json!(done), plan);
         return Ok(());
     }
     let release = done.release.unwrap_or_default();
     print_moves(&release.tags, release.is_rolled_back);
+    plan::print_rest(plan.as_ref());
     println!("{verb} {}", done.name);
     if release
         .rewind
@@ -107,25 +103,20 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
     Ok(())
 }
 
-async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome {
-    let Rewind {
+async fn rewind(endpoints: &Endpoints, format: Format, wanted: Rewind) -> Outcome {
+    let (Rewind { repositories, to }, dry_run) = (wanted, endpoints.review().dry_run);
+    // No deadline: it reads every tag under the pattern.
+    let wanted = tonic::Request::new(RewindRequest {
         repositories,
         to,
         dry_run,
-    } = wanted;
-    // No deadline: it reads every tag under the pattern.
-    let done = client
-        .rewind(RewindRequest {
-            repositories,
-            to,
-            dry_run,
-        })
-        .await?
-        .into_inner();
+    });
+    let (done, plan) =
+        plan::submit_or_try::<RewindReply>(endpoints, format, "Policies/Rewind", wanted).await?;
     let rewind = done.rewind.clone().unwrap_or_default();
     let time = output::moment(rewind.to_unix_ms);
     if format == Format::Json {
-        println!("{:#}", json!(done));
+        plan::print_json(json!(done), plan);
     } else if rewind.moved_tags + rewind.restored_manifests == 0 {
         println!(
             "nothing {} since {time} UTC",
@@ -145,6 +136,7 @@ async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome 
                 if dry_run { "would restore" } else { "restored" }
             );
         }
+        plan::print_rest(plan.as_ref());
         let verb = if dry_run { "would rewind" } else { "rewound" };
         println!(
             "{verb} {} to {time} UTC; tags: {}, restored manifests: {}",
@@ -155,7 +147,7 @@ async fn rewind(client: &mut Client, format: Format, wanted: Rewind) -> Outcome 
         }
     }
     for warning in &done.warnings {
-        eprintln!("clusterctl: warning: {warning}");
+        output::remark("warning", warning);
     }
     for one in &done.skipped {
         eprintln!("clusterctl: skipped {}: {}", one.name, one.reason);

@@ -4,8 +4,10 @@ use clap::Subcommand;
 use proto::admin::{ResumeRetentionRequest, RetainReply, RetainRequest, TagDecision};
 use serde_json::json;
 
-use super::{Client, Outcome, list, remove, save};
+use super::{Outcome, connect, list, remove, save};
+use crate::client::Endpoints;
 use crate::output::{self, Format};
+use crate::plan;
 
 const COLUMNS: [&str; 8] = [
     "repositories",
@@ -58,18 +60,15 @@ pub(crate) enum Command {
     },
     /// Apply the rules now, and give the reason for each tag. The leader also does so by itself.
     Run {
-        /// Only these repositories.
-        #[arg(default_value = "*")]
-        repositories: String,
-        /// Change nothing.
-        #[arg(long)]
-        dry_run: bool,
+        /// Only these repositories. The default is all, or for an owner those of their teams.
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        repositories: Option<String>,
     },
     /// Let the leader apply the rules again, after `argosy init --restore` paused them.
     Resume,
 }
 
-pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
+pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
     match command {
         Command::Add {
             repositories,
@@ -88,17 +87,20 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 entry,
                 |period| json!({ "repositories": repositories, "untagged": period }),
             );
-            save(client, format, "retention", entry).await
+            save(endpoints, format, "retention", entry).await
         }
         Command::Resume => {
-            client.resume_retention(ResumeRetentionRequest {}).await?;
+            connect(endpoints)
+                .await?
+                .resume_retention(ResumeRetentionRequest {})
+                .await?;
             match format {
                 Format::Json => println!("{:#}", json!({ "is_paused": false })),
                 Format::Table => println!("the leader applies the retention rules"),
             }
             Ok(())
         }
-        Command::List => list(client, format, "retention", COLUMNS).await,
+        Command::List => list(endpoints, format, "retention", COLUMNS).await,
         Command::Remove {
             repositories,
             tags,
@@ -108,30 +110,37 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
                 "{repositories} {}",
                 if untagged { "(untagged)" } else { &tags }
             );
-            remove(client, format, "retention", name).await
+            remove(endpoints, format, "retention", name).await
         }
-        Command::Run {
-            repositories,
-            dry_run,
-        } => {
-            let done = client
-                .retain(RetainRequest {
-                    repositories,
-                    dry_run,
-                })
-                .await?
-                .into_inner();
-            show(format, &done, dry_run);
+        Command::Run { repositories } => {
+            let dry_run = endpoints.review().dry_run;
+            let default = if endpoints.server().is_some() {
+                ""
+            } else {
+                "*"
+            };
+            let wanted = tonic::Request::new(RetainRequest {
+                repositories: repositories.unwrap_or_else(|| default.to_owned()),
+                dry_run,
+            });
+            let (done, plan) =
+                plan::submit_or_try::<RetainReply>(endpoints, format, "Policies/Retain", wanted)
+                    .await?;
+            if format == Format::Json {
+                plan::print_json(json!(done), plan);
+            } else {
+                show(&done, dry_run);
+                plan::print_rest(plan.as_ref());
+                if dry_run {
+                    println!("{}", crate::client::CommandError::DryRun);
+                }
+            }
             Ok(())
         }
     }
 }
 
-fn show(format: Format, done: &RetainReply, dry_run: bool) {
-    if format == Format::Json {
-        println!("{:#}", json!(done));
-        return;
-    }
+fn show(done: &RetainReply, dry_run: bool) {
     let row = |one: &TagDecision| {
         [
             format!(
@@ -145,7 +154,7 @@ fn show(format: Format, done: &RetainReply, dry_run: bool) {
         ]
     };
     output::list(
-        format,
+        Format::Table,
         &[&done.untagged[..], &done.tags].concat(),
         ["TAG", "OUTCOME", "REASON"],
         row,

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{Client, Outcome, image, list, remove, save, with_exempt};
-use crate::client::{CommandError, request};
+use super::{Outcome, connect, image, list, remove, save, with_exempt};
+use crate::client::{CommandError, Endpoints, request};
 use crate::commands::access::read_text;
 use crate::output::Format;
 
@@ -80,11 +80,15 @@ pub(crate) enum Signature {
     },
 }
 
-pub(super) async fn immutable(client: &mut Client, format: Format, command: Immutable) -> Outcome {
+pub(super) async fn immutable(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Immutable,
+) -> Outcome {
     match command {
         Immutable::Add { repositories, tags } => {
             save(
-                client,
+                endpoints,
                 format,
                 "immutable",
                 json!({ "repositories": repositories, "tags": tags }),
@@ -93,7 +97,7 @@ pub(super) async fn immutable(client: &mut Client, format: Format, command: Immu
         }
         Immutable::List => {
             list(
-                client,
+                endpoints,
                 format,
                 "immutable",
                 ["repositories", "tags", "by_owner"],
@@ -102,7 +106,7 @@ pub(super) async fn immutable(client: &mut Client, format: Format, command: Immu
         }
         Immutable::Remove { repositories, tags } => {
             remove(
-                client,
+                endpoints,
                 format,
                 "immutable",
                 format!("{repositories} {tags}"),
@@ -112,26 +116,38 @@ pub(super) async fn immutable(client: &mut Client, format: Format, command: Immu
     }
 }
 
-pub(super) async fn quota(client: &mut Client, format: Format, command: Quota) -> Outcome {
+pub(super) async fn quota(endpoints: &Endpoints, format: Format, command: Quota) -> Outcome {
     match command {
         Quota::Set {
             repositories,
             limit,
         } => {
             save(
-                client,
+                endpoints,
                 format,
                 "quota",
                 json!({ "repositories": repositories, "limit": limit }),
             )
             .await
         }
-        Quota::List => list(client, format, "quota", ["repositories", "limit", "status"]).await,
-        Quota::Remove { repositories } => remove(client, format, "quota", repositories).await,
+        Quota::List => {
+            list(
+                endpoints,
+                format,
+                "quota",
+                ["repositories", "limit", "status"],
+            )
+            .await
+        }
+        Quota::Remove { repositories } => remove(endpoints, format, "quota", repositories).await,
     }
 }
 
-pub(super) async fn signature(client: &mut Client, format: Format, command: Signature) -> Outcome {
+pub(super) async fn signature(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Signature,
+) -> Outcome {
     match command {
         Signature::Set {
             repositories,
@@ -145,11 +161,11 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
                 .collect::<Result<Vec<_>, _>>()?
                 .join("\n");
             let entry = json!({ "repositories": repositories, "keys": keys, "required": require });
-            save(client, format, "signature", with_exempt(entry, exempt)).await
+            save(endpoints, format, "signature", with_exempt(entry, exempt)).await
         }
         Signature::List => {
             list(
-                client,
+                endpoints,
                 format,
                 "signature",
                 ["repositories", "keys", "required", "exempt", "by_owner"],
@@ -157,10 +173,11 @@ pub(super) async fn signature(client: &mut Client, format: Format, command: Sign
             .await
         }
         Signature::Remove { repositories } => {
-            remove(client, format, "signature", repositories).await
+            remove(endpoints, format, "signature", repositories).await
         }
         Signature::Verify { image: text } => {
-            let checks = client
+            let checks = connect(endpoints)
+                .await?
                 .inspect(request(image(&text)?))
                 .await?
                 .into_inner()

@@ -5,10 +5,12 @@ use std::time::Duration;
 use clap::Subcommand;
 use proto::admin::{AffectedImage, FindVulnerabilityRequest, ImageVerdict, ShownFinding};
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::{Client, Outcome, image, list, remove, save, with_exempt};
-use crate::client::{CommandError, request};
+use super::{Outcome, connect, image, list, remove, save, with_exempt};
+use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
+use crate::values;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,19 +45,27 @@ pub(crate) enum Command {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,
     },
+    /// Wait until a pushed image is scanned, and show its findings. Exits with 1 if its pulls are refused. Needs only the role push.
+    Wait {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+        image: String,
+        /// Fail after this time.
+        #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = values::timeout_ms)]
+        timeout: u64,
+    },
     /// Show an image's findings, and whether it may be pulled.
     Show {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,
     },
-    /// List the images that have a vulnerability.
+    /// List the images that have a vulnerability, or any in a package.
     Find {
-        /// Such as CVE-2026-1234.
+        /// Such as CVE-2026-1234, or openssl.
         id: String,
     },
 }
 
-pub(super) async fn run(client: &mut Client, format: Format, command: Command) -> Outcome {
+pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
     match command {
         Command::Set {
             repositories,
@@ -64,7 +74,7 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
             allow,
             exempt,
         } => save(
-            client,
+            endpoints,
             format,
             "scan",
             with_exempt(json!({ "repositories": repositories, "every": every, "block": block, "allow": allow }), exempt),
@@ -72,28 +82,29 @@ pub(super) async fn run(client: &mut Client, format: Format, command: Command) -
         .await,
         Command::List => {
             list(
-                client,
+                endpoints,
                 format,
                 "scan",
                 ["repositories", "every", "block", "allow", "exempt", "by_owner"],
             )
             .await
         }
-        Command::Remove { repositories } => remove(client, format, "scan", repositories).await,
-        Command::Run { image } => scan_now(client, format, &image).await,
+        Command::Remove { repositories } => remove(endpoints, format, "scan", repositories).await,
+        Command::Run { image } => scan_now(endpoints, format, &image).await,
+        Command::Wait { image, timeout } => wait(endpoints, format, &image, Duration::from_millis(timeout)).await,
         Command::Show { image: text } => {
             show(
                 format,
-                &client.inspect(request(image(&text)?)).await?.into_inner(),
+                &connect(endpoints).await?.inspect(request(image(&text)?)).await?.into_inner(),
             );
             Ok(())
         }
-        Command::Find { id } => find(client, format, id).await,
+        Command::Find { id } => find(endpoints, format, id).await,
     }
 }
 
-async fn scan_now(client: &mut Client, format: Format, text: &str) -> Outcome {
-    let mut wanted = image(text)?;
+async fn scan_now(endpoints: &Endpoints, format: Format, text: &str) -> Outcome {
+    let (mut client, mut wanted) = (connect(endpoints).await?, image(text)?);
     let mut verdict = client
         .request_scan(request(wanted.clone()))
         .await?
@@ -106,6 +117,47 @@ async fn scan_now(client: &mut Client, format: Format, text: &str) -> Outcome {
     show(format, &verdict);
     if verdict.scans.iter().any(|scan| !scan.error.is_empty()) {
         return Err(CommandError::Refused("the scan failed".to_owned()));
+    }
+    Ok(())
+}
+
+async fn wait(endpoints: &Endpoints, format: Format, text: &str, timeout: Duration) -> Outcome {
+    let (mut client, mut wanted, deadline) = (
+        connect(endpoints).await?,
+        image(text)?,
+        Instant::now() + timeout,
+    );
+    // By digest from now on: the next build may move the tag.
+    let mut verdict = client
+        .ensure_scan(request(wanted.clone()))
+        .await?
+        .into_inner();
+    wanted.reference.clone_from(&verdict.digest);
+    while verdict
+        .scans
+        .iter()
+        .any(|scan| matches!(scan.state.as_str(), "none" | "queued"))
+    {
+        if Instant::now() >= deadline {
+            return Err(CommandError::Refused(format!(
+                "timed out waiting for the scan of {text}"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let inspect = async || Ok(client.inspect(request(wanted.clone())).await?.into_inner());
+        verdict = crate::client::insist(endpoints, deadline, inspect).await?;
+    }
+    show(format, &verdict);
+    if !verdict.refusal.is_empty() {
+        return Err(CommandError::Refused(format!(
+            "pulls of {text} are refused: {}",
+            verdict.refusal
+        )));
+    } else if verdict.scans.iter().any(|scan| !scan.error.is_empty()) {
+        output::remark(
+            "warning",
+            "the scan failed, and no rule refuses the image for that",
+        );
     }
     Ok(())
 }
@@ -124,6 +176,13 @@ fn show(format: Format, verdict: &ImageVerdict) {
                 output::moment(at)
             ),
         }
+        if scan.database_unix_ms > 0 {
+            let age = output::duration(scan.scanned_unix_ms.saturating_sub(scan.database_unix_ms));
+            println!(
+                "the database was built {}, {age} before the scan",
+                output::moment(scan.database_unix_ms)
+            );
+        }
         if !scan.error.is_empty() {
             println!("the last scan failed: {}", output::printable(&scan.error));
         }
@@ -135,13 +194,25 @@ fn show(format: Format, verdict: &ImageVerdict) {
                     &one.package,
                     &one.installed,
                     &one.fixed,
+                    &one.score,
+                    &if one.is_allowed { "yes" } else { "" }.to_owned(),
+                    &one.description,
                 ]
                 .map(String::clone)
             };
             output::list(
                 format,
                 &scan.findings,
-                ["ID", "SEVERITY", "PACKAGE", "INSTALLED", "FIXED IN"],
+                [
+                    "ID",
+                    "SEVERITY",
+                    "PACKAGE",
+                    "INSTALLED",
+                    "FIXED IN",
+                    "SCORE",
+                    "ALLOWED",
+                    "DESCRIPTION",
+                ],
                 row,
                 |one| json!(one),
             );
@@ -153,7 +224,7 @@ fn show(format: Format, verdict: &ImageVerdict) {
     }
 }
 
-async fn find(client: &mut Client, format: Format, id: String) -> Outcome {
+async fn find(endpoints: &Endpoints, format: Format, id: String) -> Outcome {
     let (mut wanted, mut images) = (
         FindVulnerabilityRequest {
             id,
@@ -161,6 +232,7 @@ async fn find(client: &mut Client, format: Format, id: String) -> Outcome {
         },
         Vec::new(),
     );
+    let mut client = connect(endpoints).await?;
     loop {
         let page = client
             .find_vulnerability(wanted.clone())
@@ -182,12 +254,16 @@ async fn find(client: &mut Client, format: Format, id: String) -> Outcome {
             one.tags.join(","),
             one.digest.clone(),
             package.unwrap_or_else(|| "too many findings to tell".to_owned()),
+            one.finding
+                .as_ref()
+                .map(|finding| finding.id.clone())
+                .unwrap_or_default(),
         ]
     };
     output::list(
         format,
         &images,
-        ["REPOSITORY", "TAGS", "DIGEST", "PACKAGE"],
+        ["REPOSITORY", "TAGS", "DIGEST", "PACKAGE", "ID"],
         row,
         |one| json!(one),
     );

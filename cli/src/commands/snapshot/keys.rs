@@ -11,8 +11,8 @@ use serde_json::json;
 use trust::signing::{PublicKey, SigningKey};
 
 use super::refused;
-use crate::client::{self, CommandError, Endpoints, request};
-use crate::commands::access::{all, report};
+use crate::client::{CommandError, Endpoints, request};
+use crate::commands::access::{all, change};
 use crate::output::{self, Format};
 
 #[derive(Debug, Args)]
@@ -112,22 +112,25 @@ pub(super) async fn trust(
                 public_key: key.0.to_vec().into(),
                 repositories: repos,
             });
-            let change = client::snapshot(endpoints)
-                .await?
-                .trust_key(request(TrustKeyRequest { name, key, replace }))
-                .await?;
-            report(format, change, &done);
+            change(
+                endpoints,
+                format,
+                "Snapshot/TrustKey",
+                request(TrustKeyRequest { name, key, replace }),
+                &done,
+            )
+            .await?;
         }
         Trust::Remove { name } => {
             let done = format!("removed {}", output::printable(&name));
-            report(
+            change(
+                endpoints,
                 format,
-                client::snapshot(endpoints)
-                    .await?
-                    .distrust_key(request(DistrustKeyRequest { name }))
-                    .await?,
+                "Snapshot/DistrustKey",
+                request(DistrustKeyRequest { name }),
                 &done,
-            );
+            )
+            .await?;
         }
         Trust::List => {
             let fingerprint = |key: &TrustedKey| {

@@ -11,7 +11,7 @@ use metadata::view::MetadataView;
 use proto::admin::{BackupScheduleStatus, Findings, SetScheduleRequest};
 use proto::resource::{BackupProgress, BackupSchedule};
 
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::{Admin, AdminError, Principal, Result};
 
 pub use worker::Runner;
@@ -152,9 +152,9 @@ impl Admin {
                     None,
                 )?
             };
-            Ok(Plan {
+            Ok(Proposal {
                 last: Some(last),
-                ..Plan::from(vec![secret])
+                ..Proposal::from(vec![secret])
             })
         })
         .await?;

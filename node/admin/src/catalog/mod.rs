@@ -2,10 +2,12 @@
 
 mod changes;
 mod config;
+mod deletes;
 mod descriptions;
 mod image;
 mod manifests;
 mod repositories;
+mod restores;
 mod state;
 mod summary;
 mod tags;
@@ -19,10 +21,10 @@ use quick_cache::sync::Cache;
 use registry::{Caller, Freshness, Registry};
 use tokio::sync::Semaphore;
 
-pub use changes::DeletedPage;
 pub use config::{Chart, ImageConfig};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
+pub use restores::DeletedPage;
 pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 
@@ -42,6 +44,8 @@ pub struct Catalog {
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
     orders: Arc<manifests::Orders>,
 }
+
+crate::reviewed_by_admin!(Catalog);
 
 impl Catalog {
     /// A service over the registry of this node.

@@ -28,7 +28,7 @@ const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 type Verdict = (Option<String>, Option<bool>);
 
 pub(super) struct States {
-    policies: Arc<Policies>,
+    pub(super) policies: Arc<Policies>,
     /// By image, and a hash of the revisions that the verdict came from. Only for display.
     verdicts: Cache<(Digest, u64), (Verdict, Instant)>,
 }
@@ -150,6 +150,7 @@ impl States {
             for image in images {
                 if let Some(result) = scan::counts_of(view, name, &image)? {
                     result.revision.hash(&mut sources);
+                    state.has_unsupported_os |= !result.body.unsupported_os.is_empty();
                     state.has_failed_scan |= !result.body.error.is_empty();
                     state.findings = state.findings.max(
                         (result.body.scanned_unix_ms > 0)

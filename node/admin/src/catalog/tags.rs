@@ -8,7 +8,7 @@ use metadata::query::{self, TagChange, TagRecord, browse};
 use metadata::resource::Invalid;
 use metadata::view::MetadataView;
 use oci::{RepositoryName, Tag};
-use proto::admin::{ListedTag, TagPage};
+use proto::admin::{ListedTag, TagEvent, TagPage};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -138,6 +138,33 @@ impl Catalog {
             states.finish(pending, &mut page.tags).await;
         }
         Ok(page)
+    }
+
+    /// The newest changes of a tag; none for one that never existed.
+    pub async fn tag_events(
+        &self,
+        principal: &Principal,
+        name: &str,
+        tag: &str,
+        limit: usize,
+    ) -> Result<Vec<TagEvent>> {
+        let (name, tag) = (RepositoryName::parse(name)?, Tag::parse(tag)?);
+        principal.require(&name, Role::Pull)?;
+        let changes = self.registry.tag_history(&name, &tag, limit).await?;
+        let events = changes.into_iter().map(|change| TagEvent {
+            revision: change.index.0,
+            digest: change
+                .digest
+                .map(|digest| digest.to_string())
+                .unwrap_or_default(),
+            proposed_at_unix_ms: change.proposed_at.0,
+            subject: if principal.is_known() {
+                change.subject
+            } else {
+                String::new()
+            },
+        });
+        Ok(events.collect())
     }
 
     /// The changes of a tag before the revision `before`, whether it exists now or not.

@@ -1,5 +1,6 @@
 //! Resources as documents. A document is applied by one log entry, so a bad one changes nothing.
 
+mod diff;
 mod fields;
 mod others;
 pub(crate) mod parse;
@@ -26,8 +27,9 @@ use policy::signature::Signatures;
 use proto::admin::{AppliedResource, DescribedResource};
 use serde_json::Value;
 
+pub(crate) use self::diff::compare;
 use self::fields::{Fields, Parsed};
-use self::parse::{Document, Entry};
+use self::parse::{Entry, Lists};
 use crate::snapshot::TrustedKeys;
 use crate::teams::{Authority, Delegated};
 use crate::{AdminError, Result};
@@ -65,11 +67,30 @@ trait Described: Delegated {
         None
     }
 
-    /// What whoever applies it should know; it follows "the KIND rule NAME".
+    /// A warning about a new or changed body, in the state that has it. It follows the resource's name.
     fn warning(
         _: &dyn MetadataView,
         _name: &str,
         _: &Self::Body,
+    ) -> std::result::Result<Option<String>, ViewError> {
+        Ok(None)
+    }
+
+    /// A warning about the step from one body to the next, such as a protection that goes away. `None` is absent.
+    fn transition(
+        _: &dyn MetadataView,
+        _name: &str,
+        _before: Option<&Self::Body>,
+        _after: Option<&Self::Body>,
+    ) -> std::result::Result<Option<String>, ViewError> {
+        Ok(None)
+    }
+
+    /// A warning about what is left in the state after `removed` has gone.
+    fn leftover(
+        _: &dyn MetadataView,
+        _name: &str,
+        _removed: &Self::Body,
     ) -> std::result::Result<Option<String>, ViewError> {
         Ok(None)
     }
@@ -87,13 +108,17 @@ trait Described: Delegated {
 pub(crate) struct Changes {
     pub(crate) command: ChangeResources,
     pub(crate) listed: Vec<AppliedResource>,
+    /// About the document. Those about its changes come from [`compare`].
     pub(crate) warnings: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 /// [`Described`] without its type.
 struct Codec {
     kind: &'static str,
-    list: fn(&dyn MetadataView, &Authority) -> Result<Vec<DescribedResource>>,
+    is_listed: bool,
+    compare: diff::Compare,
+    list: fn(&dyn MetadataView, &Authority, bool) -> Result<Vec<DescribedResource>>,
     plan: fn(Target<'_>, Vec<Entry>, &mut Changes) -> Result<()>,
     remove: fn(&dyn MetadataView, &Authority, &str) -> Result<DeleteResource>,
 }
@@ -119,7 +144,8 @@ impl Changes {
 const fn codec<K: Described>() -> Codec {
     Codec {
         kind: K::NAME,
-
+        is_listed: K::IS_LISTED,
+        compare: diff::one::<K>,
         list: list::<K>,
         plan: plan::<K>,
         remove: remove::<K>,
@@ -185,12 +211,11 @@ fn entry_of<K: Described>(name: &str, body: &K::Body) -> Value {
 fn list<K: Described>(
     view: &dyn MetadataView,
     authority: &Authority,
+    is_mine: bool,
 ) -> Result<Vec<DescribedResource>> {
+    let is_applicable = matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove);
     let describe = |stored: Stored<K::Body>| {
-        let (status, is_applicable) = (
-            K::status(view, &stored)?,
-            matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove),
-        );
+        let status = K::status(view, &stored)?;
         let is_read_only = !authority.manages::<K>(&stored);
         let json = entry_of::<K>(&stored.name, &K::redact(stored.body)).to_string();
         Ok(DescribedResource {
@@ -205,6 +230,7 @@ fn list<K: Described>(
     authority
         .list::<K>(view, None, usize::MAX)?
         .into_iter()
+        .filter(|stored| !is_mine || (is_applicable && authority.has_made::<K>(stored)))
         .map(describe)
         .collect()
 }
@@ -226,10 +252,7 @@ fn plan<K: Described>(
             return Err(Invalid(format!("{place}: the {} {name} is listed twice", K::NAME)).into());
         }
         authority.admit::<K>(view, &name, &mut body)?;
-        let warning = K::warning(view, &name, &body)?.or(doubt);
-        changes
-            .warnings
-            .extend(warning.map(|text| format!("the {} rule {name} {text}", K::NAME)));
+        let is_by_owner = K::is_by_owner(&body);
         let (stored, wanted) = (
             resource::get::<K>(view, &name)?,
             entry_of::<K>(&name, &body),
@@ -244,6 +267,19 @@ fn plan<K: Described>(
             changes.note::<K>(&name, "keep");
             continue;
         }
+        let is_owners = is_by_owner
+            || stored
+                .as_ref()
+                .is_some_and(|stored| K::is_by_owner(&stored.body));
+        let crossing = (is_owners && authority.is_admin()).then(|| {
+            "is by_owner, so this may undo what its owners have done; `get --mine` leaves such entries out".to_owned()
+        });
+        changes.warnings.extend(
+            doubt
+                .into_iter()
+                .chain(crossing)
+                .map(|text| diff::about::<K>(&name, &text)),
+        );
         added += usize::from(stored.is_none());
         changes.note::<K>(&name, if stored.is_some() { "update" } else { "create" });
         changes.command.puts.push(put);
@@ -264,30 +300,40 @@ fn prune<K: Described>(
         authority,
         prunes,
     } = target;
-    let (mut pruned, mut spared) = (0, 0);
+    let (mut pruned, mut spared, mut staying) = (0, 0, Vec::new());
     let others = resource::select::<K, _>(view, None, usize::MAX, |stored| {
         (!named.contains(&stored.name)).then_some(stored)
     })?;
-    for other in others.iter().filter(|other| {
-        prunes && K::HANDLING == Handling::ApplyAndRemove && authority.manages::<K>(other)
-    }) {
-        if K::is_by_owner(&other.body) == authority.is_admin() {
-            spared += 1;
-            continue;
+    for other in others
+        .iter()
+        .filter(|other| prunes && authority.manages::<K>(other))
+    {
+        match (K::HANDLING, authority.has_made::<K>(other)) {
+            (Handling::ApplyAndRemove, true) => {
+                pruned += 1;
+                changes.note::<K>(&other.name, "delete");
+                changes.command.deletes.push(resource::delete_command::<K>(
+                    &other.name,
+                    Some(other.revision),
+                ));
+            }
+            (Handling::ApplyAndRemove, false) => spared += 1,
+            (Handling::Apply, true) => staying.push(other.name.as_str()),
+            _ => {}
         }
-        pruned += 1;
-        changes.note::<K>(&other.name, "delete");
-        changes.command.deletes.push(resource::delete_command::<K>(
-            &other.name,
-            Some(other.revision),
-        ));
     }
+    changes.warnings.extend(staying.iter().map(|name| {
+        format!(
+            "the {0} {name} is not in the file, and stays; `clusterctl {0} remove` removes it",
+            K::NAME
+        )
+    }));
     let side = if authority.is_admin() {
         "owners"
     } else {
         "administrators"
     };
-    changes.warnings.extend((spared > 0).then(|| {
+    changes.notes.extend((spared > 0).then(|| {
         format!(
             "not pruned, because {side} made them: {spared} of the kind {}",
             K::NAME
@@ -327,22 +373,27 @@ fn check_count<K: Kind>(count: usize) -> Result<()> {
     Ok(())
 }
 
-/// The resources of these kinds, or of all.
+/// The resources of these kinds, or of all that the caller may list. `is_mine`: only those that their side has made.
 pub(crate) fn get(
     view: &dyn MetadataView,
     authority: &Authority,
     kinds: &[String],
+    is_mine: bool,
 ) -> Result<Vec<DescribedResource>> {
     let mut codecs = kinds
         .iter()
         .map(|kind| codec_of(kind))
         .collect::<Result<Vec<_>>>()?;
     if codecs.is_empty() {
-        codecs.extend(&CODECS);
+        codecs.extend(
+            CODECS
+                .iter()
+                .filter(|codec| authority.is_admin() || codec.is_listed),
+        );
     }
     Ok(codecs
         .into_iter()
-        .map(|codec| (codec.list)(view, authority))
+        .map(|codec| (codec.list)(view, authority, is_mine))
         .collect::<Result<Vec<_>>>()?
         .concat())
 }
@@ -350,28 +401,15 @@ pub(crate) fn get(
 pub(crate) fn changes(
     view: &dyn MetadataView,
     authority: &Authority,
-    text: &str,
+    lists: Lists,
     prunes: bool,
 ) -> Result<Changes> {
-    let (Document { lists, rest }, mut changes, mut kinds) =
-        (Document::parse(text)?, Changes::default(), BTreeSet::new());
-    if let Some(key) = rest.0.keys().next() {
-        return Err(Invalid(format!(
-            "{key}: expected a list of tables, each written [[{key}]]"
-        ))
-        .into());
-    }
+    let mut changes = Changes::default();
     for (kind, entries) in lists {
         let place = entries
             .first()
             .map_or_else(String::new, |entry| format!("{}: ", entry.place));
         let codec = codec_of(&kind).map_err(|error| Invalid(format!("{place}{error}")))?;
-        if !kinds.insert(codec.kind) {
-            return Err(Invalid(format!(
-                "{place}{kind} is also written in another letter case"
-            ))
-            .into());
-        }
         (codec.plan)(
             Target {
                 view,
@@ -394,10 +432,17 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
     get(
         &state_after(
             &empty,
-            &changes(&empty, &Authority::Admin, text, false)?.command,
+            &changes(
+                &empty,
+                &Authority::Admin,
+                parse::resources(&[("", text)])?,
+                false,
+            )?
+            .command,
         ),
         &Authority::Admin,
         &[],
+        false,
     )
 }
 

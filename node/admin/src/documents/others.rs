@@ -4,6 +4,7 @@ use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
 use access::{Name, Rule, Subject};
+use metadata::query::browse;
 use metadata::resource::{Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use mirror::cache::Upstreams;
@@ -45,6 +46,24 @@ impl Described for Grants {
         crate::grants::warning(view, grant)
     }
 
+    fn leftover(
+        view: &dyn MetadataView,
+        _: &str,
+        grant: &pb::Grant,
+    ) -> Result<Option<String>, ViewError> {
+        crate::grants::outranked(view, grant)
+    }
+
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&pb::Grant>,
+        after: Option<&pb::Grant>,
+    ) -> Result<Option<String>, ViewError> {
+        let owner = before.filter(|grant| after.is_none() && crate::grants::is_ownership(grant));
+        Ok(owner.map(|grant| crate::grants::left_behind(&grant.subject)))
+    }
+
     fn write(_: &str, grant: &pb::Grant) -> Value {
         json!(grant)
     }
@@ -54,7 +73,7 @@ impl Described for Memberships {
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Membership)> {
         let (member, group) = (
             Subject::account(&fields.required("member")?)?,
-            Name::group(&fields.required("group")?)?,
+            crate::grants::group_name(&fields.required("group")?)?,
         );
         Ok((
             Memberships::name(&member, &group),
@@ -63,6 +82,32 @@ impl Described for Memberships {
                 group: group.to_string(),
             },
         ))
+    }
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        membership: &pb::Membership,
+    ) -> Result<Option<String>, ViewError> {
+        let team = crate::tokens::team_of(view, &membership.member)?;
+        Ok((!team.is_empty()).then(|| {
+            format!("gives the group's grants to the owners of {team}, who make the robot's tokens")
+        }))
+    }
+
+    fn transition(
+        view: &dyn MetadataView,
+        _: &str,
+        before: Option<&pb::Membership>,
+        _: Option<&pb::Membership>,
+    ) -> Result<Option<String>, ViewError> {
+        let Some((membership, Ok(group))) = before.map(|one| (one, Name::group(&one.group))) else {
+            return Ok(None);
+        };
+        let was_owner = Grants::of(view, &Subject::Group(group))?
+            .iter()
+            .any(|grant| crate::grants::is_ownership(&grant.body));
+        Ok(was_owner.then(|| crate::grants::left_behind(&membership.member)))
     }
 
     fn write(_: &str, membership: &pb::Membership) -> Value {
@@ -173,6 +218,20 @@ impl Described for Upstreams {
                 .unwrap_or(Remotes::DEFAULT_MAX_IDLE_MS),
         };
         Ok((fields.required("name")?.to_lowercase(), upstream))
+    }
+
+    fn transition(
+        view: &dyn MetadataView,
+        name: &str,
+        before: Option<&pb::Upstream>,
+        _: Option<&pb::Upstream>,
+    ) -> Result<Option<String>, ViewError> {
+        let pushed = browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| {
+            before.is_none()
+        })?
+        .0
+        .pop();
+        Ok(pushed.map(|pushed| format!("leaves out the repositories that exist under {name}/, such as {pushed}: they stay local")))
     }
 
     fn write(name: &str, one: &pb::Upstream) -> Value {
@@ -294,6 +353,24 @@ impl Described for Tokens {
 
 impl Described for Webhooks {
     const HANDLING: Handling = Handling::Show;
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        one: &pb::Webhook,
+    ) -> Result<Option<String>, ViewError> {
+        if let Some(action) = webhook::unknown_action(one) {
+            return Ok(Some(format!(
+                "gets no event by the action {action}; actions are named like manifest.push and tag.delete"
+            )));
+        }
+        for pattern in &one.repositories {
+            if let Some(text) = crate::grants::lacks_star(view, pattern)? {
+                return Ok(Some(text));
+            }
+        }
+        Ok(None)
+    }
 
     fn write(name: &str, one: &pb::Webhook) -> Value {
         json!({ "name": name, "url": one.url, "format": one.format, "actions": one.actions, "repositories": one.repositories, "team": one.team })

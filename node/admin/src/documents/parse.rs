@@ -1,11 +1,13 @@
 //! Splits a TOML or JSON document into entries that know where they stand.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use input::{InputError, Limits};
 use metadata::resource::Invalid;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
-use toml::de::{DeTable, DeValue};
+use toml::Spanned;
+use toml::de::{DeString, DeTable, DeValue};
 
 use super::fields::{Fields, Parsed};
 
@@ -18,6 +20,12 @@ const LIMITS: Limits = Limits {
     tables: 50_000,
 };
 
+/// The keys whose integers are quantities, and so may be written `1_000`.
+const COUNTS: [&str; 5] = ["keep_last", "limit", "max_rate", "max_size", "min_length"];
+
+/// Entries by the name of their list.
+pub(crate) type Lists = BTreeMap<String, Vec<Entry>>;
+
 pub(crate) struct Entry {
     /// Such as `line 7`.
     pub(crate) place: String,
@@ -26,7 +34,7 @@ pub(crate) struct Entry {
 
 /// The lists of tables by their name, and the other keys.
 pub(crate) struct Document {
-    pub(crate) lists: BTreeMap<String, Vec<Entry>>,
+    pub(crate) lists: Lists,
     pub(crate) rest: Fields,
 }
 
@@ -41,43 +49,71 @@ impl Document {
     pub(crate) fn parse(text: &str) -> Parsed<Document> {
         let refused = |error: InputError| Invalid(error.to_string());
         let text = text.trim_start_matches('\u{feff}');
-        let (mut lists, mut rest) = (BTreeMap::new(), Map::new());
-        let (top, lines): (Map<String, Value>, _) = if text.trim_start().starts_with('{') {
-            (
-                LIMITS.json(text.as_bytes()).map_err(refused)?,
-                BTreeMap::new(),
-            )
+        if is_json(text) {
+            LIMITS.check_json(text.as_bytes()).map_err(refused)?;
+            Document::of_json(text)
         } else {
             LIMITS.check_toml(text).map_err(refused)?;
-            (
-                toml::from_str(text).map_err(|error| Invalid(error.to_string()))?,
-                lines(text),
-            )
-        };
-        for (key, value) in top {
-            let Value::Array(items) = value else {
-                rest.insert(key, value);
+            Document::of_toml(text)
+        }
+    }
+
+    fn of_json(text: &str) -> Parsed<Document> {
+        let (mut lists, mut rest) = (Lists::new(), Map::new());
+        for (key, value) in json_members(text)? {
+            let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(value.get()) else {
+                rest.insert(key.clone(), json_value(value)?);
                 continue;
             };
-            let entry = |(at, item): (usize, Value)| {
-                let place = lines.get(&(key.clone(), at)).map_or_else(
-                    || format!("{key} {}", at + 1),
-                    |line| format!("line {line}"),
+            let entries = (1..).zip(items).map(|(number, item)| {
+                let place = format!("{key} {number}");
+                let members = json_members(item.get())
+                    .map_err(|error| Invalid(format!("{place}: {error}")))?;
+                let fields = members
+                    .into_iter()
+                    .map(|(key, value)| Ok((key, json_value(value)?)));
+                Ok(Entry {
+                    fields: Fields(fields.collect::<Parsed<_>>()?),
+                    place,
+                })
+            });
+            lists.insert(key.clone(), entries.collect::<Parsed<_>>()?);
+        }
+        Ok(Document {
+            lists,
+            rest: Fields(rest),
+        })
+    }
+
+    fn of_toml(text: &str) -> Parsed<Document> {
+        let top = DeTable::parse(text).map_err(|error| Invalid(error.to_string()))?;
+        let ends = Vec::from_iter(text.match_indices('\n').map(|(at, _)| at));
+        let field = |(key, value): (&Spanned<DeString<'_>>, &Spanned<DeValue<'_>>)| {
+            (
+                key.get_ref().to_string(),
+                toml_value(text, key.get_ref(), value),
+            )
+        };
+        let (mut lists, mut rest) = (Lists::new(), Map::new());
+        for (key, value) in top.get_ref() {
+            let DeValue::Array(items) = value.get_ref() else {
+                rest.extend([field((key, value))]);
+                continue;
+            };
+            let entries = items.iter().map(|item| {
+                let place = format!(
+                    "line {}",
+                    ends.partition_point(|end| *end < item.span().start) + 1
                 );
-                match item {
-                    Value::Object(fields) => Ok(Entry {
+                match item.get_ref() {
+                    DeValue::Table(table) => Ok(Entry {
                         place,
-                        fields: Fields(fields),
+                        fields: Fields(table.iter().map(field).collect()),
                     }),
                     _ => Err(Invalid(format!("{place}: expected a table"))),
                 }
-            };
-            let entries = items
-                .into_iter()
-                .enumerate()
-                .map(entry)
-                .collect::<Parsed<_>>()?;
-            lists.insert(key, entries);
+            });
+            lists.insert(key.get_ref().to_string(), entries.collect::<Parsed<_>>()?);
         }
         Ok(Document {
             lists,
@@ -86,26 +122,96 @@ impl Document {
     }
 }
 
-/// The line of each item of each list.
-fn lines(text: &str) -> BTreeMap<(String, usize), usize> {
-    let (ends, mut lines): (Vec<usize>, _) = (
-        text.match_indices('\n').map(|(at, _)| at).collect(),
-        BTreeMap::new(),
-    );
-    for (key, value) in DeTable::parse(text)
+pub(crate) fn is_json(text: &str) -> bool {
+    text.trim_start().starts_with('{')
+}
+
+/// The entries of several files, each given as its name and its text, by their kind in lower case.
+pub(crate) fn resources(files: &[(&str, &str)]) -> Parsed<Lists> {
+    let (mut all, mut entries_left) = (Lists::new(), LIMITS.tables);
+    if files
         .iter()
-        .flat_map(|table| table.get_ref().iter())
+        .map(|(name, text)| name.len() + text.len())
+        .sum::<usize>()
+        > LIMITS.bytes
     {
-        if let DeValue::Array(items) = value.get_ref() {
-            for (at, item) in items.iter().enumerate() {
-                lines.insert(
-                    (key.get_ref().to_string(), at),
-                    ends.partition_point(|end| *end < item.span().start) + 1,
-                );
+        return Err(Invalid(InputError::TooLarge(LIMITS.bytes).to_string()));
+    }
+    for (name, text) in files {
+        let within = |text: &str| {
+            if name.is_empty() {
+                text.to_owned()
+            } else {
+                format!("{name:.200}: {text}")
             }
+        };
+        let Document { lists, rest } =
+            Document::parse(text).map_err(|error| Invalid(within(&error.0)))?;
+        if let Some(key) = rest.0.keys().next() {
+            return Err(Invalid(within(&format!(
+                "{key}: expected a list of tables, each written [[{key}]]"
+            ))));
+        }
+        for (kind, entries) in lists {
+            entries_left = entries_left
+                .checked_sub(entries.len())
+                .ok_or_else(|| Invalid(InputError::TooManyTables(LIMITS.tables).to_string()))?;
+            let placed = entries.into_iter().map(|entry| Entry {
+                place: within(&entry.place),
+                ..entry
+            });
+            all.entry(kind.to_lowercase()).or_default().extend(placed);
         }
     }
-    lines
+    Ok(all)
+}
+
+/// A repeated key is refused: most parsers would drop all but its last value.
+fn json_members(text: &str) -> Parsed<input::Members<'_>> {
+    let (members, mut seen) = (
+        input::members(text).map_err(|error| Invalid(error.to_string()))?,
+        BTreeSet::new(),
+    );
+    match members.iter().find(|(key, _)| !seen.insert(key)) {
+        Some((key, _)) => Err(Invalid(format!("the key {key:?} is written twice"))),
+        None => Ok(members),
+    }
+}
+
+/// A number becomes its text, so that the tag 1.10 is not read as 1.1. No field is a table, so one loses its content.
+fn json_value(value: &RawValue) -> Parsed<Value> {
+    let (text, invalid) = (value.get(), |error: serde_json::Error| {
+        Invalid(error.to_string())
+    });
+    match text.as_bytes().first() {
+        Some(b'{') => Ok(Map::new().into()),
+        Some(b'[') => serde_json::from_str::<Vec<&RawValue>>(text)
+            .map_err(invalid)?
+            .into_iter()
+            .map(json_value)
+            .collect(),
+        Some(b'-' | b'0'..=b'9') => Ok(text.into()),
+        _ => serde_json::from_str(text).map_err(invalid),
+    }
+}
+
+/// As [`json_value`]. A date becomes its text too.
+fn toml_value(text: &str, key: &str, value: &Spanned<DeValue<'_>>) -> Value {
+    let written = || Value::from(text.get(value.span()).unwrap_or_default());
+    match value.get_ref() {
+        DeValue::String(string) => string.as_ref().into(),
+        DeValue::Boolean(flag) => (*flag).into(),
+        DeValue::Integer(number) if COUNTS.contains(&key) => {
+            i64::from_str_radix(number.as_str(), number.radix())
+                .map_or_else(|_| written(), Value::from)
+        }
+        DeValue::Integer(_) | DeValue::Float(_) | DeValue::Datetime(_) => written(),
+        DeValue::Array(items) => items
+            .iter()
+            .map(|item| toml_value(text, key, item))
+            .collect(),
+        DeValue::Table(_) => Map::new().into(),
+    }
 }
 
 #[cfg(test)]
@@ -127,6 +233,53 @@ mod tests {
             let error = Document::parse(&text).err().unwrap();
             assert!(error.0.contains(message), "{error}");
         }
+    }
+
+    #[test]
+    fn values_are_read_as_they_are_written() {
+        for (text, key, wanted) in [
+            (
+                "[[a]]\nkeep_tags = [1.10, 1e3, 1_0, 0x1f, 2026-01-02]",
+                "keep_tags",
+                "1.10 1e3 1_0 0x1f 2026-01-02",
+            ),
+            (
+                r#"{"a": [{"keep_tags": [1.10, 1e3, "\u0041"]}]}"#,
+                "keep_tags",
+                "1.10 1e3 A",
+            ),
+            ("[[a]]\nkeep_last = 1_000", "keep_last", "1000"),
+        ] {
+            let mut entry = resources(&[("", text)])
+                .unwrap()
+                .remove("a")
+                .unwrap()
+                .remove(0);
+            assert_eq!(entry.fields.list(key).unwrap().join(" "), wanted);
+        }
+        for text in [r#"{"a": [], "a": []}"#, r#"{"a": [{"b": 1, "b": 2}]}"#] {
+            assert!(
+                resources(&[("", text)]).err().unwrap().0.contains("twice"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn files_are_joined_and_keep_their_names() {
+        let lists = resources(&[("one.toml", "\n[[A]]"), ("two.json", r#"{"a": [{}]}"#)]).unwrap();
+        assert_eq!(
+            Vec::from_iter(lists["a"].iter().map(|entry| entry.place.as_str())),
+            ["one.toml: line 2", "two.json: a 1"]
+        );
+        let many = format!("a=[{}]", "{},".repeat(30_000));
+        assert!(
+            resources(&[("a", &many), ("b", &many)])
+                .err()
+                .unwrap()
+                .0
+                .contains("tables")
+        );
     }
 
     proptest::proptest! {

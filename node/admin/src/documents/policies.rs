@@ -6,9 +6,11 @@ use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
 use access::Subject;
+use metadata::pattern::RepositoryPattern;
 use metadata::policy::{self, Immutables, QuotaUsages, Quotas};
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
+use oci::glob_matches;
 use proto::resource::{
     AllowedFinding, ImmutableRule, Quota, RetentionRule, ScanRule, SignatureRule,
 };
@@ -68,6 +70,15 @@ impl Described for Immutables {
         Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
     }
 
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&ImmutableRule>,
+        after: Option<&ImmutableRule>,
+    ) -> Result<Option<String>, ViewError> {
+        Ok((before.is_some() && after.is_none()).then(|| "no longer protects its tags".to_owned()))
+    }
+
     fn status(view: &dyn MetadataView, rule: &Stored<ImmutableRule>) -> Result<String, ViewError> {
         Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
@@ -97,6 +108,23 @@ impl Described for Quotas {
         (bytes > 0.0).then(|| {
             format!("has no unit, so its limit is {bytes} bytes; write a size such as 500GiB")
         })
+    }
+
+    fn transition(
+        view: &dyn MetadataView,
+        name: &str,
+        _: Option<&Quota>,
+        after: Option<&Quota>,
+    ) -> Result<Option<String>, ViewError> {
+        let (Some(stored), Some(after)) = (resource::get::<Quotas>(view, name)?, after) else {
+            return Ok(after
+                .is_none()
+                .then(|| "no longer limits its repositories".to_owned()));
+        };
+        let used = resource::get::<QuotaUsages>(view, &policy::quota_id(&stored))?
+            .map_or(0, |usage| usage.body.used_bytes);
+        Ok((used > after.limit_bytes)
+            .then(|| "is below what is stored, so pushes of new layers are refused".to_owned()))
     }
 
     fn write(name: &str, quota: &Quota) -> Value {
@@ -199,6 +227,65 @@ impl Described for Retentions {
         Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
     }
 
+    fn leftover(
+        view: &dyn MetadataView,
+        name: &str,
+        removed: &RetentionRule,
+    ) -> Result<Option<String>, ViewError> {
+        let (repositories, tags) = policy::patterns(name);
+        let rules = resource::select::<Retentions, _>(view, None, usize::MAX, |other| {
+            let (other_repositories, other_tags) = policy::patterns(&other.name);
+            let overlaps = RepositoryPattern::parse(repositories)
+                .is_some_and(|own| own.overlaps(other_repositories))
+                && (glob_matches(tags, other_tags) || glob_matches(other_tags, tags));
+            (overlaps
+                && ![tags, other_tags].contains(&UNTAGGED)
+                && (other.body.by_owner || !removed.by_owner))
+                .then_some(())
+        })?;
+        Ok((!rules.is_empty())
+            .then(|| "no longer keeps tags that another rule may delete".to_owned()))
+    }
+
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&RetentionRule>,
+        after: Option<&RetentionRule>,
+    ) -> Result<Option<String>, ViewError> {
+        let Some((before, after)) = before.zip(after) else {
+            return Ok(None);
+        };
+        let lowered = [
+            ("keep_last", after.keep_last < before.keep_last),
+            (
+                "pushed_within",
+                after.pushed_within_ms < before.pushed_within_ms,
+            ),
+            (
+                "pulled_within",
+                after.pulled_within_ms < before.pulled_within_ms,
+            ),
+            (
+                "keep_tags",
+                before
+                    .keep_tags
+                    .iter()
+                    .any(|pattern| !after.keep_tags.contains(pattern)),
+            ),
+            ("untagged", after.untagged_ms < before.untagged_ms),
+        ];
+        let keys = Vec::from_iter(
+            lowered
+                .into_iter()
+                .filter_map(|(key, is_lowered)| is_lowered.then_some(key)),
+        );
+        Ok(
+            (!keys.is_empty())
+                .then(|| format!("keeps less than before, by {}", keys.join(" and "))),
+        )
+    }
+
     fn status(view: &dyn MetadataView, rule: &Stored<RetentionRule>) -> Result<String, ViewError> {
         Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
@@ -295,6 +382,22 @@ impl Described for Scans {
         Ok((name, rule))
     }
 
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&ScanRule>,
+        after: Option<&ScanRule>,
+    ) -> Result<Option<String>, ViewError> {
+        let [before, after] = [before, after].map(|rule| rule.and_then(|rule| rule.block));
+        let dropped = before.filter(|before| after.is_none_or(|after| after > *before));
+        Ok(dropped.map(|severity| {
+            format!(
+                "no longer blocks images with {} findings",
+                scan::severity_name(severity)
+            )
+        }))
+    }
+
     fn write(name: &str, rule: &ScanRule) -> Value {
         let allow = rule.allowed.iter().map(|one| {
             let until = humantime::format_rfc3339_seconds(
@@ -327,6 +430,17 @@ impl Described for Signatures {
                 by_owner: fields.by_owner()?,
             },
         ))
+    }
+
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&SignatureRule>,
+        after: Option<&SignatureRule>,
+    ) -> Result<Option<String>, ViewError> {
+        let [before, after] = [before, after].map(|rule| rule.is_some_and(|rule| rule.is_required));
+        Ok((before && !after)
+            .then(|| "no longer requires a signature, so unsigned images can be pulled".to_owned()))
     }
 
     fn write(name: &str, rule: &SignatureRule) -> Value {

@@ -12,13 +12,20 @@ fn owner(patterns: &[&str]) -> Authority {
 }
 
 fn apply(state: &Images, who: &Authority, text: &str, prunes: bool) -> Result<Vec<String>> {
-    let planned = changes(&state.log.snapshot(), who, text, prunes)?;
+    let (view, mut planner) = (state.log.snapshot(), crate::plan::Planner::default());
+    let planned = changes(&view, who, parse::resources(&[("", text)])?, prunes)?;
+    compare(
+        [&view, &state_after(&view, &planned.command)],
+        Some(who),
+        &planned.command,
+        &mut planner,
+    )?;
     state.apply(Command::ChangeResources(planned.command));
-    Ok(planned.warnings)
+    Ok([planned.notes, planned.warnings, planner.finish().warnings].concat())
 }
 
 fn names(state: &Images, who: &Authority, kind: &str) -> Vec<String> {
-    get(&state.log.snapshot(), who, &[kind.to_owned()])
+    get(&state.log.snapshot(), who, &[kind.to_owned()], false)
         .unwrap()
         .into_iter()
         .map(|one| one.name)
@@ -90,6 +97,80 @@ fn each_side_prunes_only_its_own() {
     assert_eq!(
         names(&state, &Authority::Admin, "grant"),
         ["user:eve:pull:shop/a"]
+    );
+}
+
+#[test]
+fn a_side_gets_only_its_own_and_is_warned_of_crossing_over() {
+    let (state, ann) = (administered(), owner(&["shop/*"]));
+    apply(
+        &state,
+        &ann,
+        "robot = [{name='shop.ci'}]\nimmutable = [{repositories='shop/*'}]",
+        false,
+    )
+    .unwrap();
+    let mine = |who| {
+        Vec::from_iter(
+            get(&state.log.snapshot(), who, &[], true)
+                .unwrap()
+                .into_iter()
+                .map(|one| one.name),
+        )
+    };
+    assert_eq!(mine(&ann), ["shop/* *", "shop.ci"]);
+    assert!(
+        mine(&Authority::Admin).len() == 8
+            && mine(&ann)
+                .iter()
+                .all(|name| !mine(&Authority::Admin).contains(name))
+    );
+    for (text, is_warned) in [
+        (
+            "immutable = [{repositories='shop/*', by_owner=true}]",
+            false,
+        ),
+        ("immutable = [{repositories='shop/a', by_owner=true}]", true),
+        ("immutable = [{repositories='shop/*'}]", true),
+    ] {
+        let warnings = apply(&state, &Authority::Admin, text, false).unwrap();
+        assert_eq!(
+            warnings.iter().any(|one| one.contains("by_owner")),
+            is_warned,
+            "{text}"
+        );
+    }
+    let warnings = apply(&state, &Authority::Admin, "robot = []", true).unwrap();
+    assert!(warnings.len() == 1 && warnings[0].contains("robot shop.global is not in the file"));
+}
+
+#[test]
+fn an_owner_reserves_robot_names_only_within_their_namespace() {
+    let (state, ann) = (administered(), owner(&["shop/*"]));
+    for robot in ["blog.ci", "shop.eu.ci"] {
+        let text = format!(
+            "grant = [{{subject='robot:{robot}', role='pull', repositories='shop/base'}}]
+             scan = [{{repositories='shop/{robot}', block='high', exempt='robot:{robot}'}}]"
+        );
+        apply(&state, &ann, &text, false).unwrap();
+    }
+    assert!(
+        apply(
+            &state,
+            &owner(&["blog/*"]),
+            "robot = [{name='blog.ci'}]",
+            false
+        )
+        .is_ok()
+    );
+    assert!(
+        apply(
+            &state,
+            &owner(&["shop/eu/*"]),
+            "robot = [{name='shop.eu.ci'}]",
+            false
+        )
+        .is_err()
     );
 }
 
@@ -172,7 +253,7 @@ proptest::proptest! {
     fn nothing_that_an_owner_writes_reaches_further(owned in "[a/*]{1,3}", wanted in "[a/*]{1,4}", filler in "[az/]{0,3}") {
         for (kind, rest) in [("immutable", ""), ("scan", ""), ("retention", ", keep_last=1"), ("grant", ", subject='user:b', role='owner'")] {
             let text = format!("{kind} = [{{repositories='{wanted}'{rest}}}]");
-            let is_accepted = changes(&MemoryView::new(), &owner(&[&owned]), &text, false).is_ok();
+            let is_accepted = changes(&MemoryView::new(), &owner(&[&owned]), parse::resources(&[("", &text)]).unwrap(), false).is_ok();
             assert!(!is_accepted || oci::glob_matches(&owned, &wanted.replace('*', &filler)));
             assert!(is_accepted || !oci::glob_matches(&owned, &wanted.replace('*', "z")));
         }

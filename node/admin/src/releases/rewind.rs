@@ -11,7 +11,7 @@ use metadata::policy::{self, Releases};
 use metadata::query;
 use metadata::resource::{self, ABSENT, Invalid, Stored};
 use metadata::view::MetadataView;
-use oci::glob_matches;
+use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{NamedRelease, RewindReply, RewindRequest};
 use proto::resource::{Release, Rewind};
 use tokio::sync::Semaphore;
@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use super::past::Past;
 use super::since::Since;
 use super::{ATTEMPTS, records};
+use crate::plan::{Action, Planner, Pulls, TagMove};
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const LISTED_MAX: usize = 10_000;
@@ -104,6 +105,28 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
+/// The plan without its tags.
+fn planner_of(past: &Past, warnings: &[String]) -> Planner {
+    let mut planner = Planner::default();
+    planner.warn(warnings.iter().cloned());
+    planner.warn(past.skipped.first().map(|first| {
+        format!(
+            "{} cannot go back, such as {}: {}",
+            past.skipped.len(),
+            first.name,
+            first.reason
+        )
+    }));
+    for one in &past.publish.restored {
+        planner.effect(
+            Action::RestoreImage,
+            format!("{}@{}", one.repository, one.digest),
+            "",
+        );
+    }
+    planner
+}
+
 impl Governance {
     fn may_rewind(&self, principal: &Principal, pattern: &str) -> Result<RepositoryPattern> {
         let (authority, parsed) = (principal.authority()?, pattern.parse()?);
@@ -161,6 +184,7 @@ impl Governance {
         &self,
         principal: &Principal,
         past: &mut Past,
+        warnings: &[String],
         dry_run: bool,
     ) -> Result<bool> {
         if !matches!(principal, Principal::Operator)
@@ -168,8 +192,41 @@ impl Governance {
         {
             self.registry.require_deletes()?;
         }
-        self.commit(principal, std::mem::take(&mut past.publish), dry_run)
-            .await
+        let mut planner = planner_of(past, warnings);
+        let moves = past.tags.iter().map(|one| {
+            let (name, tag) = (
+                RepositoryName::parse(&one.repository)?,
+                Tag::parse(&one.tag)?,
+            );
+            Ok(TagMove::new(
+                &name,
+                tag,
+                Digest::parse(&one.before).ok(),
+                Digest::parse(&one.after).ok(),
+            ))
+        });
+        let moves = moves.collect::<Result<Vec<_>>>()?;
+        let pulls = self
+            .admin
+            .look(|view| Pulls::of_moves(view, &mut planner, &moves))?;
+        pulls.note(&self.policies, &mut planner).await;
+        self.commit(
+            principal,
+            std::mem::take(&mut past.publish),
+            planner,
+            dry_run,
+        )
+        .await
+    }
+
+    fn record_of(&self, principal: &Principal, past: &Past, rewind: &Rewind) -> Result<Release> {
+        let release = Release {
+            tags: past.tags.iter().take(RECORDED_MAX).cloned().collect(),
+            rewind: Some(rewind.clone()),
+            ..Release::default()
+        };
+        self.admin
+            .look(|view| records::complete(view, principal, self.admin.now_ms(), release))
     }
 
     /// Points all tags under a pattern to where they were, and restores what was deleted since. For owners and administrators.
@@ -201,14 +258,7 @@ impl Governance {
                 .collect();
             let mut name = String::new();
             if rewind.moved_tags + rewind.restored_manifests > 0 {
-                let release = Release {
-                    tags: past.tags.iter().take(RECORDED_MAX).cloned().collect(),
-                    rewind: Some(rewind.clone()),
-                    ..Release::default()
-                };
-                let release = self.admin.look(|view| {
-                    records::complete(view, principal, self.admin.now_ms(), release)
-                })?;
+                let release = self.record_of(principal, &past, &rewind)?;
                 // Random, so that no pusher can take the name first.
                 name = format!("rewind-{:08x}", rand::random::<u32>());
                 let (key, team) = (records::key(&name, &release), release.team.clone());
@@ -218,7 +268,7 @@ impl Governance {
                     Some(ABSENT),
                 )?);
                 if !self
-                    .commit_past(principal, &mut past, request.dry_run)
+                    .commit_past(principal, &mut past, &warnings, request.dry_run)
                     .await?
                 {
                     continue;
@@ -227,6 +277,9 @@ impl Governance {
                 } else {
                     self.forget_old(team).await;
                 }
+            } else {
+                self.admin
+                    .admit(planner_of(&past, &warnings), request.dry_run)?;
             }
             let skipped_count = past.skipped.len() as u64;
             past.tags.truncate(LISTED_MAX);
@@ -285,7 +338,7 @@ impl Governance {
             release.clone(),
             Some(stored.revision),
         )?);
-        if !self.commit_past(principal, &mut past, false).await? {
+        if !self.commit_past(principal, &mut past, &[], false).await? {
             return Err(AdminError::Conflict);
         }
         past.tags.truncate(LISTED_MAX);

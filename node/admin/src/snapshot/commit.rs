@@ -34,6 +34,7 @@ impl Snapshots {
                 return Ok(ImportReport::of(job, verdict, status));
             }
             let command = Publish {
+                removes_tags: false,
                 manifests: manifests.clone(),
                 removed: Vec::new(),
                 restored: Vec::new(),

@@ -21,7 +21,7 @@ use super::kinds::{self, Exports, StateChunks};
 use super::state::{self, State};
 use super::{RECORDS_MAX, Snapshots, bases, records};
 use crate::accounts::deletions;
-use crate::change::Plan;
+use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Result, blocking, deadline};
 
 const PART_BYTES: usize = 1 << 20;
@@ -166,7 +166,7 @@ impl Snapshots {
         saved_bytes: u64,
     ) -> Result<Change> {
         let planned = self.admin.change(principal, |view| {
-            let (mut plan, mut budget) = (Plan::default(), Budget::default());
+            let (mut plan, mut budget) = (Proposal::default(), Budget::default());
             for (age, stored) in records::<Exports>(view)?.into_iter().rev().enumerate() {
                 let mut record = stored.body;
                 if record.id == id {

@@ -47,6 +47,8 @@ pub struct Snapshots {
     turn: Arc<Semaphore>,
 }
 
+crate::reviewed_by_admin!(Snapshots);
+
 impl Snapshots {
     /// A service over the registry of this node.
     pub fn new(admin: Admin, registry: Arc<Registry>) -> Snapshots {

@@ -94,11 +94,11 @@ impl Delegated for Robots {
         robot.team = authority.team_named(name, &robot.team)?;
         // Documents and rules can name a robot before it exists.
         let subject = Subject::Robot(Name::account(name)?);
-        if !Grants::of(view, &subject)?
-            .iter()
-            .all(|grant| authority.manages::<Grants>(grant))
-            || !resource::list::<Memberships>(view, &subject.prefix(), None, 1)?.is_empty()
-            || super::rules::is_exempt_elsewhere(view, authority, &subject.to_string())?
+        if !Grants::of(view, &subject)?.iter().all(|grant| {
+            authority.manages::<Grants>(grant)
+                || !super::reserves(grant.body.by_owner, &grant.body.repositories, name)
+        }) || !resource::list::<Memberships>(view, &subject.prefix(), None, 1)?.is_empty()
+            || super::rules::is_exempt_elsewhere(view, authority, name)?
             || subject.is_disabled(view)?
         {
             return Err(AdminError::Forbidden(format!(

@@ -149,6 +149,12 @@ impl Authority {
         self.owns(K::scope(&stored.name, &stored.body).unwrap_or_default())
     }
 
+    /// Whether it is of their side, the administrators' or the owners'. A team's robots count as its owners'.
+    pub(crate) fn has_made<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
+        let is_owners = K::is_by_owner(&stored.body) || !K::team(&stored.body).is_empty();
+        self.manages::<K>(stored) && is_owners != self.is_admin()
+    }
+
     pub(crate) fn sees<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
         self.manages::<K>(stored) || K::concerns(self, &stored.name, &stored.body)
     }
@@ -288,6 +294,12 @@ pub fn name_prefix(team: &str) -> String {
     } else {
         prefix
     }
+}
+
+/// Whether a grant or exemption on `pattern` holds a robot's name against the team that would create it. An owner's does so only
+/// within the owner's namespace, where a narrower team could otherwise take over the wider team's access.
+fn reserves(by_owner: bool, pattern: &str, robot: &str) -> bool {
+    !by_owner || robot.starts_with(&name_prefix(pattern.split('/').next().unwrap_or_default()))
 }
 
 /// Every grant of the role owner.

@@ -52,18 +52,25 @@ fn check_interval(rule: &ScanRule) -> Result<()> {
     Ok(())
 }
 
-/// Whether a rule that the owner cannot change exempts `subject`.
+/// Whether a rule that the owner cannot change exempts the robot.
 pub(super) fn is_exempt_elsewhere(
     view: &dyn MetadataView,
     authority: &Authority,
-    subject: &String,
+    robot: &str,
 ) -> Result<bool> {
+    let subject = format!("robot:{robot}");
+    let holds = |exempt: &[String], by_owner, pattern: &str| {
+        exempt.contains(&subject) && super::reserves(by_owner, pattern, robot)
+    };
     let scans = resource::select::<Scans, _>(view, None, 1, |rule| {
-        (rule.body.exempt.contains(subject) && !authority.manages::<Scans>(&rule)).then_some(())
+        (holds(&rule.body.exempt, rule.body.by_owner, &rule.name)
+            && !authority.manages::<Scans>(&rule))
+        .then_some(())
     })?;
     let signatures = resource::select::<Signatures, _>(view, None, 1, |rule| {
-        (rule.body.exempt.contains(subject) && !authority.manages::<Signatures>(&rule))
-            .then_some(())
+        (holds(&rule.body.exempt, rule.body.by_owner, &rule.name)
+            && !authority.manages::<Signatures>(&rule))
+        .then_some(())
     })?;
     Ok(!scans.is_empty() || !signatures.is_empty())
 }

@@ -1,6 +1,7 @@
 //! The service as it runs, on the fixture.
 
 mod backups;
+mod plans;
 mod tokens;
 
 use access::AccessOptions;

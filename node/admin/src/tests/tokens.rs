@@ -102,3 +102,98 @@ async fn token_keys_of_another_secret_are_an_obstacle_until_a_restore_has_replac
     admin.adopt_secrets(OPERATOR, None).await.unwrap();
     assert_eq!(admin.access.token_obstacle(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn expired_tokens_leave_room_and_do_not_pile_up() {
+    let (fixture, admin, _) = with_token(SECOND).await;
+    admin
+        .add_grants(OPERATOR, "user:ann", "owner", &["shop/*".to_owned()])
+        .await
+        .unwrap();
+    let ann = Principal::Client(log_in(&admin, &password()).await.unwrap());
+    let issue = async || {
+        admin
+            .create_token(&ann, "ann", Some(DAY), String::new())
+            .await
+    };
+    for _ in 0..3 {
+        fixture.jump(DAY);
+        for _ in 0..100 {
+            issue().await.unwrap();
+        }
+        assert!(matches!(issue().await, Err(AdminError::Precondition(_))));
+    }
+    assert_eq!(admin.tokens(OPERATOR, None).await.unwrap().len(), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn logins_do_not_fill_the_limit_of_tokens() {
+    let (fixture, admin, _) = with_token(SECOND).await;
+    let ann = Principal::Client(log_in(&admin, &password()).await.unwrap());
+    for _ in 0..110 {
+        fixture.jump(60 * SECOND);
+        admin.login(&ann).await.unwrap();
+    }
+    admin
+        .create_token(&ann, "ann", None, String::new())
+        .await
+        .unwrap();
+    assert_eq!(admin.tokens(OPERATOR, None).await.unwrap().len(), 102);
+}
+
+fn password() -> Credentials {
+    Credentials::Basic {
+        user: "ann".to_owned(),
+        password: "a long password".to_owned(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_login_acts_as_its_user_and_ends_with_a_logout_a_new_password_or_its_time() {
+    let (fixture, admin, personal) = with_token(Duration::ZERO).await;
+    let as_client =
+        async |credentials: &Credentials| log_in(&admin, credentials).await.map(Principal::Client);
+    let start = async || {
+        let password = admin
+            .login(&as_client(&password()).await.unwrap())
+            .await
+            .unwrap()
+            .token;
+        Credentials::Basic {
+            user: String::new(),
+            password,
+        }
+    };
+    let (first, second, plain) = (
+        start().await,
+        start().await,
+        as_client(&personal).await.unwrap(),
+    );
+    let login = as_client(&first).await.unwrap();
+    assert_eq!(admin.tokens(&login, None).await.unwrap().len(), 3);
+    assert!(
+        admin.tokens(&plain, None).await.is_err()
+            && admin
+                .create_token(&plain, "ann", None, String::new())
+                .await
+                .is_err()
+    );
+    assert!(
+        admin.login(&login).await.unwrap().token.is_empty(),
+        "a login cannot renew itself"
+    );
+    assert!(
+        admin.end_login(&login).await.unwrap().is_revoked
+            && !admin.end_login(&plain).await.unwrap().is_revoked
+    );
+    assert!(as_client(&first).await.is_none() && as_client(&second).await.is_some());
+
+    admin
+        .set_password(OPERATOR, "ann", "a long password".to_owned())
+        .await
+        .unwrap();
+    assert!(as_client(&second).await.is_none() && as_client(&personal).await.is_some());
+    let third = start().await;
+    fixture.jump(30 * DAY);
+    assert!(as_client(&third).await.is_none());
+}

@@ -242,7 +242,7 @@ fn published(command: &Publish) -> Vec<Event> {
     restored
         .chain(tags)
         .chain(removed)
-        .chain([about("content.publish", "", counts)])
+        .chain((!command.removes_tags).then(|| about("content.publish", "", counts)))
         .chain(record)
         .collect()
 }

@@ -45,21 +45,27 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
     command
         .removed
         .iter()
-        .try_for_each(|one| remove(scope, one, command.planned_at))
+        .try_for_each(|one| remove(scope, one, command))
 }
 
 fn remove(
     scope: &mut Scope<'_, '_>,
     command: &DeleteManifest,
-    planned_at: LogIndex,
+    publish: &Publish,
 ) -> Result<(), Refusal> {
     let (repository, digest) = (
         scope.known_repository(&command.repository)?,
         &command.digest,
     );
+    let planned_at = publish.planned_at;
+    for name in manifest::tags_of(scope, repository, digest)? {
+        let record = tag::load(scope, repository, &name)?;
+        if !publish.removes_tags || record.is_some_and(|record| record.index > planned_at) {
+            return Err(Rejection::PreconditionFailed { current: None }.into());
+        }
+    }
     if manifest::load_stored(scope, repository, digest)?
         .is_none_or(|stored| stored.record.pushed_at > planned_at)
-        || !manifest::tags_of(scope, repository, digest)?.is_empty()
         || index::is_referenced(scope, repository, digest)?
     {
         return Err(Rejection::PreconditionFailed { current: None }.into());

@@ -38,6 +38,7 @@ pub(super) fn encode(command: &Publish) -> pb::Publish {
                 digest: one.digest.to_key().into(),
             })
             .collect(),
+        removes_tags: command.removes_tags,
         record: command.record.as_ref().map(resource::encode_put),
     }
 }
@@ -83,6 +84,7 @@ pub(super) fn decode(message: pb::Publish) -> Result<Publish, CodecError> {
             .map(decode_put_manifest)
             .collect::<Result<_, _>>()?,
         planned_at: LogIndex(message.planned_at),
+        removes_tags: message.removes_tags,
         record: message.record.map(resource::decode_put),
     })
 }

@@ -21,6 +21,8 @@ pub struct Publish {
     pub removed: Vec<DeleteManifest>,
     /// Restored before the tags change, in this order and without their tags. Needs feature level 4.
     pub restored: Vec<RestoreManifest>,
+    /// Those in `removed` take their tags along, unless one was set after `planned_at`. Needs feature level 5.
+    pub removes_tags: bool,
 }
 
 impl Publish {

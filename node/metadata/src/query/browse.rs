@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 
 use oci::{Digest, RepositoryName, Tag};
 
-use super::{BlobRecord, ManifestRecord, Referrer, TagChange, TagRecord, repository};
+use super::{
+    BlobRecord, DeletedManifestRecord, ManifestRecord, Referrer, TagChange, TagRecord, repository,
+};
 use crate::codec::{self, CodecError, Record};
 use crate::ids::{LogIndex, RepositoryId, Timestamp};
 use crate::key::{self, Reader, Table};
@@ -20,7 +22,7 @@ pub struct Usage {
     pub manifests: u64,
     /// Those of them that no tag, index or subject needs.
     pub untagged: u64,
-    /// Manifests that can be restored.
+    /// Manifests that can be restored, without the reports that the scanner has replaced.
     pub deleted_manifests: u64,
     /// Linked blobs.
     pub blobs: u64,
@@ -70,7 +72,12 @@ pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Us
     if let Some((index, tag)) = newest {
         usage.pushed_at = tag_set_at(view, name, &tag, index)?;
     }
-    let deleted_manifests = each(view, Table::DeletedManifest, id, |_, _| Ok(()))?;
+    let mut deleted_manifests = 0;
+    each(view, Table::DeletedManifest, id, |key, value| {
+        let record = DeletedManifestRecord::decode(key, value)?;
+        deleted_manifests += u64::from(!record.is_replaced_report());
+        Ok(())
+    })?;
     Ok(Some(Usage {
         tags,
         manifests,

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use oci::{Digest, MediaType, RepositoryName, Tag};
 
 use super::{DeletedBlobRecord, DeletedManifestRecord, ManifestRecord, TagChange, repository};
+use crate::apply::SCANNER;
 use crate::codec::Record;
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key::{self, Reader, Table};
+use crate::record::DeleteReason;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
@@ -42,6 +44,12 @@ pub struct DeletedManifest {
     pub record: DeletedManifestRecord,
 }
 
+impl DeletedManifestRecord {
+    pub(super) fn is_replaced_report(&self) -> bool {
+        matches!(&self.reason, DeleteReason::Asked { by } if by == SCANNER)
+    }
+}
+
 /// Deleted manifests of a repository that can be restored, by digest, after `after`.
 ///
 /// # Errors
@@ -52,6 +60,31 @@ pub fn deleted_manifests(
     after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<DeletedManifest>, ViewError> {
+    deleted_where(view, name, after, limit, |_| true)
+}
+
+/// [`deleted_manifests`] for people: without the reports that the scanner has replaced.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn deleted_images(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    after: Option<&Digest>,
+    limit: usize,
+) -> Result<Vec<DeletedManifest>, ViewError> {
+    deleted_where(view, name, after, limit, |record| {
+        !record.is_replaced_report()
+    })
+}
+
+fn deleted_where(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    after: Option<&Digest>,
+    limit: usize,
+    is_wanted: fn(&DeletedManifestRecord) -> bool,
+) -> Result<Vec<DeletedManifest>, ViewError> {
     let Some(repository) = repository(view, name)? else {
         return Ok(Vec::new());
     };
@@ -60,10 +93,11 @@ pub fn deleted_manifests(
     scan::page(view, &prefix, after.as_deref(), limit, |key, value| {
         let mut parts = Reader::new(Table::DeletedManifest, key)?;
         let _repository = parts.number()?;
-        Ok(Some(DeletedManifest {
-            digest: parts.digest()?,
-            record: <DeletedManifestRecord as Record>::decode(key, value)?,
-        }))
+        let (digest, record) = (
+            parts.digest()?,
+            <DeletedManifestRecord as Record>::decode(key, value)?,
+        );
+        Ok(is_wanted(&record).then_some(DeletedManifest { digest, record }))
     })
 }
 

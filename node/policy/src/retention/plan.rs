@@ -9,7 +9,7 @@ use metadata::policy::{self, Immutables, Pulls};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
-use oci::{Digest, RepositoryName, Tag, glob_matches};
+use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
 use super::age::{self, Aged, Ranking};
@@ -49,7 +49,16 @@ pub(super) struct Plan {
     pub(super) decisions: Vec<Decision>,
     /// To delete, each with the time at which it lost its last tag.
     pub(super) untagged: Vec<(Digest, LogTime)>,
-    pub(super) freed_bytes: u64,
+    pub(super) freed: Freed,
+}
+
+#[derive(Default)]
+pub(super) struct Freed {
+    /// The untagged images, and what only the deleted tags need.
+    pub(super) manifests: Vec<Digest>,
+    /// Indexes among them, each with a platform that keeps a tag.
+    pub(super) unlisted: Vec<(Digest, Digest)>,
+    pub(super) bytes: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -123,7 +132,34 @@ fn kept_by(
     }))
 }
 
+impl Plan {
+    /// A hash of what it deletes; `None` if that is nothing.
+    pub(super) fn fingerprint(&self) -> Option<Digest> {
+        let (mut hasher, mut is_empty) = (Hasher::new(Algorithm::Sha256), true);
+        let tags = self
+            .decisions
+            .iter()
+            .filter(|one| one.is_deleted)
+            .map(|one| (one.tag.as_str(), one.digest));
+        for (tag, digest) in tags.chain(self.untagged.iter().map(|(digest, _)| ("", *digest))) {
+            hasher.update(tag.as_bytes());
+            hasher.update(&digest.to_key());
+            is_empty = false;
+        }
+        (!is_empty).then(|| hasher.finish())
+    }
+}
+
 pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
+    let plan = decide(view, name, times)?;
+    Ok(Plan {
+        freed: freed(view, name, &plan.decisions, &plan.untagged)?,
+        ..plan
+    })
+}
+
+/// [`plan`] without the manifests and bytes that it frees.
+pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
     let (rules, immutable) = (
         policy::matching::<Retentions>(view, name)?,
         policy::matching::<Immutables>(view, name)?,
@@ -182,11 +218,10 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
                 .unwrap_or_else(|| "no rule covers it".to_owned()),
         });
     }
-    let untagged = untagged(view, name, &rules, times)?;
     Ok(Plan {
         at: view.applied(),
-        freed_bytes: freed_bytes(view, name, &decisions, &untagged)?,
-        untagged,
+        freed: Freed::default(),
+        untagged: untagged(view, name, &rules, times)?,
         rules,
         decisions,
     })
@@ -225,12 +260,12 @@ fn untagged(
 }
 
 /// Follows what apply will do: something goes once everything that names it has gone.
-fn freed_bytes(
+fn freed(
     view: &dyn MetadataView,
     name: &RepositoryName,
     decisions: &[Decision],
     untagged: &[(Digest, LogTime)],
-) -> Read<u64> {
+) -> Read<Freed> {
     let kept: HashSet<Digest> = decisions
         .iter()
         .filter(|one| !one.is_deleted)
@@ -242,13 +277,25 @@ fn freed_bytes(
         .map(|one| one.digest)
         .chain(untagged.iter().map(|(digest, _)| *digest))
         .collect();
-    let (mut gone, mut released, mut bytes) = (HashSet::new(), HashMap::<Digest, usize>::new(), 0);
+    let (mut gone, mut released, mut freed) = (
+        HashSet::new(),
+        HashMap::<Digest, usize>::new(),
+        Freed::default(),
+    );
     while let Some(digest) = pending.pop() {
         let is_named = query::referencing(view, name, &digest, usize::MAX)?
             .iter()
             .any(|index| !gone.contains(index));
         if !kept.contains(&digest) && !is_named && gone.insert(digest) {
             let references = query::references(view, name, &digest)?.unwrap_or_default();
+            let staying = references
+                .manifests
+                .iter()
+                .filter(|listed| kept.contains(listed));
+            freed
+                .unlisted
+                .extend(staying.map(|listed| (digest, *listed)));
+            freed.manifests.push(digest);
             pending.extend(references.manifests);
             HashSet::<Digest>::from_iter(references.blobs)
                 .into_iter()
@@ -259,8 +306,8 @@ fn freed_bytes(
         if query::referencing(view, name, &digest, count + 1)?.len() <= count
             && !query::is_linked_by(view, &digest, |other| other != name)?
         {
-            bytes += query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
+            freed.bytes += query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
         }
     }
-    Ok(bytes)
+    Ok(freed)
 }

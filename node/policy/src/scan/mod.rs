@@ -1,6 +1,7 @@
 //! Vulnerability scans. Only what the scanner wrote to the state counts; its reports in the repository are for other tools.
 
 mod overview;
+mod report;
 mod trivy;
 mod worker;
 
@@ -15,7 +16,7 @@ use metadata::view::{MetadataView, ViewError};
 use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
-use proto::resource::{Finding, ScanRequest, ScanResult, ScanRule, Severity};
+use proto::resource::{Finding, ScanDatabase, ScanRequest, ScanResult, ScanRule, Severity};
 
 use self::overview::tags_above;
 pub use self::overview::{counts_of, overview, severity_counts};
@@ -28,6 +29,9 @@ type Read<T> = std::result::Result<T, ViewError>;
 pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
 const RESULTS_AT_ONCE: usize = 64;
 const AFFECTED_PAGE: usize = 500;
+/// Leaves room for a database that crosses an air gap once a week.
+const STALE_DATABASE_MS: u64 = 14 * DAY_MS;
+const DAY_MS: u64 = 86_400_000;
 
 metadata::plain_kind! {
     /// Scan rules, by repository pattern.
@@ -44,6 +48,20 @@ metadata::plain_kind! {
 }
 metadata::plain_kind! {
     Requests(ScanRequest) = "scan-request", const IS_BOOKKEEPING: bool = true;
+}
+
+metadata::plain_kind! {
+    Database(ScanDatabase) = "scan-database", const IS_BOOKKEEPING: bool = true;
+}
+
+/// For `health`, if there are scan rules and the latest scan used an old database.
+pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<String>> {
+    let has_rules = !resource::list::<Scans>(view, "", None, 1)?.is_empty();
+    let database = resource::get::<Database>(view, resource::SINGLETON)?;
+    Ok(database.filter(|one| has_rules && one.body.is_stale).map(|one| {
+        let days = now_ms.saturating_sub(one.body.built_unix_ms) / DAY_MS;
+        format!("the latest scan used a vulnerability database that is {days} days old; update it, and scan again")
+    }))
 }
 
 /// How this node runs Trivy.
@@ -122,42 +140,59 @@ pub(crate) fn refusal(
     }))
 }
 
+fn allows(rule: &ScanRule, finding: &Finding, now_ms: u64) -> bool {
+    let mut allowed = rule.allowed.iter();
+    allowed.any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
+}
+
 fn objection(rule: &ScanRule, result: &ScanResult, now_ms: u64) -> Option<String> {
     let least = rule.block?;
-    let is_allowed = |finding: &&Finding| {
-        rule.allowed
-            .iter()
-            .any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
-    };
     let mut severe = result
         .findings
         .iter()
         .take_while(|finding| finding.severity >= least);
-    Some(match severe.find(|finding| !is_allowed(finding)) {
-        Some(finding) => format!(
-            "it has {} ({}) in {}",
-            finding.id,
-            severity_name(finding.severity),
-            finding.package
-        ),
-        None if result.omitted.is_some_and(|severity| severity >= least) => {
-            "it has too many findings".to_owned()
-        }
-        // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
-        None if !result.error.is_empty()
-            && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
-                .contains(&rule.interval_ms) =>
-        {
-            "its scan failed".to_owned()
-        }
-        None if result.scanned_unix_ms > 0 => return None,
-        None if result.error.is_empty() => "it has not been scanned yet".to_owned(),
-        None => "its scan failed".to_owned(),
-    })
+    Some(
+        match severe.find(|finding| !allows(rule, finding, now_ms)) {
+            Some(finding) => format!(
+                "it has {} ({}) in {}",
+                finding.id,
+                severity_name(finding.severity),
+                finding.package
+            ),
+            None if result.omitted.is_some_and(|severity| severity >= least) => {
+                "it has too many findings".to_owned()
+            }
+            // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
+            None if !result.error.is_empty()
+                && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
+                    .contains(&rule.interval_ms) =>
+            {
+                "its scan failed".to_owned()
+            }
+            None if result.scanned_unix_ms > 0 => return None,
+            None if result.error.is_empty() => "it has not been scanned yet".to_owned(),
+            None => "its scan failed".to_owned(),
+        },
+    )
 }
 
-fn shown(finding: Finding) -> ShownFinding {
+fn shown(finding: Finding, rules: &[Stored<ScanRule>], now_ms: u64) -> ShownFinding {
+    let (allowing, others): (Vec<_>, Vec<_>) = rules
+        .iter()
+        .partition(|rule| allows(&rule.body, &finding, now_ms));
+    let blocks = |rule: &&Stored<ScanRule>| {
+        rule.body
+            .block
+            .is_some_and(|least| finding.severity >= least)
+    };
     ShownFinding {
+        is_allowed: !allowing.is_empty() && !others.iter().any(blocks),
+        score: if finding.score == 0 {
+            String::new()
+        } else {
+            format!("{}.{}", finding.score / 10, finding.score % 10)
+        },
+        description: finding.description,
         severity: severity_name(finding.severity).to_owned(),
         id: finding.id,
         package: finding.package,
@@ -170,7 +205,9 @@ pub(crate) fn show(
     view: &dyn MetadataView,
     name: &RepositoryName,
     digest: &Digest,
+    now_ms: u64,
 ) -> Read<ImageScan> {
+    let rules = metadata::policy::matching::<Scans>(view, name)?;
     let result = result(view, name, digest)?.unwrap_or_default();
     let state = match (
         resource::get::<Requests>(view, &image_name(name, digest))?,
@@ -190,23 +227,46 @@ pub(crate) fn show(
     let summary = counts
         .map(|(count, name)| format!("{count} {name}"))
         .reduce(|all, one| format!("{all}, {one}"));
+    let summary = match (summary, result.unsupported_os.as_str()) {
+        (None, "") if result.scanned_unix_ms > 0 => "no findings".to_owned(),
+        (summary, "") => summary.unwrap_or_default(),
+        (None, os) => format!("unknown, because {os} is out of support"),
+        (Some(summary), os) => {
+            format!("{summary}, and more may be unknown because {os} is out of support")
+        }
+    };
     Ok(ImageScan {
         digest: digest.to_string(),
         state: state.to_owned(),
-        summary: summary
-            .or_else(|| (result.scanned_unix_ms > 0).then(|| "no findings".to_owned()))
-            .unwrap_or_default(),
+        summary,
+        database_unix_ms: result.database_unix_ms,
+        unsupported_os: result.unsupported_os,
         scanned_unix_ms: result.scanned_unix_ms,
         error: result.error,
-        findings: result.findings.into_iter().map(shown).collect(),
+        findings: result
+            .findings
+            .into_iter()
+            .map(|one| shown(one, &rules, now_ms))
+            .collect(),
     })
 }
 
-/// A page of the live images with the finding `id`, among the repositories that `is_visible` allows.
+/// [`affected_at`] where nothing counts as allowed.
 pub fn affected(
     view: &dyn MetadataView,
     id: &str,
     after: &str,
+    is_visible: impl Fn(&RepositoryName) -> bool,
+) -> Read<AffectedImages> {
+    affected_at(view, id, after, u64::MAX, is_visible)
+}
+
+/// A page of the live images with a finding of this ID or package, among the repositories that `is_visible` allows.
+pub fn affected_at(
+    view: &dyn MetadataView,
+    id: &str,
+    after: &str,
+    now_ms: u64,
     is_visible: impl Fn(&RepositoryName) -> bool,
 ) -> Read<AffectedImages> {
     let mut page = AffectedImages {
@@ -223,21 +283,23 @@ pub fn affected(
             else {
                 continue;
             };
-            let finding = body
-                .findings
-                .iter()
-                .find(|finding| finding.id.eq_ignore_ascii_case(id));
+            let finding = body.findings.iter().find(|finding| {
+                [&finding.id, &finding.package]
+                    .iter()
+                    .any(|text| text.eq_ignore_ascii_case(id))
+            });
             if (finding.is_none() && body.omitted.is_none())
                 || query::manifest(view, &repository, &digest)?.is_none()
             {
                 continue;
             }
             let tags = tags_above(view, &repository, digest)?;
+            let rules = metadata::policy::matching::<Scans>(view, &repository)?;
             page.images.push(AffectedImage {
                 repository: repository.to_string(),
                 digest: digest.to_string(),
                 tags,
-                finding: finding.cloned().map(shown),
+                finding: finding.map(|one| shown(one.clone(), &rules, now_ms)),
             });
             // The cursor is shown, so it must name a visible image.
             if page.images.len() == AFFECTED_PAGE {

@@ -99,6 +99,7 @@ pub fn overview(
                 .rposition(|count| *count > 0)
             {
                 None if body.scanned_unix_ms == 0 => page.failed += 1,
+                None if !body.unsupported_os.is_empty() => page.unsupported += 1,
                 None => page.clean += 1,
                 Some(severity) => {
                     worst[severity] += 1;

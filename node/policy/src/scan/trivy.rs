@@ -1,36 +1,25 @@
 //! Runs Trivy on a copy of an image, so that it needs no login, no certificate and no exemption from the rules.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use input::{InputError, Limits};
+use input::Limits;
 use mirror::{Document, Local, MirrorError, Source as _};
-use oci::{Descriptor, Digest, RepositoryName};
-use proto::resource::{Finding, ScanResult};
-use serde::Deserialize;
+use oci::{Algorithm, Descriptor, Digest, MediaType, RepositoryName, media_type};
+use proto::resource::ScanResult;
 use serde_json::json;
+use tempfile::TempDir;
 use tokio::fs;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
-use super::{SEVERITIES, ScannerOptions, parse_severity};
+use super::ScannerOptions;
+use super::report::{self, REPORT};
 
-/// Real reports have a value for every 30 bytes or more.
-const REPORT: Limits = Limits {
-    bytes: 32 << 20,
-    depth: 32,
-    key_bytes: 64 << 10,
-    values: 2_000_000,
-    tables: 400_000,
-};
 const MESSAGES_MAX_BYTES: u64 = 1 << 20;
-/// Leaves room for the rest of a resource.
-const FINDINGS_MAX_BYTES: usize = 200 << 10;
 const DATABASE_FILES: [&str; 2] = ["trivy.db", "metadata.json"];
 const DATABASE_MAX_BYTES: u64 = 16 << 30;
 
@@ -38,8 +27,13 @@ const DATABASE_MAX_BYTES: u64 = 16 << 30;
 pub(super) enum ScanError {
     #[error("the scan took longer than scan.timeout_ms")]
     Timeout,
+    #[error("the leader's disk has no room for a copy of the image")]
+    NoRoom,
     #[error("{0}")]
     Failed(String),
+    /// The image is at fault, and other scans work.
+    #[error("{0}")]
+    Unscannable(String),
     #[error(transparent)]
     Content(#[from] MirrorError),
     #[error("scan.trivy or its directory: {0}")]
@@ -60,31 +54,6 @@ pub(super) struct Trivy {
     database: RwLock<Option<Digest>>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Report {
-    /// Required, so that any other JSON is not taken for a clean report.
-    schema_version: u32,
-    results: Option<Vec<Scanned>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Scanned {
-    vulnerabilities: Option<Vec<Vulnerability>>,
-}
-
-#[derive(Default, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-#[serde(rename_all = "PascalCase", default)]
-struct Vulnerability {
-    #[serde(rename = "VulnerabilityID")]
-    id: String,
-    pkg_name: String,
-    installed_version: String,
-    fixed_version: String,
-    severity: String,
-}
-
 impl Trivy {
     pub(super) fn new(options: ScannerOptions, local: Local) -> Trivy {
         // Copies that a crash left behind.
@@ -101,52 +70,105 @@ impl Trivy {
         name: &RepositoryName,
         image: &Document,
     ) -> Result<(ScanResult, Reports)> {
+        let work = self.work_directory().await?;
         let scan = async {
-            fs::create_dir_all(self.options.directory.join("work")).await?;
-            let work = tempfile::tempdir_in(self.options.directory.join("work"))?;
-            let (layout, report, sbom) = (
-                work.path().join("image"),
-                work.path().join("report.json"),
-                work.path().join("sbom.json"),
-            );
             let _database = self.database(work.path()).await?;
-            self.write_layout(name, image, &layout).await?;
-            let mut scan = self.command(work.path());
-            scan.args([
-                "image",
-                "--scanners=vuln",
-                "--format=json",
-                "--list-all-pkgs",
-                "--cache-backend=memory",
-                "--input=image",
-                "--output=report.json",
-            ]);
-            scan.arg(format!("--timeout={}ms", self.options.timeout.as_millis()));
-            scan.args(
-                self.options
-                    .database
-                    .iter()
-                    .flat_map(|_| ["--skip-db-update", "--offline-scan"]),
-            );
-            run(scan.args(&self.options.arguments)).await?;
-            run(self.command(work.path()).args([
+            self.write_layout(name, image, &work.path().join("image"))
+                .await?;
+            let report = self.report(work.path()).await?;
+            let subject = format!("{name}@{}", image.digest);
+            let parsed = tokio::task::spawn_blocking(move || report::read(&report, &subject));
+            let (result, report) = parsed
+                .await
+                .map_err(std::io::Error::other)?
+                .map_err(ScanError::Failed)?;
+            // The SBOM takes the image's name from the report.
+            fs::write(work.path().join("report.json"), &report).await?;
+            let convert = [
                 "convert",
                 "--format=cyclonedx",
                 "--output=sbom.json",
                 "report.json",
-            ]))
-            .await?;
-            let reports = Reports {
-                report: read(&report).await?,
-                sbom: read(&sbom).await?,
-            };
-            let parsed =
-                tokio::task::spawn_blocking(move || Ok((findings(&reports.report)?, reports)));
-            parsed.await.map_err(std::io::Error::other)?
+            ];
+            run(self.command(work.path()).args(convert)).await?;
+            let sbom = read(&work.path().join("sbom.json")).await?;
+            let database_unix_ms = self.database_time().await.unwrap_or(0);
+            Ok((
+                ScanResult {
+                    database_unix_ms,
+                    ..result
+                },
+                Reports { report, sbom },
+            ))
         };
-        tokio::time::timeout(self.options.timeout, scan)
+        let outcome = tokio::time::timeout(self.options.timeout, scan).await;
+        match outcome.unwrap_or(Err(ScanError::Timeout)) {
+            Err(error @ (ScanError::Failed(_) | ScanError::Timeout)) if self.works().await => {
+                Err(ScanError::Unscannable(error.to_string()))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Scans an empty image: Trivy's exit code does not say whether the image or the database was at fault.
+    async fn works(&self) -> bool {
+        let probe = async {
+            let work = self.work_directory().await?;
+            let _database = self.database(work.path()).await?;
+            let layout = work.path().join("image");
+            let config = br#"{"architecture":"amd64","os":"linux","rootfs":{"type":"layers","diff_ids":[]}}"#;
+            let config = write_blob(&layout, media_type::OCI_CONFIG, config).await?;
+            let manifest = json!({ "schemaVersion": 2, "mediaType": media_type::OCI_MANIFEST, "config": config, "layers": [] });
+            let listed = write_blob(
+                &layout,
+                media_type::OCI_MANIFEST,
+                manifest.to_string().as_bytes(),
+            )
+            .await?;
+            write_index(&layout, &listed).await?;
+            report::read(&self.report(work.path()).await?, "").map_err(ScanError::Failed)
+        };
+        matches!(
+            tokio::time::timeout(self.options.timeout, probe).await,
+            Ok(Ok(_))
+        )
+    }
+
+    async fn work_directory(&self) -> Result<TempDir> {
+        fs::create_dir_all(self.options.directory.join("work")).await?;
+        Ok(tempfile::tempdir_in(self.options.directory.join("work"))?)
+    }
+
+    /// Of the layout `image` in `work`.
+    async fn report(&self, work: &Path) -> Result<Bytes> {
+        let mut scan = self.command(work);
+        scan.args([
+            "image",
+            "--scanners=vuln",
+            "--format=json",
+            "--list-all-pkgs",
+            "--cache-backend=memory",
+            "--input=image",
+            "--output=report.json",
+        ]);
+        scan.arg(format!("--timeout={}ms", self.options.timeout.as_millis()));
+        scan.args(
+            self.options
+                .database
+                .iter()
+                .flat_map(|_| ["--skip-db-update", "--offline-scan"]),
+        );
+        run(scan.args(&self.options.arguments)).await?;
+        read(&work.join("report.json")).await
+    }
+
+    /// `None` if Trivy keeps its database elsewhere, as with `--server`.
+    async fn database_time(&self) -> Option<u64> {
+        let file = read(&self.options.directory.join("db/metadata.json"))
             .await
-            .map_err(|_| ScanError::Timeout)?
+            .ok()?;
+        let metadata: serde_json::Value = Limits::SMALL.json(&file).ok()?;
+        input::moment(metadata["UpdatedAt"].as_str()?, 0)
     }
 
     fn command(&self, work: &Path) -> Command {
@@ -187,13 +209,11 @@ impl Trivy {
             .blobs()
             .fold(0, |sum: u64, blob| sum.saturating_add(blob.size_bytes));
         if size_bytes > self.options.image_max_bytes {
-            return Err(ScanError::Failed(
+            return Err(ScanError::Unscannable(
                 "the image is larger than scan.image_max_bytes".to_owned(),
             ));
         } else if !self.local.registry.has_room_for(size_bytes).await {
-            return Err(ScanError::Failed(
-                "the leader's disk has no room for a copy of the image".to_owned(),
-            ));
+            return Err(ScanError::NoRoom);
         }
         let path =
             |digest: &Digest| layout.join(format!("blobs/{}/{}", digest.algorithm(), digest.hex()));
@@ -201,24 +221,22 @@ impl Trivy {
             fs::create_dir_all(layout.join("blobs").join(algorithm)).await?;
         }
         for blob in manifest.blobs() {
-            self.save(name, &blob.digest, &path(&blob.digest)).await?;
+            match self.save(name, &blob.digest, &path(&blob.digest)).await {
+                Err(ScanError::Content(MirrorError::NotFound(_))) => {
+                    let reason =
+                        format!("the layer {} is not stored in this registry", blob.digest);
+                    return Err(ScanError::Unscannable(reason));
+                }
+                saved => saved?,
+            }
         }
+        fs::write(path(&image.digest), &image.body).await?;
         let listed = Descriptor::new(
             image.media_type.clone(),
             image.digest,
             image.body.len() as u64,
         );
-        fs::write(path(&image.digest), &image.body).await?;
-        fs::write(
-            layout.join("oci-layout"),
-            r#"{"imageLayoutVersion":"1.0.0"}"#,
-        )
-        .await?;
-        Ok(fs::write(
-            layout.join("index.json"),
-            json!({ "schemaVersion": 2, "manifests": [listed] }).to_string(),
-        )
-        .await?)
+        write_index(layout, &listed).await
     }
 
     /// Unpacks the database from this registry when its tag has moved.
@@ -258,6 +276,27 @@ impl Trivy {
         }
         Ok(Some(current.downgrade()))
     }
+}
+
+async fn write_blob(layout: &Path, media_type: &str, bytes: &[u8]) -> Result<Descriptor> {
+    let (digest, directory) = (
+        Digest::of(Algorithm::Sha256, bytes),
+        layout.join("blobs/sha256"),
+    );
+    fs::create_dir_all(&directory).await?;
+    fs::write(directory.join(digest.hex()), bytes).await?;
+    let media_type = MediaType::parse(media_type).map_err(MirrorError::from)?;
+    Ok(Descriptor::new(media_type, digest, bytes.len() as u64))
+}
+
+async fn write_index(layout: &Path, listed: &Descriptor) -> Result<()> {
+    fs::write(
+        layout.join("oci-layout"),
+        r#"{"imageLayoutVersion":"1.0.0"}"#,
+    )
+    .await?;
+    let index = json!({ "schemaVersion": 2, "manifests": [listed] });
+    Ok(fs::write(layout.join("index.json"), index.to_string()).await?)
 }
 
 /// Only the two known names are written, whatever paths the archive has.
@@ -318,85 +357,4 @@ async fn read(path: &Path) -> Result<Bytes> {
         )));
     }
     Ok(fs::read(path).await?.into())
-}
-
-fn findings(report: &[u8]) -> Result<ScanResult> {
-    let report = match REPORT.json::<Report>(report) {
-        Ok(report) if report.schema_version == 2 => report,
-        Ok(_) | Err(InputError::Json(_)) => {
-            return Err(ScanError::Failed(
-                "trivy's report has an unknown format".to_owned(),
-            ));
-        }
-        Err(error) => {
-            return Err(ScanError::Failed(format!(
-                "trivy's report is refused: {error}"
-            )));
-        }
-    };
-    let distinct: BTreeSet<Vulnerability> = report
-        .results
-        .into_iter()
-        .flatten()
-        .filter_map(|one| one.vulnerabilities)
-        .flatten()
-        .collect();
-    let short = |text: String| format!("{text:.128}");
-    let mut all: Vec<Finding> = distinct
-        .into_iter()
-        .map(|one| Finding {
-            severity: parse_severity(&one.severity).unwrap_or_default().into(),
-            id: short(one.id),
-            package: short(one.pkg_name),
-            installed: short(one.installed_version),
-            fixed: short(one.fixed_version),
-        })
-        .collect();
-    all.sort_by_key(|finding| Reverse(finding.severity));
-    let (mut result, mut bytes) = (
-        ScanResult {
-            counts: vec![0; SEVERITIES.len()],
-            ..ScanResult::default()
-        },
-        0,
-    );
-    for finding in all {
-        result.counts[finding.severity() as usize] += 1;
-        bytes += finding.id.len()
-            + finding.package.len()
-            + finding.installed.len()
-            + finding.fixed.len()
-            + 16;
-        if bytes <= FINDINGS_MAX_BYTES {
-            result.findings.push(finding);
-        } else {
-            result.omitted.get_or_insert(finding.severity);
-        }
-    }
-    Ok(result)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nothing_but_a_report_is_clean_and_a_long_one_keeps_its_worst() {
-        for other in ["", "{}", "null", r#"{"SchemaVersion": 3}"#] {
-            assert!(findings(other.as_bytes()).is_err(), "{other}");
-        }
-        let severity = |number| if number == 19_999 { "CRITICAL" } else { "LOW" };
-        let many: Vec<_> = (0..20_000).map(|number| json!({ "VulnerabilityID": format!("CVE-{number}"), "Severity": severity(number) })).collect();
-        let result = findings(
-            json!({ "SchemaVersion": 2, "Results": [{ "Vulnerabilities": many }] })
-                .to_string()
-                .as_bytes(),
-        )
-        .unwrap();
-        assert_eq!(
-            (result.findings[0].id.as_str(), result.omitted),
-            ("CVE-19999", Some(1))
-        );
-        assert_eq!(result.counts, [0, 19_999, 0, 0, 1]);
-    }
 }

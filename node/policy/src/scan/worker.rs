@@ -15,12 +15,12 @@ use metadata::query::{self, browse};
 use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
-use proto::resource::ScanResult;
+use proto::resource::{ScanDatabase, ScanResult};
 use runtime::{Job, Shutdown};
 use serde_json::json;
 
 use super::trivy::{Reports, ScanError, Trivy};
-use super::{Requests, Scans};
+use super::{Database, Requests, STALE_DATABASE_MS, Scans};
 use crate::class::Class;
 use crate::{Policies, Pull};
 
@@ -86,7 +86,7 @@ impl Policies {
         }
     }
 
-    /// Fails for as long as the last scan of an image under a rule has failed.
+    /// Fails for as long as the last scan of an image under a rule has failed, unless that image is at fault.
     async fn scan_round(
         &self,
         trivy: &Trivy,
@@ -105,7 +105,8 @@ impl Policies {
                 Ok(query::manifest(view, &name, &digest)?
                     .and(resource::get::<ScanResults>(view, &key)?))
             })?;
-            if let Some(result) = result.filter(|result| !result.body.error.is_empty())
+            if let Some(result) =
+                result.filter(|result| !result.body.error.is_empty() && !result.body.is_unscannable)
                 && !self.rules(&name)?.scans.is_empty()
                 && queue.failed.len() < BATCH
             {
@@ -289,6 +290,7 @@ impl Policies {
                     {
                         tracing::warn!(repository = %name, %digest, %error, "failed to store the reports of a scan");
                     }
+                    note_database(&local, result.database_unix_ms, now_ms).await?;
                     ScanResult {
                         scanned_unix_ms: now_ms,
                         ..result
@@ -298,6 +300,7 @@ impl Policies {
                     tracing::warn!(repository = %name, %digest, %error, "failed to scan an image");
                     let before = local.look(|view| resource::get::<ScanResults>(view, &key))?;
                     ScanResult {
+                        is_unscannable: matches!(error, ScanError::Unscannable(_)),
                         error: format!("{:.1000}", error.to_string()),
                         ..before.map(|stored| stored.body).unwrap_or_default()
                     }
@@ -326,6 +329,25 @@ impl Policies {
         }
         Ok(())
     }
+}
+
+async fn note_database(local: &mirror::Local, built_unix_ms: u64, now_ms: u64) -> Result<()> {
+    let is_stale = built_unix_ms > 0 && now_ms.saturating_sub(built_unix_ms) > STALE_DATABASE_MS;
+    let (used, known) = (
+        ScanDatabase {
+            built_unix_ms,
+            is_stale,
+        },
+        local.look(|view| resource::get::<Database>(view, resource::SINGLETON))?,
+    );
+    if known.map(|known| known.body).unwrap_or_default() != used {
+        drop(
+            local
+                .propose(resource::put::<Database>(resource::SINGLETON, used, None)?)
+                .await?,
+        );
+    }
+    Ok(())
 }
 
 /// Stores the reports as referrers, in place of those of the scan before.

@@ -36,6 +36,10 @@ metadata::plain_kind! {
     }
 }
 
+pub(crate) fn refusal(rule: &str) -> String {
+    format!("the image is not signed by a key that the signature rule {rule} trusts")
+}
+
 /// A signature that a trusted key has made.
 #[derive(Clone, Copy)]
 pub(crate) struct Verified {
@@ -43,9 +47,9 @@ pub(crate) struct Verified {
     /// Its manifest.
     pub(crate) signature: Digest,
     /// The image itself, or its index.
-    signed: Digest,
+    pub(crate) signed: Digest,
     /// Whether cosign's tag leads to it.
-    is_tagged: bool,
+    pub(crate) is_tagged: bool,
     /// Certificates and signatures may expire.
     until_unix_ms: u64,
 }

@@ -85,8 +85,9 @@ impl Registry {
         let mut name_after = None;
         match (after, repository) {
             (Some(position), _) => {
-                let (name, digest) =
-                    read_position(position).ok_or(GcError::Refused(Rejection::OutOfBounds))?;
+                let (name, digest) = read_position(position)
+                    .filter(|(name, _)| repository.is_none_or(|wanted| wanted == name))
+                    .ok_or(GcError::Refused(Rejection::OutOfBounds))?;
                 self.list_deleted(&name, Some(&digest), limit, &mut listed)?;
                 name_after = Some(name);
             }
@@ -120,7 +121,7 @@ impl Registry {
         listed: &mut Listed<(RepositoryName, DeletedManifest)>,
     ) -> Result<(), GcError> {
         let left = limit.saturating_sub(listed.items.len());
-        let found = self.gc_look(|view| query::deleted_manifests(view, name, after, left))?;
+        let found = self.gc_look(|view| query::deleted_images(view, name, after, left))?;
         let last = found.last().filter(|_| found.len() == left);
         listed.next = last.map(|last| write_position(name, &last.digest));
         let found = found.into_iter();

@@ -253,7 +253,7 @@ async fn get_image(
     ))
 }
 
-/// Delete an image and its tags, by digest.
+/// Delete an image by digest, with its tags and the platforms that nothing else needs. Refused while an index lists it.
 #[utoipa::path(delete, path = "/repositories/{name}/-/images/{reference}", tag = "content", responses((status = NO_CONTENT)))]
 async fn delete_image(
     call: Extension<Call>,

@@ -3,17 +3,22 @@
 mod accounts;
 mod content;
 mod operations;
+mod plans;
 mod policies;
+mod stray;
 
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
 
+pub(super) use self::plans::{Operation, with_plan};
+
 const DESCRIPTION: &str = "Repositories, accounts, events and operations of an Argosy registry. Every node serves every call. \
     The slashes of a repository name may be percent-encoded or not.";
 
-pub(super) fn router() -> Router {
+/// Also the operations that change anything.
+pub(super) fn router() -> (Router, Vec<Operation>) {
     let routes = content::routes()
         .merge(accounts::routes())
         .merge(operations::routes())
@@ -21,8 +26,13 @@ pub(super) fn router() -> Router {
     let (router, generated) = OpenApiRouter::new()
         .nest("/api/v1", routes)
         .split_for_parts();
-    let document = Json(complete(json!(generated)));
-    router.route("/api/v1/openapi.json", get(async move || document))
+    let mut document = json!(generated);
+    let operations = plans::describe(&mut document);
+    let document = Json(complete(document));
+    (
+        router.route("/api/v1/openapi.json", get(async move || document)),
+        operations,
+    )
 }
 
 /// Adds what all operations share.

@@ -32,18 +32,17 @@ pub(super) fn routes() -> OpenApiRouter {
 
 #[derive(Deserialize, IntoParams)]
 struct Applying {
-    /// Change nothing.
-    dry_run: Option<bool>,
     /// Resources only: also delete those that the document leaves out, of the kinds that it names.
     prune: Option<bool>,
 }
 
 impl Applying {
-    fn request(&self, document: String) -> ApplyRequest {
+    fn request(&self, call: &Call, document: String) -> ApplyRequest {
         ApplyRequest {
             document,
-            dry_run: self.dry_run.unwrap_or(false),
+            dry_run: call.review.options().dry_run,
             prune: self.prune.unwrap_or(false),
+            files: Vec::new(),
         }
     }
 }
@@ -58,8 +57,6 @@ struct Named {
 struct Retaining {
     /// A pattern; all by default.
     repositories: Option<String>,
-    /// Change nothing.
-    dry_run: Option<bool>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -72,12 +69,6 @@ struct Paged {
 struct OfTeam {
     /// Its pattern, if several teams have the name; `*` for the release of no team.
     team: Option<String>,
-}
-
-#[derive(Deserialize, IntoParams)]
-struct DryRun {
-    /// Change nothing.
-    dry_run: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -108,7 +99,7 @@ async fn apply_resources(
     Ok(Json(
         call.services
             .governance
-            .apply(&call.who, &flags.request(document))
+            .apply(&call.who, &flags.request(&call, document))
             .await?,
     ))
 }
@@ -159,7 +150,7 @@ async fn run_retention(
 ) -> Result<Json<RetainReply>> {
     let (pattern, dry_run) = (
         flags.repositories.unwrap_or_default(),
-        flags.dry_run.unwrap_or(false),
+        call.review.options().dry_run,
     );
     Ok(Json(
         call.services
@@ -219,7 +210,7 @@ async fn list_vulnerable_images(
     ))
 }
 
-/// List the images that have a vulnerability.
+/// List the images that have a vulnerability, by its ID or its package.
 #[utoipa::path(get, path = "/vulnerabilities/{id}", tag = "policies", params(Paged), responses((status = OK, body = AffectedImages)))]
 async fn find_vulnerability(
     call: Extension<Call>,
@@ -252,7 +243,7 @@ async fn apply_release(
     Ok(Json(
         call.services
             .governance
-            .apply_release(&call.who, &flags.request(document))
+            .apply_release(&call.who, &flags.request(&call, document))
             .await?,
     ))
 }
@@ -273,13 +264,12 @@ async fn roll_back_release(
 }
 
 /// Point all tags under a pattern to where they were at a time. Those in `skipped` stay as they are.
-#[utoipa::path(post, path = "/releases/rewind", tag = "policies", params(DryRun), responses((status = OK, body = RewindReply)))]
+#[utoipa::path(post, path = "/releases/rewind", tag = "policies", responses((status = OK, body = RewindReply)))]
 async fn rewind(
     call: Extension<Call>,
-    Query(flags): Query<DryRun>,
     Json(mut request): Json<RewindRequest>,
 ) -> Result<Json<RewindReply>> {
-    request.dry_run |= flags.dry_run.unwrap_or(false);
+    request.dry_run = call.review.options().dry_run;
     Ok(Json(
         call.services.governance.rewind(&call.who, &request).await?,
     ))

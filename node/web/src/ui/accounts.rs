@@ -158,7 +158,7 @@ async fn change_user(call: Extension<Call>, Form(fields): Form<Fields>) -> Resul
             format!("Changed the password of {name}."),
         ),
         Action::Disable | Action::Enable => {
-            switch(&call, fields.action, format!("user:{name}")).await
+            Box::pin(switch(&call, fields.action, format!("user:{name}"))).await
         }
         Action::Remove => described(
             admin.remove_account(who, &format!("user:{name}")).await,
@@ -176,7 +176,7 @@ async fn change_robot(call: Extension<Call>, Form(fields): Form<Fields>) -> Resu
             format!("Removed {name}."),
         )
     } else if matches!(fields.action, Action::Disable | Action::Enable) {
-        switch(&call, fields.action, format!("robot:{name}")).await
+        Box::pin(switch(&call, fields.action, format!("robot:{name}"))).await
     } else {
         let robot = pb::Robot {
             description: fields.description,

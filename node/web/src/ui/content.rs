@@ -24,6 +24,7 @@ pub(super) fn routes() -> Router {
     let repository = Router::new()
         .route("/", get(tags).post(describe))
         .route("/-/delete", post(delete_repository))
+        .route("/-/tags", post(delete_tags))
         .route("/-/tags/{tag}", get(history))
         .route("/-/tags/{tag}/delete", post(delete_tag))
         .route("/-/tags/{tag}/rollback", post(roll_back))
@@ -341,6 +342,26 @@ async fn delete_tag(
             "Deleted the tag {tag}. Rolling back brings it back."
         )),
     )
+}
+
+async fn delete_tags(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> Result<Response> {
+    let tags = Vec::from_iter(
+        fields
+            .iter()
+            .filter(|(key, _)| key == "tag")
+            .map(|(_, tag)| tag.as_str()),
+    );
+    let deleted = call
+        .services
+        .catalog
+        .delete_tags(&call.who, &name, &tags)
+        .await;
+    let notice = deleted.map(|()| format!("Deleted {}.", (tags.len() as u64).counted("tag")));
+    redirect(&call, &Scope::of(&call, &name)?.url, notice)
 }
 
 async fn delete_image(

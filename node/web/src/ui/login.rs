@@ -55,7 +55,7 @@ struct LoginPage<'a> {
 }
 
 /// Only pages of this UI, so that a link cannot send somebody elsewhere after their login.
-fn local(next: &str) -> &str {
+pub(super) fn local(next: &str) -> &str {
     let is_page = next.starts_with("/ui/") && !next.starts_with("/ui/login") && next.len() <= 1024;
     if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) {
         next

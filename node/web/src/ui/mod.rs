@@ -2,6 +2,7 @@
 
 mod accounts;
 mod assets;
+mod confirm;
 mod content;
 mod image;
 mod login;
@@ -16,6 +17,7 @@ mod show;
 use axum::Router;
 
 pub use self::assets::static_file;
+pub(super) use self::confirm::{confirmation, review_of};
 pub(super) use self::page::frame;
 
 pub(super) fn router() -> Router {

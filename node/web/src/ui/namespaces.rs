@@ -107,6 +107,7 @@ struct Fields {
     repositories: String,
     name: String,
     robot_role: String,
+    new_role: String,
     description: String,
 }
 
@@ -115,6 +116,14 @@ fn subject_of(typed: &str) -> String {
     access::Subject::parse(typed)
         .or_else(|_| access::Subject::account(typed))
         .map_or(typed.to_owned(), |subject| subject.to_string())
+}
+
+fn robot_of(team: &str, typed: &str) -> String {
+    let prefix = name_prefix(team);
+    format!(
+        "robot:{prefix}{}",
+        typed.strip_prefix(&prefix).unwrap_or(typed)
+    )
 }
 
 async fn change(
@@ -147,6 +156,12 @@ async fn change(
             admin.remove_grants(who, &subject, role, &patterns).await,
             "Removed the grant.".to_owned(),
         ),
+        (Object::Grant, "change") => (
+            admin
+                .change_role(who, &subject, &patterns[0], [role, &fields.new_role])
+                .await,
+            format!("{subject} now has {} on {}.", fields.new_role, patterns[0]),
+        ),
         (Object::Grant, _) => (
             admin.add_grants(who, &subject, role, &patterns).await,
             format!("Added {subject} with {role} on {}.", patterns[0]),
@@ -164,14 +179,8 @@ async fn change(
             return show_token(&call, &subject, issued, &back);
         }
         (Object::Robot, _) => {
-            let (prefix, role) = (
-                name_prefix(pattern),
-                fields.robot_role.parse().map_err(AdminError::Invalid)?,
-            );
-            let robot = format!(
-                "robot:{prefix}{}",
-                name.strip_prefix(&prefix).unwrap_or(&name)
-            );
+            let role = fields.robot_role.parse().map_err(AdminError::Invalid)?;
+            let robot = robot_of(pattern, &name);
             let issued = admin.add_team_robot(who, pattern, role, token(&robot));
             return show_token(&call, &robot, issued.await, &back);
         }

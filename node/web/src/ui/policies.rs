@@ -6,12 +6,13 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
-use proto::admin::{ApplyRequest, DescribedResource};
+use proto::admin::{ApplyRequest, DescribedResource, Plan};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::confirm;
 use super::page::{described, example_pattern, noted, page, redirect};
-use super::show::ShowNumber as _;
+use super::show::{ShowNumber as _, ShowText as _};
 use crate::call::Call;
 use crate::draft::Draft;
 use crate::error::Result;
@@ -163,7 +164,10 @@ pub(super) fn draft_of(rule: &DescribedResource) -> Draft {
 struct RulesPage {
     tab: &'static Tab,
     items: Vec<DescribedResource>,
+    /// Of a dry run of retention.
     preview: Option<Preview>,
+    /// Of the rule in the form.
+    plan: Option<Plan>,
     draft: Draft,
     example: String,
     is_admin: bool,
@@ -196,6 +200,7 @@ async fn show(
             tab,
             items,
             preview,
+            plan: call.review.plan().filter(|_| draft.is("preview", true)),
             draft,
             example: example_pattern(call),
             is_admin: call.who.authorize().is_ok(),
@@ -231,44 +236,24 @@ async fn add_rule(
     let own = draft
         .0
         .iter()
-        .filter(|(key, _)| key != "edit" && key != "preview");
+        .filter(|(key, _)| key != "edit" && key != "preview" && !confirm::is_own(key));
     let entry = Map::from_iter(own.map(|(key, text)| (key.clone(), text.as_str().into())));
-    let document = json!({ tab.kind(): [entry] }).to_string();
-    if draft.is("preview", true) {
-        return match governance.preview(&call.who, &document).await {
-            Ok(preview) => show(&call, tab, Fields::default(), draft, Some(preview)).await,
-            Err(error) => redirect(&call, &tab.url(), Err(error)),
-        };
-    }
-    let apply = async |dry_run| {
-        governance
-            .apply(
-                &call.who,
-                &ApplyRequest {
-                    document: document.clone(),
-                    dry_run,
-                    prune: false,
-                },
-            )
-            .await
+    let request = ApplyRequest {
+        document: json!({ tab.kind(): [entry] }).to_string(),
+        dry_run: draft.is("preview", true),
+        ..ApplyRequest::default()
     };
-    if draft.is("edit", "")
-        && apply(true)
-            .await
-            .is_ok_and(|plan| plan.resources.iter().any(|one| one.action == "update"))
-    {
-        let exists = admin::AdminError::Precondition(
-            "a rule with these patterns exists; edit it below".to_owned(),
-        );
-        return redirect(&call, &tab.url(), Err(exists));
+    match governance.apply(&call.who, &request).await {
+        Ok(_) if request.dry_run => show(&call, tab, Fields::default(), draft, None).await,
+        outcome => {
+            let warnings = outcome.map(|reply| reply.change.unwrap_or_default().warnings);
+            redirect(
+                &call,
+                &tab.url(),
+                warnings.map(|warnings| noted("Saved the rule.".to_owned(), warnings)),
+            )
+        }
     }
-    let notice = apply(false).await.map(|reply| {
-        noted(
-            "Saved the rule.".to_owned(),
-            reply.change.unwrap_or_default().warnings,
-        )
-    });
-    redirect(&call, &tab.url(), notice)
 }
 
 async fn remove_rule(

@@ -5,8 +5,7 @@ use axum::extract::Query;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Form, Router};
-use proto::admin::{ApplyRequest, NamedRelease, RewindReply, RewindRequest};
-use proto::resource::Release;
+use proto::admin::{ApplyRequest, NamedRelease, Plan, RewindReply, RewindRequest};
 use serde::Deserialize;
 
 use super::page::{example_pattern, page, redirect};
@@ -72,10 +71,10 @@ async fn roll_back(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<
 struct ApplyPage<'a> {
     document: &'a str,
     example: String,
-    planned: Option<Release>,
+    plan: Option<Plan>,
 }
 
-fn show_apply(call: &Call, document: &str, planned: Option<Release>) -> Result<Response> {
+fn show_apply(call: &Call, document: &str, plan: Option<Plan>) -> Result<Response> {
     if !call.who.is_manager() {
         call.who.authorize()?;
     }
@@ -85,7 +84,7 @@ fn show_apply(call: &Call, document: &str, planned: Option<Release>) -> Result<R
         &ApplyPage {
             document,
             example: example_pattern(call).replace('*', "app"),
-            planned,
+            plan,
         },
     )
 }
@@ -98,7 +97,7 @@ async fn apply(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Resp
     let request = ApplyRequest {
         document: fields.document,
         dry_run: fields.preview,
-        prune: false,
+        ..ApplyRequest::default()
     };
     match call
         .services
@@ -106,7 +105,7 @@ async fn apply(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Resp
         .apply_release(&call.who, &request)
         .await
     {
-        Ok(planned) if fields.preview => show_apply(&call, &request.document, planned.release),
+        Ok(_) if fields.preview => show_apply(&call, &request.document, call.review.plan()),
         outcome => redirect(
             &call,
             if outcome.is_ok() { HISTORY } else { APPLY },
@@ -121,6 +120,7 @@ struct RewindPage {
     wanted: Fields,
     example: String,
     reply: RewindReply,
+    plan: Plan,
 }
 
 fn show_rewind(call: &Call, wanted: Fields, reply: RewindReply) -> Result<Response> {
@@ -134,6 +134,7 @@ fn show_rewind(call: &Call, wanted: Fields, reply: RewindReply) -> Result<Respon
             wanted,
             example: example_pattern(call),
             reply,
+            plan: call.review.plan().unwrap_or_default(),
         },
     )
 }

@@ -28,6 +28,7 @@ fn publish(world: &World) -> Publish {
         source_time: None,
     };
     Publish {
+        removes_tags: false,
         removed: Vec::new(),
         restored: Vec::new(),
         manifests: ["a", "b"]
@@ -113,5 +114,38 @@ fn a_manifest_that_was_tagged_since_the_plan_is_not_removed() {
         query::deleted_manifest(&world.view, &repository("a"), &digest("other"))
             .unwrap()
             .is_some()
+    );
+}
+
+#[test]
+fn an_image_takes_along_only_the_tags_that_its_plan_knew() {
+    let mut world = world();
+    for node in query::nodes(&world.view).unwrap() {
+        world.done(upgraded(node.node.0, 5));
+    }
+    world.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 5 }));
+    world.push(manifest("a", "m", &[], &["old"]));
+    let removal = |world: &World| {
+        Command::Publish(Publish {
+            removed: vec![DeleteManifest {
+                repository: repository("a"),
+                digest: digest("m"),
+            }],
+            removes_tags: true,
+            planned_at: world.view.applied(),
+            ..Publish::default()
+        })
+    };
+    let outdated = removal(&world);
+    assert_eq!(outdated.feature_level(), 5);
+    world.push(manifest("a", "m", &[], &["new"]));
+    assert_eq!(
+        world.rejected(outdated),
+        Rejection::PreconditionFailed { current: None }
+    );
+    world.done(removal(&world));
+    assert_eq!(
+        ["old", "new"].map(|name| world.tag_of("a", name)),
+        [None; 2]
     );
 }

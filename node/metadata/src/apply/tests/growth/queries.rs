@@ -92,6 +92,7 @@ fn pages(state: &State) -> Costs {
         referrer_digests(view, a, popular, PAGE),
         referencing(view, a, base, PAGE),
         deleted_manifests(view, a, None, PAGE),
+        deleted_images(view, a, None, PAGE),
         manifest_bodies(view, None, PAGE, usize::MAX),
         explain(view, Some(a), base, PAGE),
         placed_blob(view, &Topology::load(view).unwrap(), base, PAGE),

@@ -91,6 +91,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("expire_untagged", expire_untagged()),
         ("publish_restored", publish_restored()),
+        ("publish_removes_tags", publish_removes_tags()),
     ]
 }
 
@@ -112,6 +113,17 @@ fn publish_restored() -> Command {
     })
 }
 
+fn publish_removes_tags() -> Command {
+    Command::Publish(Publish {
+        removed: vec![crate::command::DeleteManifest {
+            repository: repository("a"),
+            digest: digest("m"),
+        }],
+        removes_tags: true,
+        ..Publish::default()
+    })
+}
+
 fn publish() -> Publish {
     let update = |name, digest, exists| TagUpdate {
         tag: tag(name),
@@ -120,6 +132,7 @@ fn publish() -> Publish {
         source_time: None,
     };
     Publish {
+        removes_tags: false,
         removed: Vec::new(),
         restored: Vec::new(),
         manifests: vec![manifest("a", "m", &["l"], &[])],

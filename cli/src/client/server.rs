@@ -1,0 +1,250 @@
+//! The registry's port, through any load balancer, with a login. Calls travel as gRPC-Web over HTTP/1.1.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use http::{HeaderValue, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use reqwest::Url;
+use tonic::body::Body;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+use tonic_web::{GrpcWebCall, GrpcWebClientLayer};
+use tower::{Layer as _, ServiceExt as _};
+
+use super::{CommandError, Connection};
+
+/// The error code of a request that was never sent.
+pub(super) const UNREACHABLE: &str = "UNREACHABLE";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For requests with a deadline. Those without one are deletes and runs of any length.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLY_MAX_BYTES: usize = 256 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    /// Scheme, host and port.
+    pub(crate) origin: String,
+    http: reqwest::Client,
+    authorization: Option<HeaderValue>,
+}
+
+/// The origin of a URL as people type it. The default scheme is HTTPS.
+pub(crate) fn origin(text: &str) -> Result<String, CommandError> {
+    let text = text.trim();
+    let url = Url::parse(&if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("https://{text}")
+    });
+    let is_plain = |url: &Url| {
+        let has_path = !matches!(url.path().trim_end_matches('/'), "" | "/v2" | "/ui");
+        matches!(url.scheme(), "http" | "https")
+            && !has_path
+            && url.username().is_empty()
+            && url.password().is_none()
+    };
+    let url = url.ok().filter(is_plain);
+    url.map(|url| url.origin().ascii_serialization())
+        .ok_or_else(|| {
+            CommandError::Usage(
+                "expected a server such as https://registry.example.com, without a path or a login"
+                    .to_owned(),
+            )
+        })
+}
+
+impl Server {
+    /// `authorization` is the header's value, and `ca_pem` may be empty.
+    pub(crate) fn new(
+        origin: String,
+        authorization: Option<String>,
+        ca_pem: &str,
+    ) -> Result<Server, CommandError> {
+        let usage = |text: String| CommandError::Usage(text);
+        let authorities = Some(ca_pem)
+            .filter(|pem| !pem.is_empty())
+            .map(|pem| trust::pem::certificates(pem.as_bytes()));
+        let authorities = authorities
+            .transpose()
+            .map_err(|error| usage(format!("the CA file: {error}")))?;
+        let http = trust::web::client(&authorities.unwrap_or_default())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http1_only()
+            .build();
+        let mut authorization = authorization
+            .map(HeaderValue::try_from)
+            .transpose()
+            .map_err(|_| usage("the token is malformed".to_owned()))?;
+        authorization
+            .iter_mut()
+            .for_each(|value| value.set_sensitive(true));
+        Ok(Server {
+            origin,
+            http: http.map_err(|error| usage(error.to_string()))?,
+            authorization,
+        })
+    }
+
+    pub(super) fn connection(&self) -> Connection {
+        let server = self.clone();
+        let post = tower::service_fn(move |request| server.clone().post(request));
+        let calls = GrpcWebClientLayer::new()
+            .layer(post)
+            .map_response(|response| response.map(Body::new));
+        Connection::new(calls.map_err(Into::into))
+    }
+
+    async fn post(
+        self,
+        request: http::Request<GrpcWebCall<Body>>,
+    ) -> Result<http::Response<Full<Bytes>>, Status> {
+        let (parts, body) = request.into_parts();
+        let url = format!(
+            "{}{}{}",
+            self.origin,
+            proto::GRPC_WEB_PREFIX,
+            parts.uri.path()
+        );
+        let mut post = self
+            .http
+            .post(url)
+            .header(CONTENT_TYPE, "application/grpc-web+proto")
+            .body(body.collect().await?.to_bytes());
+        if let Some(value) = &self.authorization {
+            post = post.header(AUTHORIZATION, value);
+        }
+        if parts.headers.contains_key("grpc-timeout") {
+            post = post.timeout(REPLY_TIMEOUT);
+        }
+        let mut response = post.send().await.map_err(|error| self.failure(&error))?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(|error| self.failure(&error))?
+        {
+            body.extend_from_slice(&chunk);
+            if body.len() > REPLY_MAX_BYTES {
+                return Err(Status::resource_exhausted("the reply is too large"));
+            }
+        }
+        let is_grpc = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+        if !is_grpc {
+            return Err(self.refusal(&response, &body));
+        }
+        let mut reply = http::Response::new(Full::new(body.into()));
+        *reply.headers_mut() = std::mem::take(response.headers_mut());
+        Ok(reply)
+    }
+
+    fn failure(&self, error: &reqwest::Error) -> Status {
+        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
+            error.source()
+        });
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        if !error.is_connect() {
+            return Status::unknown(format!("{}: {cause}; the outcome is unknown", self.origin));
+        }
+        // That is how rustls reports a failed handshake.
+        let is_tls =
+            std::iter::successors(std::error::Error::source(error), |error| error.source())
+                .filter_map(|error| error.downcast_ref::<std::io::Error>())
+                .any(|error| {
+                    error
+                        .get_ref()
+                        .and_then(|inner| inner.downcast_ref::<std::io::Error>())
+                        .unwrap_or(error)
+                        .kind()
+                        == std::io::ErrorKind::InvalidData
+                });
+        let mut status = Status::unavailable(format!(
+            "{}: {cause:.100}{}",
+            self.origin,
+            if is_tls {
+                "; a private CA needs `login --ca-file` or SSL_CERT_FILE"
+            } else {
+                ""
+            }
+        ));
+        status.metadata_mut().insert(
+            proto::error_code::KEY,
+            MetadataValue::from_static(UNREACHABLE),
+        );
+        status
+    }
+
+    /// The node has refused the request before its call, or something else has responded.
+    fn refusal(&self, response: &reqwest::Response, body: &[u8]) -> Status {
+        let (origin, status) = (&self.origin, response.status());
+        let errors: serde_json::Value = input::Limits::SMALL.json(body).unwrap_or_default();
+        let said = errors["errors"][0]["message"].as_str().map_or_else(
+            || format!("{origin} responded with {status}"),
+            str::to_owned,
+        );
+        let (code, remedy) = match status {
+            StatusCode::UNAUTHORIZED => (
+                Code::Unauthenticated,
+                format!("; run `clusterctl login {origin}`, or set CLUSTERCTL_TOKEN"),
+            ),
+            StatusCode::FORBIDDEN => (Code::PermissionDenied, String::new()),
+            StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
+                (Code::Unknown, "; the outcome is unknown".to_owned())
+            }
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+                (Code::Unavailable, String::new())
+            }
+            _ if status.is_redirection() => {
+                let target = response
+                    .headers()
+                    .get(LOCATION)
+                    .and_then(|value| Url::parse(value.to_str().ok()?).ok());
+                let target = target.map(|url| {
+                    format!("; log in to {} instead", url.origin().ascii_serialization())
+                });
+                (Code::FailedPrecondition, target.unwrap_or_default())
+            }
+            _ if status.is_success()
+                || matches!(
+                    status,
+                    StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED
+                ) =>
+            {
+                (
+                    Code::FailedPrecondition,
+                    "; a login needs Argosy 0.4.0 or later, and a proxy must forward /api/"
+                        .to_owned(),
+                )
+            }
+            _ => (Code::FailedPrecondition, String::new()),
+        };
+        Status::new(code, said + &remedy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_https_unless_it_says_otherwise() {
+        for (typed, wanted) in [
+            ("Registry.example.com", "https://registry.example.com"),
+            (
+                " https://registry.example.com:443/v2/ ",
+                "https://registry.example.com",
+            ),
+            ("localhost:5000", "https://localhost:5000"),
+            ("http://[::1]:5000/", "http://[::1]:5000"),
+        ] {
+            assert_eq!(origin(typed).unwrap(), wanted);
+        }
+        for typed in ["", "ftp://a", "a/shop/api", "https://ann:hunter2@a"] {
+            assert!(!origin(typed).unwrap_err().to_string().contains("hunter2"));
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Makes a change under the command line's review, and prints its plan.
+
+use prost::Message;
+use proto::admin::plans_client::PlansClient;
+use proto::admin::{Effect, Plan, PlannedCall};
+use serde_json::{Value, json};
+use tonic::client::Grpc;
+use tonic::{Code, Request, Response};
+
+use crate::client::{CommandError, Connection, Endpoints};
+use crate::output::{self, Format, printable};
+use crate::review::Review;
+
+const REPLY_MAX_BYTES: usize = 256 << 20;
+
+/// A message of the API.
+pub(crate) trait Wire: Message + Default + 'static {}
+
+impl<M: Message + Default + 'static> Wire for M {}
+
+/// Makes the call, such as `Content/DeleteTag`. A dry run prints its plan, and ends the command.
+pub(crate) async fn submit<R: Wire>(
+    endpoints: &Endpoints,
+    format: Format,
+    call: &str,
+    request: Request<impl Wire>,
+) -> Result<Response<R>, CommandError> {
+    let change = Change {
+        call,
+        review: endpoints.review(),
+        works_without_plan: !endpoints.review().dry_run,
+    };
+    Ok(Response::new(
+        change.make(endpoints, format, request).await?.0,
+    ))
+}
+
+/// [`submit`] for a call whose request has `dry_run`, and which replies to a dry run too. The plan is that of a dry run.
+pub(crate) async fn submit_or_try<R: Wire>(
+    endpoints: &Endpoints,
+    format: Format,
+    call: &str,
+    request: Request<impl Wire>,
+) -> Result<(R, Option<Plan>), CommandError> {
+    let change = Change {
+        call,
+        review: endpoints.review(),
+        works_without_plan: true,
+    };
+    let (reply, plan) = change.make(endpoints, format, request).await?;
+    Ok((reply, plan.filter(|_| change.review.dry_run)))
+}
+
+/// One call under a review.
+pub(crate) struct Change<'c> {
+    pub(crate) call: &'c str,
+    pub(crate) review: &'c Review,
+    /// Whether a node older than 0.4.0 does the right thing with the bare request.
+    pub(crate) works_without_plan: bool,
+}
+
+impl Change<'_> {
+    /// The reply, and the plan unless the node is too old for one.
+    pub(crate) async fn make<R: Wire>(
+        &self,
+        endpoints: &Endpoints,
+        format: Format,
+        request: Request<impl Wire>,
+    ) -> Result<(R, Option<Plan>), CommandError> {
+        let (reply, plan, refusal) = self.send(endpoints, request).await?;
+        if let Some(reply) = reply {
+            plan.iter().for_each(remark);
+            return Ok((reply, plan));
+        }
+        let plan = plan.unwrap_or_default();
+        match format {
+            Format::Json => println!("{:#}", json!({ "plan": plan })),
+            Format::Table => print(&plan, refusal.is_empty()),
+        }
+        remark(&plan);
+        Err(if refusal.is_empty() {
+            CommandError::DryRun
+        } else {
+            CommandError::Refused(refusal)
+        })
+    }
+
+    /// The reply unless the call has stopped at its plan, the plan, and the refusal or else nothing.
+    pub(crate) async fn send<R: Wire>(
+        &self,
+        endpoints: &Endpoints,
+        request: Request<impl Wire>,
+    ) -> Result<(Option<R>, Option<Plan>, String), CommandError> {
+        let (
+            connection,
+            Review {
+                dry_run,
+                strict,
+                plan_id,
+            },
+        ) = (endpoints.connection().await?, self.review.clone());
+        let is_bare = self.works_without_plan && !strict && plan_id.is_empty();
+        let (metadata, extensions, message) = request.into_parts();
+        let wrapped = PlannedCall {
+            call: self.call.to_owned(),
+            request: message.encode_to_vec().into(),
+            dry_run,
+            strict,
+            plan_id,
+        };
+        let mut plans =
+            PlansClient::new(connection.clone()).max_decoding_message_size(REPLY_MAX_BYTES);
+        match plans
+            .run(Request::from_parts(
+                metadata.clone(),
+                extensions.clone(),
+                wrapped,
+            ))
+            .await
+        {
+            Err(status) if status.code() == Code::Unimplemented && is_bare => {
+                let reply = self
+                    .bare(
+                        connection,
+                        Request::from_parts(metadata, extensions, message),
+                    )
+                    .await?;
+                Ok((Some(reply), None, String::new()))
+            }
+            Err(status) if status.code() == Code::Unimplemented => Err(CommandError::NoPlans),
+            outcome => {
+                let outcome = outcome?.into_inner();
+                let reply = outcome
+                    .reply
+                    .map(R::decode)
+                    .transpose()
+                    .map_err(|error| CommandError::Refused(error.to_string()))?;
+                Ok((reply, outcome.plan, outcome.refusal))
+            }
+        }
+    }
+
+    async fn bare<R: Wire>(
+        &self,
+        connection: Connection,
+        request: Request<impl Wire>,
+    ) -> Result<R, CommandError> {
+        let mut client = Grpc::new(connection).max_decoding_message_size(REPLY_MAX_BYTES);
+        client
+            .ready()
+            .await
+            .map_err(|error| CommandError::Unavailable(error.to_string()))?;
+        let path = proto::admin_path(self.call)
+            .parse()
+            .map_err(|_| CommandError::Usage(self.call.to_owned()))?;
+        Ok(client
+            .unary(request, path, tonic_prost::ProstCodec::default())
+            .await?
+            .into_inner())
+    }
+}
+
+pub(crate) fn remark(plan: &Plan) {
+    plan.warnings
+        .iter()
+        .for_each(|text| output::remark("warning", text));
+    plan.notes
+        .iter()
+        .for_each(|text| output::remark("note", text));
+}
+
+/// All of it.
+pub(crate) fn print(plan: &Plan, is_dry_run: bool) {
+    print_changes(plan);
+    plan.effects.iter().for_each(print_effect);
+    if plan.unlisted() > 0 {
+        println!("and {} more", plan.unlisted());
+    }
+    print_id(plan);
+    if is_dry_run {
+        println!("{}", CommandError::DryRun);
+    }
+}
+
+/// For a command that has listed the tags itself.
+pub(crate) fn print_rest(plan: Option<&Plan>) {
+    let pulls = plan
+        .iter()
+        .flat_map(|plan| &plan.effects)
+        .filter(|one| matches!(one.action.as_str(), "refuse" | "allow"));
+    pulls.for_each(print_effect);
+    plan.into_iter().for_each(print_id);
+}
+
+/// A reply as JSON, with the plan of a dry run.
+pub(crate) fn print_json(mut reply: Value, plan: Option<Plan>) {
+    if let Some(plan) = plan {
+        reply["plan"] = json!(plan);
+    }
+    println!("{reply:#}");
+}
+
+pub(crate) fn print_changes(plan: &Plan) {
+    for one in &plan.changes {
+        println!("{} {} {}", one.action, one.kind, printable(&one.name));
+        for field in &one.fields {
+            let sides = [('-', &field.before), ('+', &field.after)];
+            for (sign, value) in sides.into_iter().filter(|(_, value)| !value.is_empty()) {
+                println!("  {sign} {} = {}", field.name, printable(value));
+            }
+        }
+    }
+}
+
+fn print_effect(one: &Effect) {
+    let detail = match (one.before.as_str(), one.after.as_str()) {
+        ("", "") if one.reason.is_empty() => String::new(),
+        ("", "") => format!(": {}", one.reason),
+        ("", digest) | (digest, "") => format!(" {digest:.19}"),
+        (before, after) => format!(" {before:.19} -> {after:.19}"),
+    };
+    println!(
+        "{}",
+        printable(&format!("{} {}{detail}", one.action, one.target))
+    );
+}
+
+fn print_id(plan: &Plan) {
+    println!("plan {} {}", plan.id, plan.summary());
+}

@@ -1,0 +1,312 @@
+//! Deleting tags, images and repositories.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::command::{
+    Command, DeleteManifest, DeleteTag, Precondition, Publish, TagUpdate, TagUpdates,
+};
+use metadata::feature_level::{self, GUARDS_LEVEL, PLANS_LEVEL};
+use metadata::ids::LogIndex;
+use metadata::policy::{self, Immutables};
+use metadata::query::{self, browse};
+use metadata::resource::Invalid;
+use metadata::response::{Rejection, Response};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, Tag};
+use proto::admin::DeleteManifestReply;
+
+use super::changes::Trial;
+use super::{Catalog, unknown};
+use crate::change::PROPOSALS_AT_ONCE;
+use crate::plan::{self, Action, Planner, TagMove};
+use crate::{AdminError, Principal, Result, blocking, deadline};
+
+const TAGS_NAMED: usize = 100;
+const TAGS_AT_ONCE: usize = 500;
+const DELETE_BATCH: usize = 1000;
+
+impl Catalog {
+    /// The image stays.
+    pub async fn delete_tag(&self, principal: &Principal, name: &str, tag: &str) -> Result<()> {
+        self.delete_tags(principal, name, &[tag]).await
+    }
+
+    /// Deletes all of them, or none. Their images stay.
+    pub async fn delete_tags(
+        &self,
+        principal: &Principal,
+        name: &str,
+        tags: &[&str],
+    ) -> Result<()> {
+        let name = RepositoryName::parse(name)?;
+        let tags = tags
+            .iter()
+            .map(|tag| Ok(Tag::parse(tag)?))
+            .collect::<Result<BTreeSet<_>>>()?;
+        self.may_delete(principal, &name)?;
+        if !(1..=TAGS_AT_ONCE).contains(&tags.len()) {
+            return Err(Invalid(format!("choose 1 to {TAGS_AT_ONCE} tags")).into());
+        }
+        self.change(principal, &name, move |trial| delete_tags(trial, &tags))
+            .await
+    }
+
+    /// [`Catalog::delete_with_platforms`] without its reply.
+    pub async fn delete_image(
+        &self,
+        principal: &Principal,
+        name: &str,
+        digest: &str,
+    ) -> Result<()> {
+        self.delete_with_platforms(principal, name, digest)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes a manifest with its tags, and an index with the platforms that nothing else needs. It refuses to leave a hole in an
+    /// index.
+    pub async fn delete_with_platforms(
+        &self,
+        principal: &Principal,
+        name: &str,
+        digest: &str,
+    ) -> Result<DeleteManifestReply> {
+        let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
+        self.may_delete(principal, &name)?;
+        let listed = self
+            .admin
+            .read_unchecked(|view| Ok(query::references(view, &name, &digest)?))
+            .await?;
+        if listed.is_some_and(|listed| !listed.manifests.is_empty()) {
+            // Below this level the index would go and its platforms stay.
+            self.admin
+                .log
+                .require_level(GUARDS_LEVEL, deadline())
+                .await?;
+        }
+        self.change(principal, &name, move |trial| delete_image(trial, digest))
+            .await
+    }
+
+    /// Deletes every manifest, one entry each, and counts them. Garbage collection removes the blobs and the name.
+    pub async fn delete_repository(&self, principal: &Principal, name: &str) -> Result<u64> {
+        let name = RepositoryName::parse(name)?;
+        self.may_delete(principal, &name)?;
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        let (admin, repository) = (self.admin.clone(), name.clone());
+        let (planner, planned_at) =
+            blocking(move || admin.look(|view| plan_repository(view, &repository))).await?;
+        self.admin.admit(planner, false)?;
+        let confirmed_at = (!self.admin.review.options().plan_id.is_empty()).then_some(planned_at);
+        let (catalog, who) = (self.clone(), principal.name().to_owned());
+        let delete = async move {
+            let deleted = catalog.delete_manifests(&who, &name, confirmed_at).await;
+            catalog.usages.remove(&name);
+            deleted
+        };
+        self.admin.tracked(delete).await
+    }
+
+    async fn delete_manifests(
+        &self,
+        who: &str,
+        name: &RepositoryName,
+        confirmed_at: Option<LogIndex>,
+    ) -> Result<u64> {
+        let (mut deleted, mut after) = (0, None);
+        loop {
+            let batch = self.admin.look(|view| {
+                let batch = browse::manifests(view, name, after.as_ref(), DELETE_BATCH)?;
+                if confirmed_at.map(|at| has_changed(view, name, &batch, at)).transpose()? == Some(true) {
+                    let reason = format!("somebody has pushed to {name}, so the delete stopped after {deleted} manifests");
+                    return Err(AdminError::Precondition(reason));
+                }
+                Ok(batch)
+            })?;
+            after = batch.last().copied();
+            if after.is_none() {
+                return Ok(deleted);
+            } else if self.admin.work.is_closing() {
+                return Err(AdminError::Unavailable("this node is stopping".to_owned()));
+            }
+            let outcomes = stream::iter(batch).map(|digest| async move {
+                let command = Command::DeleteManifest(DeleteManifest {
+                    repository: name.clone(),
+                    digest,
+                });
+                match self
+                    .admin
+                    .log
+                    .propose(command, who, deadline())
+                    .await?
+                    .response
+                {
+                    Response::Rejected(
+                        Rejection::ManifestUnknown | Rejection::RepositoryUnknown,
+                    ) => Ok(0),
+                    Response::Rejected(rejection) => Err(AdminError::from(rejection)),
+                    _ => Ok(1),
+                }
+            });
+            deleted += outcomes
+                .buffer_unordered(PROPOSALS_AT_ONCE)
+                .try_collect::<Vec<u64>>()
+                .await?
+                .iter()
+                .sum::<u64>();
+        }
+    }
+}
+
+fn delete_tags(trial: &mut Trial<'_>, tags: &BTreeSet<Tag>) -> Result<()> {
+    let name = trial.name;
+    for tag in tags {
+        let before = query::tag(&trial.state, name, tag)?.map(|record| record.digest);
+        let command = DeleteTag {
+            repository: name.clone(),
+            tag: tag.clone(),
+            precondition: Precondition::Matches(Vec::from_iter(before)),
+        };
+        trial.run(
+            Command::DeleteTag(command),
+            &format!("the tag {name}:{tag}"),
+        )?;
+        trial
+            .moves
+            .push(TagMove::new(name, tag.clone(), before, None));
+    }
+    if tags.len() > 1 {
+        let updates = tags.iter().map(|tag| TagUpdate {
+            tag: tag.clone(),
+            digest: None,
+            exists: true,
+            source_time: None,
+        });
+        trial.commands = vec![Command::Publish(Publish {
+            repositories: vec![TagUpdates {
+                repository: name.clone(),
+                tags: updates.collect(),
+            }],
+            planned_at: trial.state.applied(),
+            ..Publish::default()
+        })];
+    }
+    Ok(())
+}
+
+fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestReply> {
+    let (name, planned_at) = (trial.name, trial.state.applied());
+    let record = query::manifest(&trial.state, name, &root)?;
+    if let Some(index) = query::referencing(&trial.state, name, &root, 1)?
+        .pop()
+        .filter(|_| record.is_some())
+    {
+        return Err(AdminError::Precondition(format!(
+            "the index {name}@{index} lists it; delete that instead"
+        )));
+    }
+    let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;
+    let delete = |digest| DeleteManifest {
+        repository: name.clone(),
+        digest,
+    };
+    trial.run(
+        Command::DeleteManifest(delete(root)),
+        &format!("the image {name}@{root}"),
+    )?;
+    trial.moves.extend(
+        tags.iter()
+            .map(|tag| TagMove::new(name, tag.clone(), Some(root), None)),
+    );
+    trial.detached.extend(
+        record
+            .and_then(|record| record.subject)
+            .map(|subject| (root, subject)),
+    );
+    let (mut removed, mut next) = (vec![root], 0);
+    while let Some(index) = removed.get(next).copied() {
+        trial.planner.effect(
+            Action::DeleteImage,
+            format!("{name}@{index}"),
+            if next == 0 { "" } else { "a platform" },
+        );
+        for digest in query::references(&trial.state, name, &index)?
+            .unwrap_or_default()
+            .manifests
+        {
+            // Apply refuses those that a tag or another index needs.
+            let command = Command::Publish(Publish {
+                removed: vec![delete(digest)],
+                planned_at,
+                ..Publish::default()
+            });
+            match trial.attempt(command)? {
+                Response::Rejected(_) => trial.unlisted.push((index, digest)),
+                _ => removed.push(digest),
+            }
+        }
+        next += 1;
+    }
+    if feature_level::is_active(&trial.state, PLANS_LEVEL)? {
+        let removed = removed.iter().copied().map(delete).collect();
+        trial.commands = vec![Command::Publish(Publish {
+            removed,
+            planned_at,
+            removes_tags: true,
+            ..Publish::default()
+        })];
+    }
+    Ok(DeleteManifestReply {
+        tags: tags.iter().take(TAGS_NAMED).map(Tag::to_string).collect(),
+        platforms: removed.len() as u64 - 1,
+    })
+}
+
+/// Apply would refuse an immutable tag too, but only after other images are gone.
+fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Planner, LogIndex)> {
+    if !query::repository_exists(view, name)? {
+        return Err(unknown(name));
+    }
+    let (rules, mut planner, mut immutable) = (
+        policy::matching::<Immutables>(view, name)?,
+        Planner::default(),
+        None,
+    );
+    plan::each_tag(view, name, |tag, digest| {
+        if let Some(rule) = policy::immutable_by(&rules, &tag) {
+            immutable.get_or_insert_with(|| Rejection::Immutable {
+                rule: rule.to_owned(),
+                tag: tag.clone(),
+            });
+        }
+        planner.moved(&TagMove::new(name, tag, Some(digest), None));
+    })?;
+    if let Some(rejection) = immutable {
+        return Err(rejection.into());
+    }
+    browse::each_manifest(view, name, |digest, _| {
+        planner.effect(Action::DeleteImage, format!("{name}@{digest}"), "")
+    })?;
+    Ok((planner, view.applied()))
+}
+
+/// Whether one of the manifests, or a tag of one, is newer than `at`.
+fn has_changed(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    manifests: &[Digest],
+    at: LogIndex,
+) -> Result<bool> {
+    for digest in manifests {
+        if query::manifest(view, name, digest)?.is_some_and(|record| record.pushed_at > at) {
+            return Ok(true);
+        }
+        for tag in browse::tags_of(view, name, digest, usize::MAX)? {
+            if query::tag(view, name, &tag)?.is_some_and(|record| record.index > at) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}

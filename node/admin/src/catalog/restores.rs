@@ -1,0 +1,215 @@
+//! Listing and restoring what was deleted, and rolling tags back.
+
+use metadata::command::{Command, RestoreManifest, RestoreTag};
+use metadata::ids::LogIndex;
+use metadata::query;
+use metadata::response::Response;
+use oci::{Digest, RepositoryName, Tag};
+use proto::admin::{DeletedManifest, DeletedManifestsReply, RestoreTagReply};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::Catalog;
+use super::changes::Trial;
+use crate::gc::replies;
+use crate::plan::{Action, TagMove};
+use crate::{AdminError, Principal, Result};
+
+const DELETED_PAGE: usize = 100;
+
+/// A page of the deleted manifests that can be restored.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct DeletedPage {
+    /// By digest.
+    pub manifests: Vec<DeletedManifest>,
+    /// `after` for the next page; absent at the end.
+    pub next: Option<String>,
+    /// Log time, to compare their times with.
+    pub now_ms: u64,
+}
+
+impl Catalog {
+    /// Deleted manifests after the digest `after`.
+    pub async fn deleted(
+        &self,
+        principal: &Principal,
+        name: &str,
+        after: Option<&str>,
+    ) -> Result<DeletedPage> {
+        let (name, after) = (
+            RepositoryName::parse(name)?,
+            after.map(Digest::parse).transpose()?,
+        );
+        principal.require_restore(&name)?;
+        let undelete_ms = self.registry.gc_options().undelete_ms;
+        self.read(principal, move |view| {
+            let mut page = query::deleted_images(view, &name, after.as_ref(), DELETED_PAGE + 1)?;
+            let next =
+                (page.len() > DELETED_PAGE).then(|| page[DELETED_PAGE - 1].digest.to_string());
+            page.truncate(DELETED_PAGE);
+            let manifests = page
+                .into_iter()
+                .map(|deleted| replies::deleted_manifest((name.clone(), deleted), undelete_ms));
+            Ok(DeletedPage {
+                manifests: manifests.collect(),
+                next,
+                now_ms: query::time(view)?.0.0,
+            })
+        })
+        .await
+    }
+
+    /// [`Catalog::deleted`] from an opaque position. Only an administrator may leave out the repository.
+    pub async fn deleted_from(
+        &self,
+        principal: &Principal,
+        name: Option<&str>,
+        position: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<DeletedManifestsReply> {
+        let name = name.map(RepositoryName::parse).transpose()?;
+        name.as_ref().map_or_else(
+            || principal.authorize(),
+            |name| principal.require_restore(name),
+        )?;
+        let listed = self
+            .registry
+            .deleted_manifests(name.as_ref(), position, limit)
+            .await?;
+        let undelete_ms = self.registry.gc_options().undelete_ms;
+        Ok(DeletedManifestsReply {
+            manifests: Vec::from_iter(
+                listed
+                    .items
+                    .into_iter()
+                    .map(|deleted| replies::deleted_manifest(deleted, undelete_ms)),
+            ),
+            next: listed.next.unwrap_or_default().into(),
+            now_ms: listed.now.0,
+        })
+    }
+
+    /// Restores a manifest with the deleted manifests that it names, and returns the tags that point to it again.
+    pub async fn restore(
+        &self,
+        principal: &Principal,
+        name: &str,
+        digest: &str,
+    ) -> Result<Vec<String>> {
+        let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
+        principal.require_restore(&name)?;
+        self.may_move_tags(principal, &name)?;
+        self.change(principal, &name, move |trial| {
+            restore_children(trial, digest)?;
+            restore_one(trial, digest)
+        })
+        .await
+    }
+
+    /// Points a tag to what it named at `revision`. If that was deleted, it is restored, which needs more permission.
+    pub async fn roll_back(
+        &self,
+        principal: &Principal,
+        name: &str,
+        tag: &str,
+        revision: u64,
+    ) -> Result<RestoreTagReply> {
+        self.restore_tag(principal, name, tag, Some(revision)).await
+    }
+
+    /// [`Catalog::roll_back`]; without a revision, it brings a deleted tag back.
+    pub async fn restore_tag(
+        &self,
+        principal: &Principal,
+        name: &str,
+        tag: &str,
+        revision: Option<u64>,
+    ) -> Result<RestoreTagReply> {
+        let (name, tag) = (RepositoryName::parse(name)?, Tag::parse(tag)?);
+        self.may_move_tags(principal, &name)?;
+        let caller = principal.clone();
+        self.change(principal, &name, move |trial| {
+            restore_tag(trial, &caller, &tag, revision.map(LogIndex))
+        })
+        .await
+    }
+}
+
+fn restore_tag(
+    trial: &mut Trial<'_>,
+    principal: &Principal,
+    tag: &Tag,
+    revision: Option<LogIndex>,
+) -> Result<RestoreTagReply> {
+    let name = trial.name;
+    let at = revision
+        .map(|revision| format!(" at revision {revision}"))
+        .unwrap_or_default();
+    let (subject, before) = (
+        format!("the image of {name}:{tag}{at}"),
+        query::tag(&trial.state, name, tag)?,
+    );
+    if before.is_some() && revision.is_none() {
+        return Err(AdminError::Exists(format!("the tag {name}:{tag}")));
+    }
+    // Without a revision, the newest change is the delete.
+    let (end, limit) = revision.map_or((None, 2), |revision| {
+        (Some(LogIndex(revision.0.saturating_add(1))), 1)
+    });
+    let history = query::tag_history_before(&trial.state, name, tag, end, limit)?;
+    let digest = history
+        .iter()
+        .find_map(|change| change.digest)
+        .ok_or_else(|| AdminError::NotFound(subject.clone()))?;
+    let is_manifest_restored = query::deleted_manifest(&trial.state, name, &digest)?.is_some();
+    if is_manifest_restored {
+        principal.require_restore(name)?;
+        restore_children(trial, digest)?;
+        trial
+            .planner
+            .effect(Action::RestoreImage, format!("{name}@{digest}"), "");
+    }
+    trial.run(
+        Command::RestoreTag(RestoreTag {
+            repository: name.clone(),
+            tag: tag.clone(),
+            revision,
+        }),
+        &subject,
+    )?;
+    trial.moves.push(TagMove::new(
+        name,
+        tag.clone(),
+        before.map(|record| record.digest),
+        Some(digest),
+    ));
+    Ok(RestoreTagReply {
+        digest: digest.to_string(),
+        is_manifest_restored,
+    })
+}
+
+fn restore_children(trial: &mut Trial<'_>, root: Digest) -> Result<()> {
+    for digest in query::deleted_children(&trial.state, trial.name, root)? {
+        restore_one(trial, digest)?;
+    }
+    Ok(())
+}
+
+fn restore_one(trial: &mut Trial<'_>, digest: Digest) -> Result<Vec<String>> {
+    let (name, image) = (trial.name, format!("{}@{digest}", trial.name));
+    let command = Command::RestoreManifest(RestoreManifest {
+        repository: name.clone(),
+        digest,
+    });
+    let tags = match trial.run(command, &format!("the deleted image {image}"))? {
+        Response::ManifestRestored { tags } => tags,
+        _ => Vec::new(),
+    };
+    trial.planner.effect(Action::RestoreImage, image, "");
+    trial.moves.extend(
+        tags.iter()
+            .map(|tag| TagMove::new(name, tag.clone(), None, Some(digest))),
+    );
+    Ok(tags.iter().map(Tag::to_string).collect())
+}

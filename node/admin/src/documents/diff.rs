@@ -1,0 +1,148 @@
+//! The fields of changed resources before and after, and the warnings that follow from them.
+
+use std::collections::BTreeSet;
+
+use access::kinds::Tokens;
+use metadata::command::ChangeResources;
+use metadata::resource::{self, Kind};
+use metadata::view::MetadataView;
+use oci::{Algorithm, Digest};
+use proto::admin::{FieldChange, ResourceChange};
+use serde_json::Value;
+
+use super::{CODECS, Described, entry_of};
+use crate::Result;
+use crate::plan::Planner;
+use crate::teams::Authority;
+
+const VALUE_MAX_CHARS: usize = 500;
+const PEM_START: &str = "-----BEGIN";
+
+/// The state before and after.
+type States<'a> = [&'a dyn MetadataView; 2];
+pub(super) type Compare = fn(States<'_>, Option<&Authority>, &str, &mut Planner) -> Result<()>;
+
+/// Adds each changed resource that has entries in documents. `authority` is `None` for a user who manages nothing.
+pub(crate) fn compare(
+    states: States<'_>,
+    authority: Option<&Authority>,
+    change: &ChangeResources,
+    planner: &mut Planner,
+) -> Result<()> {
+    // The ID of a new token is random, so no two plans would be equal.
+    let puts = change
+        .puts
+        .iter()
+        .filter(|one| one.kind != Tokens::NAME)
+        .map(|one| (&one.kind, &one.name));
+    for (kind, name) in puts.chain(change.deletes.iter().map(|one| (&one.kind, &one.name))) {
+        if let Some(codec) = CODECS.iter().find(|codec| codec.kind == kind) {
+            (codec.compare)(states, authority, name, planner)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn about<K: Kind>(name: &str, text: &str) -> String {
+    let is_rule = [
+        "immutable",
+        "quota",
+        "retention",
+        "scan",
+        "signature",
+        "sync",
+    ]
+    .contains(&K::NAME);
+    format!(
+        "the {}{} {name} {text}",
+        K::NAME,
+        if is_rule { " rule" } else { "" }
+    )
+}
+
+pub(super) fn one<K: Described>(
+    [view, next]: States<'_>,
+    authority: Option<&Authority>,
+    name: &str,
+    planner: &mut Planner,
+) -> Result<()> {
+    let (before, after) = (
+        resource::get::<K>(view, name)?,
+        resource::get::<K>(next, name)?,
+    );
+    // An owner's robot goes with grants on patterns that the owner may not see.
+    let is_seen = |stored| {
+        K::NAME == Tokens::NAME || authority.is_some_and(|authority| authority.sees::<K>(stored))
+    };
+    if !before.iter().chain(&after).any(is_seen) {
+        return Ok(());
+    }
+    let [before, after] = [before, after].map(|stored| stored.map(|stored| K::redact(stored.body)));
+    let [old, new] = [&before, &after].map(|body| {
+        body.as_ref()
+            .map_or(Value::Null, |body| entry_of::<K>(name, body))
+    });
+    if old == new {
+        return Ok(());
+    }
+    let warning = match (&before, &after) {
+        (_, Some(body)) => K::warning(next, name, body)?,
+        (Some(removed), None) => K::leftover(next, name, removed)?,
+        (None, None) => None,
+    };
+    let transition = K::transition(view, name, before.as_ref(), after.as_ref())?;
+    planner.warn(
+        transition
+            .into_iter()
+            .chain(warning)
+            .map(|text| about::<K>(name, &text)),
+    );
+    planner.bind(&[old.to_string().as_bytes(), new.to_string().as_bytes()]);
+    let keys = BTreeSet::from_iter(
+        [&old, &new]
+            .into_iter()
+            .flat_map(Value::as_object)
+            .flat_map(|entry| entry.keys()),
+    );
+    let fields = keys
+        .into_iter()
+        .filter(|key| old[key] != new[key])
+        .map(|key| FieldChange {
+            name: key.clone(),
+            before: shown(&old[key]),
+            after: shown(&new[key]),
+        });
+    let action = match (before, after) {
+        (None, _) => "create",
+        (_, None) => "delete",
+        _ => "update",
+    };
+    planner.change(ResourceChange {
+        kind: K::NAME.to_owned(),
+        name: name.to_owned(),
+        action: action.to_owned(),
+        fields: fields.collect(),
+    });
+    Ok(())
+}
+
+fn shown(value: &Value) -> String {
+    let text = match value {
+        Value::Null => return String::new(),
+        Value::String(pem) if pem.contains(PEM_START) => {
+            let blocks = pem.split(PEM_START).skip(1);
+            Value::from_iter(blocks.map(|block| {
+                format!(
+                    "{:.19}",
+                    Digest::of(Algorithm::Sha256, block.trim().as_bytes()).to_string()
+                )
+            }))
+            .to_string()
+        }
+        value => value.to_string(),
+    };
+    match text.char_indices().nth(VALUE_MAX_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}

@@ -1,0 +1,99 @@
+//! Accounts and permissions as stored messages, for `clusterctl`. Everybody gets what REST would list for them.
+
+use access::kinds::{Disabled, Grants, Memberships, Robots, TokenUses, Tokens, Users};
+use metadata::resource::{self, Invalid, Kind, Stored};
+use metadata::view::MetadataView;
+use prost::Message as _;
+use proto::admin::ListedResource;
+
+use crate::snapshot::TrustedKeys;
+use crate::tokens::{self, Manager};
+use crate::{Admin, PAGE, Principal, Result};
+
+/// A page ends after this many bytes, well within a gRPC message.
+const PAGE_BYTES: usize = 1 << 20;
+
+impl Admin {
+    /// A page of one kind after the name `after`; empty at the end.
+    pub async fn list_stored(
+        &self,
+        principal: &Principal,
+        kind: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<ListedResource>> {
+        Ok(match kind {
+            Users::NAME => encode::<Users>(self.list::<Users>(principal, after).await?),
+            Memberships::NAME => {
+                encode::<Memberships>(self.list::<Memberships>(principal, after).await?)
+            }
+            TrustedKeys::NAME => {
+                encode::<TrustedKeys>(self.list::<TrustedKeys>(principal, after).await?)
+            }
+            Grants::NAME => encode::<Grants>(self.grants(principal, after).await?),
+            Robots::NAME => encode::<Robots>(
+                self.robots(principal, after)
+                    .await?
+                    .into_iter()
+                    .map(|(robot, _)| robot),
+            ),
+            Tokens::NAME => {
+                self.of_accounts::<Tokens>(principal, after, |_, token| {
+                    Ok(token.body.owner.clone())
+                })
+                .await?
+            }
+            Disabled::NAME => {
+                self.of_accounts::<Disabled>(principal, after, |_, account| {
+                    Ok(account.name.clone())
+                })
+                .await?
+            }
+            TokenUses::NAME => {
+                let owner = |view: &dyn MetadataView, used: &Stored<_>| {
+                    Ok(resource::get::<Tokens>(view, &used.name)?
+                        .map(|token| token.body.owner)
+                        .unwrap_or_default())
+                };
+                self.of_accounts::<TokenUses>(principal, after, owner)
+                    .await?
+            }
+            other => return Err(Invalid(format!("unknown kind {other:?}")).into()),
+        })
+    }
+
+    /// Those that belong to an account whose tokens the principal manages.
+    async fn of_accounts<K: Kind>(
+        &self,
+        principal: &Principal,
+        after: Option<&str>,
+        owner: fn(&dyn MetadataView, &Stored<K::Body>) -> Result<String>,
+    ) -> Result<Vec<ListedResource>> {
+        tokens::require_any(principal)?;
+        self.read_unchecked(|view| {
+            let manager = Manager::of(view, principal)?;
+            let page = resource::select::<K, _>(view, after, PAGE, |stored| {
+                let is_managed =
+                    owner(view, &stored).and_then(|owner| manager.manages(view, &owner));
+                is_managed
+                    .map(|is_managed| is_managed.then_some(stored))
+                    .transpose()
+            })?;
+            Ok(encode::<K>(page.into_iter().collect::<Result<Vec<_>>>()?))
+        })
+        .await
+    }
+}
+
+fn encode<K: Kind>(page: impl IntoIterator<Item = Stored<K::Body>>) -> Vec<ListedResource> {
+    let mut bytes = 0;
+    let listed = page.into_iter().map_while(|stored| {
+        let (has_room, body) = (bytes <= PAGE_BYTES, K::redact(stored.body).encode_to_vec());
+        bytes += stored.name.len() + body.len();
+        has_room.then(|| ListedResource {
+            name: stored.name,
+            revision: stored.revision.0,
+            body: body.into(),
+        })
+    });
+    listed.collect()
+}

@@ -1,0 +1,95 @@
+//! `clusterctl login`: a token in place of a password.
+
+use access::SESSION_PREFIX;
+use access::kinds::Tokens;
+use metadata::feature_level::{self, PLANS_LEVEL};
+use metadata::resource;
+use proto::admin::{CreateTokenRequest, LoginReply, LogoutReply, WhoAmIReply};
+
+use crate::{Admin, AdminError, Principal, Result, tokens};
+
+const LIFETIME_MS: u64 = 30 * 86_400_000;
+
+impl Principal {
+    /// Refuses those who would have to log in.
+    pub fn describe(&self) -> Result<WhoAmIReply> {
+        if self.session().is_some_and(access::Session::is_anonymous) {
+            return Err(AdminError::LoginRequired);
+        }
+        Ok(WhoAmIReply {
+            principal: self.name().to_owned(),
+            is_admin: self.authorize().is_ok(),
+            owns: self.teams(),
+        })
+    }
+}
+
+impl Admin {
+    /// A local user gets a token that `token list` shows, and users of other sources a session, as in the UI.
+    pub async fn login(&self, principal: &Principal) -> Result<LoginReply> {
+        let mut reply = LoginReply {
+            principal: principal.describe()?.principal,
+            ..LoginReply::default()
+        };
+        let Some(session) = principal
+            .session()
+            .filter(|session| session.token_id().is_none())
+        else {
+            return Ok(reply);
+        };
+        let is_local = session.id().is_none()
+            && session
+                .person()
+                .is_some_and(|person| person.oidc_groups.is_none());
+        if is_local
+            && self
+                .read_unchecked(|view| Ok(feature_level::is_active(view, PLANS_LEVEL)?))
+                .await?
+        {
+            let request = CreateTokenRequest {
+                owner: reply.principal.clone(),
+                lifetime_ms: LIFETIME_MS,
+                description: "clusterctl login".to_owned(),
+                ..CreateTokenRequest::default()
+            };
+            let created = self.issue(principal, request, true).await?;
+            (reply.token, reply.expires_unix_ms) = (created.token, created.expires_unix_ms);
+        } else {
+            let issued = self
+                .access
+                .start_session(session)
+                .map_err(|error| match error {
+                    access::AccessError::BadCredentials(reason) => AdminError::Forbidden(reason),
+                    error => error.into(),
+                })?;
+            reply.token = format!("{SESSION_PREFIX}{}", issued.token);
+            reply.expires_unix_ms = (issued.issued_at + issued.lifetime.as_secs()) * 1000;
+        }
+        Ok(reply)
+    }
+
+    /// Ends the caller's token or session, if [`Admin::login`] made it. Any other token may be in use elsewhere.
+    pub async fn end_login(&self, principal: &Principal) -> Result<LogoutReply> {
+        principal.describe()?;
+        if principal
+            .session()
+            .is_some_and(|session| session.id().is_some())
+        {
+            return self
+                .logout(principal)
+                .await
+                .map(|()| LogoutReply { is_revoked: true });
+        }
+        let ended = self.change_unchecked(principal, |view| {
+            Ok(Vec::from_iter(
+                tokens::login_token(view, principal)?
+                    .as_ref()
+                    .map(resource::delete_stored::<Tokens>),
+            )
+            .into())
+        });
+        Ok(LogoutReply {
+            is_revoked: ended.await?.changed > 0,
+        })
+    }
+}

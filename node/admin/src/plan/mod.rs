@@ -1,0 +1,220 @@
+//! Plans: the effect of a change, worked out before it is made. See decision 55.
+//!
+//! An operation fills a [`Planner`], and proposes nothing until the caller's [`Review`] has admitted the plan.
+
+mod pulls;
+mod review;
+mod rules;
+
+use std::collections::BTreeSet;
+
+use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag};
+use proto::admin::{Effect, Plan, ResourceChange};
+
+pub(crate) use self::pulls::Pulls;
+pub use self::review::{Held, Review, ReviewOptions, Reviewed};
+pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
+
+const EFFECTS_MAX: usize = 100;
+const CHANGES_MAX: usize = 10_000;
+const WARNINGS_MAX: usize = 100;
+
+/// What happens to a tag or manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Refuse,
+    DeleteTag,
+    DeleteImage,
+    /// A forecast of the next retention run. It is no part of the plan's ID, which every push would change otherwise.
+    Expire,
+    Unprotect,
+    MoveTag,
+    CreateTag,
+    RestoreImage,
+    Allow,
+    Protect,
+}
+
+impl Action {
+    fn name(self) -> &'static str {
+        match self {
+            Action::Refuse => "refuse",
+            Action::DeleteTag => "delete-tag",
+            Action::DeleteImage => "delete-image",
+            Action::Expire => "expire",
+            Action::Unprotect => "unprotect",
+            Action::MoveTag => "move-tag",
+            Action::CreateTag => "create-tag",
+            Action::RestoreImage => "restore-image",
+            Action::Allow => "allow",
+            Action::Protect => "protect",
+        }
+    }
+}
+
+/// A tag that is created, moved or deleted.
+#[derive(Clone, Debug)]
+pub(crate) struct TagMove {
+    pub(crate) repository: RepositoryName,
+    pub(crate) tag: Tag,
+    pub(crate) before: Option<Digest>,
+    pub(crate) after: Option<Digest>,
+    /// The repository that a release brings the manifest from.
+    pub(crate) source: Option<RepositoryName>,
+}
+
+impl TagMove {
+    pub(crate) fn new(
+        repository: &RepositoryName,
+        tag: Tag,
+        before: Option<Digest>,
+        after: Option<Digest>,
+    ) -> TagMove {
+        TagMove {
+            repository: repository.clone(),
+            tag,
+            before,
+            after,
+            source: None,
+        }
+    }
+}
+
+/// A plan in the making. Its memory is bounded, however many effects it counts.
+pub(crate) struct Planner {
+    plan: Plan,
+    hasher: Hasher,
+    warned: BTreeSet<String>,
+    unlisted_warnings: u64,
+}
+
+impl Default for Planner {
+    fn default() -> Planner {
+        Planner {
+            plan: Plan::default(),
+            hasher: Hasher::new(Algorithm::Sha256),
+            warned: BTreeSet::new(),
+            unlisted_warnings: 0,
+        }
+    }
+}
+
+impl Planner {
+    /// Makes the plan's ID depend on `parts`.
+    pub(crate) fn bind(&mut self, parts: &[&[u8]]) {
+        for part in parts {
+            self.hasher.update(&(part.len() as u64).to_be_bytes());
+            self.hasher.update(part);
+        }
+    }
+
+    /// Effects that are not listed. True if the first of them is among the first of its kind.
+    pub(crate) fn count(&mut self, action: Action, more: u64) -> bool {
+        if more == 0 {
+            return false;
+        }
+        let count = self
+            .plan
+            .counts
+            .entry(action.name().to_owned())
+            .or_default();
+        *count += more;
+        *count - more < EFFECTS_MAX as u64
+    }
+
+    /// `target` is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    pub(crate) fn effect(&mut self, action: Action, target: String, reason: &str) {
+        self.record(action, target, [None, None], reason);
+    }
+
+    pub(crate) fn moved(&mut self, one: &TagMove) {
+        let action = match (one.before, one.after) {
+            (before, after) if before == after => return,
+            (None, _) => Action::CreateTag,
+            (_, None) => Action::DeleteTag,
+            _ => Action::MoveTag,
+        };
+        self.record(
+            action,
+            format!("{}:{}", one.repository, one.tag),
+            [one.before, one.after],
+            "",
+        );
+    }
+
+    fn record(
+        &mut self,
+        action: Action,
+        target: String,
+        digests: [Option<Digest>; 2],
+        reason: &str,
+    ) {
+        if action != Action::Expire {
+            let [before, after] = digests
+                .each_ref()
+                .map(|one| one.as_ref().map_or(&[][..], Digest::as_bytes));
+            self.bind(&[action.name().as_bytes(), target.as_bytes(), before, after]);
+        }
+        if self.count(action, 1) {
+            let [before, after] =
+                digests.map(|one| one.map(|one| one.to_string()).unwrap_or_default());
+            let (action, reason) = (action.name().to_owned(), reason.to_owned());
+            self.plan.effects.push(Effect {
+                action,
+                target,
+                before,
+                after,
+                reason,
+            });
+        }
+    }
+
+    /// The caller binds the values, which `change` may have cut.
+    pub(crate) fn change(&mut self, change: ResourceChange) {
+        self.bind(&[&change.kind, &change.name, &change.action].map(String::as_bytes));
+        self.plan.changed += 1;
+        if self.plan.changes.len() < CHANGES_MAX {
+            self.plan.changes.push(change);
+        }
+    }
+
+    pub(crate) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        for warning in warnings {
+            if self.warned.contains(&warning) {
+                continue;
+            }
+            self.bind(&[warning.as_bytes()]);
+            if self.warned.len() < WARNINGS_MAX {
+                self.plan.warnings.push(warning.clone());
+                self.warned.insert(warning);
+            } else {
+                self.unlisted_warnings += 1;
+            }
+        }
+    }
+
+    pub(crate) fn note(&mut self, notes: impl IntoIterator<Item = String>) {
+        self.plan.notes.extend(notes);
+        self.plan.notes.truncate(WARNINGS_MAX);
+    }
+
+    pub(crate) fn finish(self) -> Plan {
+        let Planner {
+            mut plan,
+            hasher,
+            unlisted_warnings,
+            ..
+        } = self;
+        plan.effects.sort_by_key(Effect::rank);
+        plan.effects.truncate(EFFECTS_MAX);
+        plan.warnings.extend(
+            (unlisted_warnings > 0).then(|| format!("there are {unlisted_warnings} more warnings")),
+        );
+        plan.id = format!("{:.16}", hasher.finish().hex());
+        plan
+    }
+}
+
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,203 @@
+//! The effect of changed rules on the images that exist.
+
+use std::collections::BTreeMap;
+
+use ::policy::retention::{self, Retentions, UNTAGGED};
+use ::policy::scan::Scans;
+use ::policy::signature::Signatures;
+use bytesize::ByteSize;
+use metadata::command::ChangeResources;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::{self, Immutables, Quotas};
+use metadata::query::{self, browse};
+use metadata::resource::{self, Kind as _};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, Tag, glob_matches};
+
+use super::{Action, Planner, Pulls};
+use crate::Result;
+
+const KINDS: [&str; 5] = [
+    Immutables::NAME,
+    Quotas::NAME,
+    Retentions::NAME,
+    Scans::NAME,
+    Signatures::NAME,
+];
+const TAGS_AT_ONCE: usize = 10_000;
+
+/// The kind and name of each changed rule, and whether it exists afterwards.
+fn rules(change: &ChangeResources) -> impl Iterator<Item = (&str, &str, bool)> {
+    let puts = change
+        .puts
+        .iter()
+        .map(|one| (one.kind.as_str(), one.name.as_str(), true));
+    let deletes = change
+        .deletes
+        .iter()
+        .map(|one| (one.kind.as_str(), one.name.as_str(), false));
+    puts.chain(deletes)
+        .filter(|(kind, ..)| KINDS.contains(kind))
+}
+
+/// Whether [`note_rules`] has anything to do.
+pub(crate) fn concerns_images(change: &ChangeResources) -> bool {
+    rules(change).next().is_some()
+}
+
+pub(crate) fn each_tag(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    mut visit: impl FnMut(Tag, Digest),
+) -> Result<()> {
+    let mut after = None;
+    loop {
+        let (tags, next) =
+            browse::tags(view, name, after.as_deref(), TAGS_AT_ONCE, |_| true)?.unwrap_or_default();
+        tags.into_iter()
+            .for_each(|(tag, record)| visit(tag, record.digest));
+        after = next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// What the changed rules of one repository bear on.
+#[derive(Default)]
+struct Touched {
+    immutability: bool,
+    retention: bool,
+    pulls: bool,
+}
+
+/// `preview_ms`: the time for which to forecast retention, which takes as long as a dry run of it; `None`: no forecast.
+pub(crate) fn note_rules(
+    [view, after]: [&dyn MetadataView; 2],
+    change: &ChangeResources,
+    preview_ms: Option<u64>,
+    planner: &mut Planner,
+) -> Result<Pulls> {
+    let (mut touched, mut pulls) = (BTreeMap::<RepositoryName, Touched>::new(), Pulls::default());
+    for (kind, rule, exists) in rules(change) {
+        let pattern: RepositoryPattern = policy::patterns(rule).0.parse()?;
+        let names =
+            query::matching_repositories(view, std::slice::from_ref(&pattern), None, usize::MAX)?;
+        if exists {
+            let unmatched = unmatched(after, kind, rule, &names)?;
+            planner.warn(
+                unmatched
+                    .into_iter()
+                    .map(|text| format!("the {kind} rule {rule} {text}")),
+            );
+        }
+        if kind == Quotas::NAME && exists && preview_ms.is_some() && !names.is_empty() {
+            let sizes = names
+                .iter()
+                .map(|name| Ok(browse::usage(view, name)?.unwrap_or_default().total_bytes));
+            let size = ByteSize(sizes.sum::<Result<u64>>()?).display().iec();
+            planner.note([format!(
+                "the repositories of {rule} hold at most {size} now"
+            )]);
+        }
+        for name in names {
+            let one = touched.entry(name).or_default();
+            one.immutability |= kind == Immutables::NAME;
+            one.retention |= kind == Retentions::NAME || (kind == Immutables::NAME && !exists);
+            one.pulls |= kind == Scans::NAME || kind == Signatures::NAME;
+        }
+    }
+    for (name, one) in &touched {
+        if one.immutability {
+            note_immutability([view, after], name, planner)?;
+        }
+        if let Some(now_ms) = preview_ms.filter(|_| one.retention) {
+            retention::each_expired(after, name, now_ms, |tag, digest, reason| {
+                let target =
+                    tag.map_or_else(|| format!("{name}@{digest}"), |tag| format!("{name}:{tag}"));
+                planner.effect(Action::Expire, target, reason);
+            })?;
+        }
+        if one.pulls {
+            pulls.add_repository(view, after, name)?;
+        }
+    }
+    Ok(pulls)
+}
+
+fn note_immutability(
+    [view, after]: [&dyn MetadataView; 2],
+    name: &RepositoryName,
+    planner: &mut Planner,
+) -> Result<()> {
+    let (before, after) = (
+        policy::matching::<Immutables>(view, name)?,
+        policy::matching::<Immutables>(after, name)?,
+    );
+    each_tag(view, name, |tag, _| {
+        match (
+            policy::immutable_by(&before, &tag),
+            policy::immutable_by(&after, &tag),
+        ) {
+            (None, Some(_)) => planner.effect(Action::Protect, format!("{name}:{tag}"), ""),
+            (Some(_), None) => planner.effect(Action::Unprotect, format!("{name}:{tag}"), ""),
+            _ => {}
+        }
+    })
+}
+
+/// A phrase for each pattern of a rule that matches nothing. `names` are the repositories that it covers.
+fn unmatched(
+    view: &dyn MetadataView,
+    kind: &str,
+    rule: &str,
+    names: &[RepositoryName],
+) -> Result<Vec<String>> {
+    let (repositories, tags) = policy::patterns(rule);
+    let kept = resource::get::<Retentions>(view, rule)?.filter(|_| kind == Retentions::NAME);
+    let kept = kept.map(|stored| stored.body.keep_tags).unwrap_or_default();
+    let own = Some(("covers", tags)).filter(|_| tags != "*" && tags != UNTAGGED);
+    let mut phrases = Vec::from_iter(
+        names
+            .is_empty()
+            .then(|| format!("covers no repository{}", hint(repositories))),
+    );
+    for (verb, pattern) in own
+        .into_iter()
+        .chain(kept.iter().map(|pattern| ("keeps", pattern.as_str())))
+    {
+        let mut is_matched = names.is_empty() && !pattern.contains(".*");
+        for name in names {
+            let is_wanted = |tag: &str| glob_matches(pattern, tag);
+            is_matched = is_matched
+                || browse::tags(view, name, None, 1, is_wanted)?
+                    .is_some_and(|(found, _)| !found.is_empty());
+        }
+        if !is_matched {
+            let hint = if pattern.contains(".*") {
+                hint(pattern)
+            } else {
+                String::new()
+            };
+            phrases.push(format!("{verb} no tag by the pattern {pattern}{hint}"));
+        }
+    }
+    Ok(phrases)
+}
+
+/// The usual mistakes: a regular expression, and a namespace without its star.
+pub(crate) fn hint(pattern: &str) -> String {
+    if pattern.contains(".*") {
+        format!(
+            "; patterns are not regular expressions, so you may mean {}",
+            pattern.replace(".*", "*")
+        )
+    } else if pattern.contains('*') {
+        String::new()
+    } else {
+        format!(
+            "; for those under it, write {}/*",
+            pattern.trim_end_matches('/')
+        )
+    }
+}

@@ -1,0 +1,94 @@
+//! The gRPC adapter that runs another call under a review, and returns its plan.
+
+use admin::{Held, Review, ReviewOptions};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use http_body_util::{BodyExt as _, Full};
+use proto::admin::plans_server::{Plans, PlansServer};
+use proto::admin::{PlannedCall, PlannedReply};
+use tonic::service::Routes;
+use tonic::{Code, Request, Response, Status};
+use tower::ServiceExt as _;
+
+use crate::caller::Caller;
+use crate::calls;
+use crate::reply::Reply;
+
+/// Before each gRPC message: a flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
+
+struct PlansService(Routes);
+
+/// `routes`, and the plans of their calls.
+pub(super) fn around(routes: Routes) -> Routes {
+    routes
+        .clone()
+        .add_service(PlansServer::new(PlansService(routes.prepare())))
+}
+
+impl PlansService {
+    async fn dispatch(&self, call: &str, message: Bytes, caller: Caller) -> Result<Bytes, Status> {
+        let mut frame = BytesMut::zeroed(1);
+        frame.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+        frame.put(message);
+        let request = http::Request::post(proto::admin_path(call))
+            .extension(caller)
+            .body(Full::new(frame.freeze()));
+        let Ok(response) = self
+            .0
+            .clone()
+            .oneshot(request.map_err(|error| Status::internal(error.to_string()))?)
+            .await;
+        if let Some(status) =
+            Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok)
+        {
+            return Err(status);
+        }
+        let body = response.into_body().collect().await?.to_bytes();
+        (body.len() >= PREFIX_BYTES)
+            .then(|| body.slice(PREFIX_BYTES..))
+            .ok_or_else(|| Status::internal("the call has no reply"))
+    }
+}
+
+#[tonic::async_trait]
+impl Plans for PlansService {
+    async fn run(&self, request: Request<PlannedCall>) -> Reply<PlannedReply> {
+        let principal = Caller::of(&request)?.principal;
+        let PlannedCall {
+            call,
+            request,
+            dry_run,
+            strict,
+            plan_id,
+        } = request.into_inner();
+        calls::admit(&principal, &call)?;
+        if !calls::is_planned(&call) {
+            return Err(Status::invalid_argument("this call has no plan"));
+        }
+        let review = Review::new(ReviewOptions {
+            dry_run,
+            strict,
+            plan_id,
+            ..ReviewOptions::default()
+        });
+        let outcome = self
+            .dispatch(
+                &call,
+                request,
+                Caller {
+                    principal,
+                    review: review.clone(),
+                },
+            )
+            .await;
+        let held = review.held();
+        Ok(Response::new(PlannedReply {
+            plan: review.plan(),
+            reply: held.is_none().then_some(outcome).transpose()?,
+            refusal: held
+                .filter(|held| *held != Held::DryRun)
+                .map(|held| held.to_string())
+                .unwrap_or_default(),
+        }))
+    }
+}

@@ -1,0 +1,387 @@
+//! Dry runs and plans for every operation alike. What each takes is read from its OpenAPI declaration.
+
+use admin::{AdminError, Held, Review, ReviewOptions};
+use axum::Json;
+use axum::body::Bytes;
+use axum::response::{IntoResponse as _, Response};
+use http::request::Parts;
+use http::{HeaderName, StatusCode};
+use input::Limits;
+use metadata::resource::Invalid;
+use proto::admin::Plan;
+use responses::{HttpError, headers};
+use serde_json::{Map, Value, json};
+use utoipa::{PartialSchema as _, ToSchema as _};
+
+use super::stray;
+use crate::error::Result;
+
+/// The operations without a plan: they neither delete, move a tag nor change a rule. Garbage collection has its own dry run.
+const UNPLANNED: [&str; 8] = [
+    "add_user",
+    "create_token",
+    "pause_gc",
+    "request_scan",
+    "resume_gc",
+    "run_gc",
+    "set_description",
+    "set_password",
+];
+/// Those with a plan that delete nothing.
+const ADDING: [&str; 6] = [
+    "add_grant",
+    "add_membership",
+    "add_robot",
+    "add_webhook",
+    "restore_image",
+    "roll_back_tag",
+];
+/// With their type and description.
+const CONTROLS: [(&str, &str, &str); 3] = [
+    (
+        "dry_run",
+        "boolean",
+        "Respond with the plan, and change nothing. Also a key of a JSON body.",
+    ),
+    (
+        "strict",
+        "boolean",
+        "Respond with 409, and change nothing, if the plan has a warning.",
+    ),
+    (
+        "plan",
+        "string",
+        "Respond with 409, and change nothing, unless the plan has this ID.",
+    ),
+];
+const WARNING: HeaderName = HeaderName::from_static("argosy-warning");
+/// Proxies take as little as 4 KiB of headers.
+const WARNING_HEADERS_MAX: usize = 5;
+
+/// An operation that changes something.
+pub(crate) struct Operation {
+    id: String,
+    method: String,
+    path: String,
+    query: Vec<String>,
+    body: Body,
+}
+
+enum Body {
+    None,
+    /// A file, whose own parser refuses unknown keys.
+    Document,
+    Fields(Vec<String>),
+}
+
+/// Adds plans to the operations of the OpenAPI document that have them, and returns all that change something.
+pub(super) fn describe(document: &mut Value) -> Vec<Operation> {
+    let mut schemas = vec![(Plan::name().into_owned(), Plan::schema())];
+    Plan::schemas(&mut schemas);
+    schemas
+        .into_iter()
+        .for_each(|(name, schema)| document["components"]["schemas"][name] = json!(schema));
+    let (schemas, mut operations) = (document["components"]["schemas"].clone(), Vec::new());
+    for (path, methods) in document["paths"].as_object_mut().into_iter().flatten() {
+        for (method, declared) in methods
+            .as_object_mut()
+            .into_iter()
+            .flatten()
+            .filter(|(method, _)| *method != "get")
+        {
+            let operation = Operation::of(path, method, declared, &schemas);
+            if operation.is_planned() {
+                declare_plan(declared);
+            }
+            operations.push(operation);
+        }
+    }
+    operations
+}
+
+fn declare_plan(declared: &mut Value) {
+    let mut parameters = declared["parameters"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    parameters.extend(CONTROLS.map(|(name, kind, description)| {
+        json!({ "name": name, "in": "query", "required": false, "description": description, "schema": { "type": kind } })
+    }));
+    declared["parameters"] = parameters.into();
+    let properties = json!({ "plan": { "$ref": "#/components/schemas/Plan" }, "warnings": { "type": "array", "items": { "type": "string" } } });
+    let plan = json!({ "type": "object", "required": ["plan"], "properties": properties });
+    let schema = &mut declared["responses"]["200"]["content"]["application/json"]["schema"];
+    *schema = if schema.is_null() {
+        plan
+    } else {
+        json!({ "anyOf": [schema, plan] })
+    };
+}
+
+/// What a request has besides the operation's own input.
+#[derive(Default)]
+struct Reading {
+    options: ReviewOptions,
+    query: Vec<(String, String)>,
+    stray: Vec<String>,
+}
+
+impl Reading {
+    /// False if `name` is no control. Of several values, one that is true counts.
+    fn control(&mut self, name: &str, value: &str) -> bool {
+        let flag = match name {
+            "dry_run" => &mut self.options.dry_run,
+            "strict" => &mut self.options.strict,
+            "plan" if value.is_empty() => return self.object("plan is empty".to_owned()),
+            "plan" => {
+                value.clone_into(&mut self.options.plan_id);
+                return true;
+            }
+            _ => return false,
+        };
+        match value.to_ascii_lowercase().as_str() {
+            "true" | "1" | "" => *flag = true,
+            "false" | "0" => {}
+            _ => return self.object(format!("{name}: expected true or false")),
+        }
+        true
+    }
+
+    fn object(&mut self, objection: String) -> bool {
+        self.options.objection.get_or_insert(objection);
+        true
+    }
+
+    fn parameter(&mut self, known: &[String], name: String, value: String) {
+        if self.control(&name, &value) || self.query.contains(&(name.clone(), value.clone())) {
+            return;
+        }
+        if name == "repositories" && value.trim().is_empty() {
+            // As from an unset variable. Without the key, a retention run covers everything.
+            self.object("repositories is empty".to_owned());
+        } else if known.contains(&name) {
+            self.query.push((name, value));
+        } else {
+            self.unknown(&name, &value);
+        }
+    }
+
+    /// A value can ask for a dry run too, as in `mode=dry-run` or a multipart body.
+    fn unknown(&mut self, name: &str, value: &str) {
+        let suffix = if stray::names_dry_run(value) {
+            " (dry run)"
+        } else {
+            ""
+        };
+        self.stray.push(format!("{name:.40}{suffix}"));
+    }
+}
+
+impl Operation {
+    fn of(path: &str, method: &str, declared: &Value, schemas: &Value) -> Operation {
+        let parameters = declared["parameters"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|one| one["in"] == "query");
+        let content = &declared["requestBody"]["content"];
+        let body = match content["application/json"]["schema"]["$ref"]
+            .as_str()
+            .and_then(|path| path.rsplit('/').next())
+        {
+            Some(name) => Body::Fields(
+                schemas[name]["properties"]
+                    .as_object()
+                    .into_iter()
+                    .flat_map(Map::keys)
+                    .cloned()
+                    .collect(),
+            ),
+            None if content.is_null() => Body::None,
+            None => Body::Document,
+        };
+        Operation {
+            id: declared["operationId"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            method: method.to_ascii_uppercase(),
+            path: path.to_owned(),
+            query: parameters
+                .filter_map(|one| Some(one["name"].as_str()?.to_owned()))
+                .collect(),
+            body,
+        }
+    }
+
+    fn is_planned(&self) -> bool {
+        !UNPLANNED.contains(&self.id.as_str())
+    }
+
+    /// A repository's name must be one segment already.
+    pub(crate) fn matches(&self, request: &Parts) -> bool {
+        let (own, given) = (self.path.split('/'), request.uri.path().split('/'));
+        self.method == request.method.as_str()
+            && own.clone().count() == given.clone().count()
+            && own
+                .zip(given)
+                .all(|(own, given)| own == given || own.starts_with('{'))
+    }
+
+    /// Takes the controls out of the query and the body, and returns the body that is left.
+    pub(crate) fn read(&self, request: &mut Parts, body: Bytes) -> Result<(Review, Bytes)> {
+        let mut reading = Reading::default();
+        for (name, value) in
+            form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes()).into_owned()
+        {
+            reading.parameter(&self.query, name, value);
+        }
+        let body = self.read_body(&mut reading, body);
+        reading.stray.extend(
+            request
+                .headers
+                .keys()
+                .map(HeaderName::to_string)
+                .filter(|name| stray::names_dry_run(name)),
+        );
+        let is_destructive = self.is_planned() && !ADDING.contains(&self.id.as_str());
+        for name in std::mem::take(&mut reading.stray) {
+            let shown = format!("{:?}", format!("{name:.64}"));
+            if stray::resembles_dry_run(&name) {
+                reading.object(format!(
+                    "unknown input {shown}; calls that have a plan take dry_run, strict and plan"
+                ));
+            } else if is_destructive && stray::resembles_selection(&name, self.query.iter()) {
+                reading.object(format!(
+                    "unknown input {shown}, which would select nothing; see /api/v1/openapi.json"
+                ));
+            } else if reading.options.warnings.len() < WARNING_HEADERS_MAX {
+                reading
+                    .options
+                    .warnings
+                    .push(format!("the input {shown} is unknown, and was ignored"));
+            }
+        }
+        let options = reading.options;
+        let wants_plan = options.dry_run || !options.plan_id.is_empty();
+        let refusal = wants_plan
+            .then(|| "this call has no dry run and no plan".to_owned())
+            .or(options.objection.clone());
+        if let Some(refusal) = refusal.filter(|_| !self.is_planned()) {
+            return Err(AdminError::from(Invalid(refusal)).into());
+        }
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&reading.query)
+            .finish();
+        request.uri = format!("{}?{query}", request.uri.path())
+            .parse()
+            .map_err(HttpError::unexpected)?;
+        let options = ReviewOptions {
+            strict: options.strict && self.is_planned(),
+            ..options
+        };
+        Ok((Review::new(options), body))
+    }
+
+    fn read_body(&self, reading: &mut Reading, body: Bytes) -> Bytes {
+        let text = String::from_utf8_lossy(&body);
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let Some(members) = Limits::SMALL
+            .check_json(text.as_bytes())
+            .ok()
+            .and_then(|()| input::members(text).ok())
+        else {
+            // The handler refuses a malformed body, unless it takes none.
+            if matches!(self.body, Body::None) && text.starts_with(['{', '[']) && text != "[]" {
+                reading.object("the body is no JSON object".to_owned());
+            } else if matches!(self.body, Body::None) && text != "null" {
+                for (name, value) in form_urlencoded::parse(text.as_bytes()) {
+                    reading.parameter(&self.query, name.trim().to_owned(), value.trim().to_owned());
+                }
+            }
+            return body;
+        };
+        let mut kept = Vec::new();
+        for (name, raw) in &members {
+            let value = serde_json::from_str(raw.get()).unwrap_or_else(|_| raw.get().to_owned());
+            if reading.control(name, &value) {
+                continue;
+            } else if self.query.contains(name)
+                && (raw.get().starts_with(['[', '{']) || raw.get() == "null")
+            {
+                reading.object(format!("{name}: expected a single value"));
+                continue;
+            } else if self.query.contains(name) {
+                reading.parameter(&self.query, name.clone(), value);
+                continue;
+            }
+            match &self.body {
+                Body::Document => {}
+                Body::Fields(fields) if fields.contains(name) => {}
+                _ => reading.unknown(name, &value),
+            }
+            kept.push(format!("{}:{raw}", json!(name)));
+        }
+        if kept.len() == members.len() {
+            body
+        } else {
+            format!("{{{}}}", kept.join(",")).into()
+        }
+    }
+}
+
+fn ascii(c: char) -> char {
+    if c.is_ascii_graphic() || c == ' ' {
+        c
+    } else {
+        '?'
+    }
+}
+
+/// Adds the plan and its warnings to a handler's response, or responds in its place if the review stopped the change.
+pub(crate) async fn with_plan(review: &Review, outcome: Result<Response>) -> Result<Response> {
+    let plan = review.plan();
+    let warnings = plan
+        .as_ref()
+        .map_or(&review.options().warnings, |plan| &plan.warnings);
+    let mut response = match review.held() {
+        Some(Held::DryRun) => Json(json!({})).into_response(),
+        Some(held) => {
+            return Err(HttpError::from(AdminError::Held(held)).detail(json!({ "plan": plan })));
+        }
+        None => outcome?,
+    };
+    if response.status() == StatusCode::NO_CONTENT {
+        for warning in warnings.iter().take(WARNING_HEADERS_MAX) {
+            response.headers_mut().append(
+                WARNING,
+                headers::value(&format!(
+                    "{:.400}",
+                    String::from_iter(warning.chars().map(ascii))
+                )),
+            );
+        }
+        return Ok(response);
+    } else if plan.is_none() && warnings.is_empty() {
+        return Ok(response);
+    }
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .map_err(HttpError::unexpected)?;
+    let mut reply: Map<String, Value> =
+        serde_json::from_slice(&body).map_err(HttpError::unexpected)?;
+    let mut all = reply
+        .get("warnings")
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    all.extend(Vec::from_iter(
+        warnings
+            .iter()
+            .map(|text| json!(text))
+            .filter(|text| !all.contains(text)),
+    ));
+    reply.insert("warnings".to_owned(), all.into());
+    reply.extend(plan.as_ref().map(|plan| ("plan".to_owned(), json!(plan))));
+    Ok(Json(reply).into_response())
+}
