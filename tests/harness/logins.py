@@ -8,6 +8,7 @@ from .cluster import Node, binary
 from .http_raw import Client, Response
 from .probes import admin
 from .registry import Registry, expect
+from .secret import NO_SECRET
 from .shell import run
 
 PASSWORD = "correct: hörse battery"
@@ -61,3 +62,9 @@ def add_robot(node: Node, name: str, role: str, pattern: str = "*", *flags: str)
     token = admin(node, "robot", "add", name, *flags)["token"]
     admin(node, "grant", "add", f"robot:{name}", role, pattern)
     return basic(name, token)
+
+
+def remote(url: str | None, token: str | None, *arguments: object, stdin: str = "") -> Any:
+    """The process of clusterctl without an operator's credentials. Without a URL, it uses the stored login."""
+    variables = {"CLUSTERCTL_SERVER": url, "CLUSTERCTL_TOKEN": token, **NO_SECRET}
+    return run(binary("clusterctl"), *arguments, check=False, stdin=stdin, **variables)
