@@ -11,11 +11,16 @@ from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
-from harness.probes import admin, leader_of
-from harness.registry import OCI_EMPTY
+from harness.logins import AuthorizedClient, add_user, basic, remote
+from harness.probes import admin, attempt, leader_of
+from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_LAYER, Registry, descriptor, encode, sha256
+from harness.rest import Api
 from harness.shell import run
+from nginx import nginx
 
 CVE, REPORT = "CVE-2026-0001", "application/vnd.aquasec.trivy.report+json"
+FOREIGN = "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
+SCANNERS = ["stand-in", pytest.param("trivy", marks=pytest.mark.full)]
 STAND_IN = f"""\
 #!{sys.executable}
 import gzip, json, os, pathlib, sys
@@ -23,18 +28,20 @@ if "convert" in sys.argv:
     sys.exit(pathlib.Path("sbom.json").write_text('{{"bomFormat": "CycloneDX"}}') == 0)
 package = b"Package: " + pathlib.Path(os.environ["TRIVY_CACHE_DIR"], "db/trivy.db").read_bytes()
 blobs = [path.read_bytes() for path in pathlib.Path("image/blobs/sha256").iterdir()]
+if any(b"nondistributable" in blob for blob in blobs):
+    sys.exit("unable to open a layer")
 is_hit = any(package in gzip.decompress(blob) for blob in blobs if blob[0] == 0x1F)
 found = [{{"VulnerabilityID": "{CVE}", "PkgName": package[9:].decode(), "Severity": "CRITICAL"}}] * is_hit
 pathlib.Path("report.json").write_text(json.dumps({{"SchemaVersion": 2, "Results": [{{"Vulnerabilities": found}}]}}))
 """
 
 
-def debian_with(package):
+def debian_with(package, version="12.0"):
     status = f"Package: {package}\nStatus: install ok installed\nArchitecture: amd64\nVersion: 1.0\n\n"
-    return {"etc/debian_version": "12.0\n", "var/lib/dpkg/status": status}
+    return {"etc/debian_version": f"{version}\n", "var/lib/dpkg/status": status}
 
 
-def push_database(registry, scanner, package):
+def push_database(registry, scanner, package, built="2099-01-01"):
     """With one advisory, for this package."""
     data = package.encode()
     if scanner == "trivy":
@@ -42,20 +49,89 @@ def push_database(registry, scanner, package):
         offline = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
         run("go", "run", source, f"{package}.db", package, **offline)
         data = Path(f"{package}.db").read_bytes()
-    times = {key: "2099-01-01T00:00:00Z" for key in ("NextUpdate", "UpdatedAt")}
+    times = {"NextUpdate": "2099-01-01T00:00:00Z", "UpdatedAt": f"{built}T00:00:00Z"}
     layer = gzip.compress(tar_of({"trivy.db": data, "metadata.json": json.dumps({"Version": 2, **times}).encode()}))
     layers = [("application/vnd.aquasec.trivy.db.layer.v1.tar+gzip", layer)]
     artifacts.push(registry, "security/trivy-db", "2", (OCI_EMPTY, {}), layers)
 
 
-@pytest.mark.parametrize("scanner", ["stand-in", pytest.param("trivy", marks=pytest.mark.full)])
-def test_a_finding_blocks_pulls_on_every_node(scanner, tmp_path):
-    program = scanner
+def settings(scanner):
     if scanner == "stand-in":
-        program = tmp_path / scanner
-        program.write_text(STAND_IN)
-        program.chmod(0o755)
-    with Cluster(settings=f'[scan]\ntrivy = "{program}"\ndatabase = "security/trivy-db:2"\n') as cluster:
+        scanner = Path(scanner).absolute()
+        scanner.write_text(STAND_IN)
+        scanner.chmod(0o755)
+    return f'[scan]\ntrivy = "{scanner}"\ndatabase = "security/trivy-db:2"\n'
+
+
+def push_debian(registry, name, tag, files):
+    tar = tar_of({path: text.encode() for path, text in files.items()})
+    config = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [sha256(tar)]}}
+    return artifacts.push(registry, name, tag, (OCI_CONFIG, config), [(OCI_LAYER, gzip.compress(tar))])
+
+
+@pytest.mark.parametrize("scanner", SCANNERS)
+def test_a_pipeline_pushes_waits_and_releases_through_nginx_with_a_robots_token(scanner):
+    with Cluster(settings=settings(scanner)) as cluster, nginx(cluster) as front:
+        node = cluster.nodes[0]
+        push_database(node.registry(), scanner, "libold")
+        add_user(node, "root", "admin")
+        token = admin(node, "robot", "add", "ci")["token"]
+        admin(node, "grant", "add", "robot:ci", "push", "shop/*")
+        admin(node, "scan", "set", "shop/*", "--block", "high")
+        admin(node, "auth", "enable")
+        robot = Registry(AuthorizedClient([front.url], basic("ci", token)))
+
+        def pipeline(package):
+            """The exit codes of its commands."""
+            push_debian(robot, "shop/app", package, debian_with(package))
+            tags = [{"source": f"shop/app:{package}", "target": "shop/app:live"}]
+            Path("release.json").write_text(json.dumps({"name": package, "tag": tags}))
+            scanned = remote(front.url, token, "scan", "wait", f"shop/app:{package}")
+            release = ["-o", "json", "release", "apply", "release.json", "--strict"]
+            preview = remote(front.url, token, *release, "--dry-run")
+            assert preview.stdout, preview.stderr
+            applied = remote(front.url, token, *release, "--plan", json.loads(preview.stdout)["plan"]["id"])
+            return [one.returncode for one in (scanned, preview, applied)]
+
+        assert pipeline("libnew") == [0, 0, 0]
+        assert pipeline("libold") == [1, 1, 1]
+        assert digest_of(robot, "shop/app", "live") == digest_of(robot, "shop/app", "libnew") is not None
+
+
+@pytest.mark.parametrize("scanner", SCANNERS)
+def test_a_result_says_how_far_it_can_be_trusted(scanner):
+    with Cluster(1, settings(scanner)) as cluster:
+        node = cluster.nodes[0]
+        registry = node.registry()
+        digest = push_debian(registry, "shop/app", "v1", debian_with("libold"))["digest"]
+        assert admin(node, "scan", "wait", "shop/app:v1")["scans"][0]["state"] == "failed"
+        push_database(registry, scanner, "libold", built="2020-02-03")
+        assert admin(node, "scan", "wait", "shop/app:v1")["scans"][0]["findings"]
+        admin(node, "scan", "set", "shop/*")
+        for _ in range(2):
+            assert "the database was built 2020-02-03" in attempt(node, "scan", "run", "shop/app:v1").stdout
+        assert "database" in attempt(node, "health").stdout
+        assert [one["tags"] for one in admin(node, "scan", "find", "libold")] == [["v1"]]
+        assert "sha256:" not in attempt(node, "manifest", "list-deleted", "shop/app").stdout
+
+        base = descriptor(FOREIGN, b"base", urls=[f"{node.url}/base"])
+        body = registry.manifest("shop/app", "v1").json()
+        registry.push_blob("shop/foreign", registry.blob("shop/app", body["config"]["digest"]).body)
+        registry.push_manifest("shop/foreign", "v1", encode({**body, "layers": [base]}))
+        assert attempt(node, "scan", "run", "shop/foreign:v1").returncode == 1
+        assert Api(node).get("repositories/shop/foreign/-/images/v1/verdict")["scans"][0]["state"] == "failed"
+        assert "foreign" not in attempt(node, "health").stdout
+        if scanner == "trivy":
+            reports = {one["artifactType"]: one["digest"] for one in registry.referrer_list("shop/app", digest)}
+            sbom = registry.manifest("shop/app", reports["application/vnd.cyclonedx+json"]).json()["layers"][0]
+            assert "shop/app" in registry.blob("shop/app", sbom["digest"]).json()["metadata"]["component"]["name"]
+            push_debian(registry, "shop/app", "old", debian_with("libnew", "7.11"))
+            assert "support" in admin(node, "scan", "run", "shop/app:old")["scans"][0]["summary"]
+
+
+@pytest.mark.parametrize("scanner", SCANNERS)
+def test_a_finding_blocks_pulls_on_every_node(scanner):
+    with Cluster(settings=settings(scanner)) as cluster:
         leader = leader_of(cluster.nodes)
         node, other = (one for one in cluster.nodes if one is not leader)
         registry = node.registry()
