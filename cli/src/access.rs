@@ -132,7 +132,7 @@ impl Access {
                     "--endpoints and the server {url} may be different clusters; name only one, or pass an operator's credentials too"
                 )));
             }
-            Some(Source::Server(_))
+            None | Some(Source::Server(_))
                 if token().is_none() && std::env::var_os(TOKEN_VARIABLE).is_some() =>
             {
                 // A missing secret must not fall back to somebody's stored login.
@@ -144,10 +144,7 @@ impl Access {
             None => {
                 let logins = Logins::load()?;
                 // Whoever names nodes may mean another cluster.
-                if logins.current.is_empty()
-                    || !invocation.has_default_endpoints
-                    || std::env::var_os(TOKEN_VARIABLE).is_some()
-                {
+                if logins.current.is_empty() || !invocation.has_default_endpoints {
                     return Err(CommandError::Usage(format!(
                         "no credentials given and no admin socket accessible at {SERVICE_SOCKET}; run `clusterctl login`, or pass \
                          the cluster secret with --secret-file, or an operator certificate with --identity"

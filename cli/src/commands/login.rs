@@ -198,7 +198,7 @@ pub(crate) async fn logout(flags: &Access, format: Format) -> Result<(), Command
             json!({ "server": origin, "is_revoked": is_revoked == Some(true) })
         ),
         Format::Table if is_revoked.is_none() => println!(
-            "logged out of {origin}, which did not accept the token and so has not revoked it; if the account is only disabled, use `token revoke`"
+            "logged out of {origin}, which did not accept the token and so has not revoked it; if the account is only disabled, a copy works again once it is enabled"
         ),
         Format::Table if is_revoked == Some(true) => println!("logged out of {origin}"),
         Format::Table => println!("logged out of {origin}; the token that you gave stays valid"),

@@ -26,6 +26,28 @@ impl Rules {
 }
 
 impl Policies {
+    /// The rules that require signatures, each with a signature of this very manifest that satisfies it.
+    pub async fn own_signatures(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<Vec<(String, Option<Digest>)>> {
+        let (rules, mut found) = (self.rules(repository)?, Vec::new());
+        let pull = Pull {
+            repository,
+            digest,
+            upstream: None,
+        };
+        for rule in rules.signatures.iter().filter(|rule| rule.body.is_required) {
+            let verified = self.verify_own(&pull, &rule.body).await?;
+            found.push((
+                rule.name.clone(),
+                verified.map(|verified| verified.signature),
+            ));
+        }
+        Ok(found)
+    }
+
     /// For `repository:tag` once it points to `digest` under `rules`. A release brings the manifest and its signatures from `source`.
     pub async fn forecast(
         &self,
@@ -69,11 +91,9 @@ impl Policies {
                     .local
                     .look(|view| query::tag(view, repository, &Tag::attached(&digest, "sig")))?;
                 is_signed = self
-                    .verify(&pull(source), rule)
+                    .verify_own(&pull(source), &rule.body)
                     .await?
-                    .is_some_and(|found| {
-                        found.signed == digest && !(found.is_tagged && own.is_some())
-                    });
+                    .is_some_and(|found| !(found.is_tagged && own.is_some()));
             }
             if !is_signed {
                 return Ok(Forecast::Refused(crate::signature::refusal(&rule.name)));

@@ -27,7 +27,16 @@ def test_a_mistyped_dry_run_or_selection_deletes_nothing(node, registry, api, na
     path = f"repositories/{name}/app/-/tags/v1"
     artifacts.image(registry, f"{name}/app", "v1")
     admin(node, "retention", "add", f"{name}/*", "--keep-last", "0")
-    for query in ("dryRun=true", "dry-run", "dry_run=yes", "dry_run=true&dry_rnu=1", "plan=", "mode=dry-run"):
+    for query in (
+        "dryRun=true",
+        "dry-run",
+        "dry_run=yes",
+        "dry_run=true&dry_rnu=1",
+        "plan=",
+        "mode=dry-run",
+        "mode=preview",
+        "apply=false",
+    ):
         api.call("DELETE", f"{path}?{query}", status=400)
     for body in (
         {"dryrun": True},
@@ -39,6 +48,10 @@ def test_a_mistyped_dry_run_or_selection_deletes_nothing(node, registry, api, na
         api.call("POST", "retention/run", body, 400)
     form = b'--a\r\nContent-Disposition: form-data; name="dry_run"\r\n\r\ntrue\r\n--a--\r\n'
     assert registry.request("DELETE", f"/api/v1/{path}", {}, form).status == 400
+    for query in ("q=a", "a/b", "where=a*"):
+        api.call("POST", f"retention/run?{query}", status=400)
+    multipart = {"Content-Type": "multipart/form-data; boundary=a"}
+    assert registry.request("POST", "/api/v1/retention/run", multipart, b"--a--").status == 400
     assert attempt(node, "retention", "run", "").returncode == 2
     api.call("POST", "tokens", {"lifetime_ms": 0, "dry_run": True}, 400)
     reply = api.call("POST", "retention/run?dry_run=false", {"dry_run": True, "repositories": f"{name}/*", "why": 1})
@@ -104,6 +117,11 @@ def test_a_platform_that_loses_the_signature_of_its_index_is_named(node, registr
     registry.push_manifest(app, "amd64", registry.manifest(app, platform).body)
     admin(node, "signature", "set", app, "--key", public_key(key), "--require")
     admin(node, "retention", "add", app, "multi", "--keep-last", "0")
+    cosign(registry, app, {"digest": platform}, key)
+    for _ in range(3):
+        assert registry.manifest(app, "multi").status == 200
+        admin(node, *command.format(app, index["digest"]).split(), "--strict", "--dry-run")
+    admin(node, "tag", "delete", f"{app}:{platform.replace(':', '-')}.sig")
     for flags, code, status in ((["--strict"], 1, 200), ([], 0, 403)):
         done = attempt(node, *command.format(app, index["digest"]).split(), *flags)
         assert (done.returncode, platform in done.stderr) == (code, True)
@@ -128,6 +146,9 @@ def test_a_change_that_another_entry_overrules_warns(node, registry, name):
     assert "an owner has made immutable" in warning(f"retention run {app}")
     admin(node, "retention", "add", app, "v*", "--keep-last", "9")
     assert "another rule may delete" in warning(f"retention remove {app} v*")
+    for pattern in (app, f"{name}/*"):
+        admin(node, "retention", "add", pattern, "--untagged", "30d")
+    assert "another rule may delete" in warning(f"retention remove {app} --untagged")
 
 
 def test_the_id_of_a_plan_covers_the_path_of_a_webhook(node, name):

@@ -307,8 +307,16 @@ def test_an_owner_deletes_several_tags_and_changes_a_role(page, node, shop):
     submit(page, "Confirm")
     expect(page.get_by_role("status")).to_contain_text("Deleted 2 tags")
     assert set(shop.states()) == {"live"}
+    artifacts.image(shop.registry, shop.app, "0123456789" * 6)
+    page.reload()
+    assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
 
     page.get_by_role("link", name=shop.all).click()
+    page.get_by_label(f"Role of user:{shop.name}-dev").select_option("maintain")
+    page.get_by_role("row", name=f"user:{shop.name}-dev").get_by_role("button", name="Change").click()
+    expect(page.get_by_role("heading", name="This changes 2 resources")).to_be_visible()
+    expect(page.locator(".notice")).to_have_count(0)
+    page.get_by_role("link", name="Cancel").click()
     page.get_by_label(f"Role of user:{shop.name}-dev").select_option("pull")
     confirm(page.get_by_role("row", name=f"user:{shop.name}-dev"), "Change")
     expect(page.get_by_role("status")).to_contain_text("now has pull")

@@ -87,7 +87,7 @@ pub(super) fn one<K: Described>(
     }
     let warning = match (&before, &after) {
         (_, Some(body)) => K::warning(next, name, body)?,
-        (Some(removed), None) => K::leftover(next, name, removed)?,
+        (Some(removed), None) => K::leftover([view, next], name, removed)?,
         (None, None) => None,
     };
     let transition = K::transition(view, name, before.as_ref(), after.as_ref())?;

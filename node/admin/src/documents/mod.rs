@@ -86,9 +86,9 @@ trait Described: Delegated {
         Ok(None)
     }
 
-    /// A warning about what is left in the state after `removed` has gone.
+    /// A warning about what is left once `removed` has gone, from the states before and after.
     fn leftover(
-        _: &dyn MetadataView,
+        _: [&dyn MetadataView; 2],
         _name: &str,
         _removed: &Self::Body,
     ) -> std::result::Result<Option<String>, ViewError> {

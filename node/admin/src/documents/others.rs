@@ -47,11 +47,12 @@ impl Described for Grants {
     }
 
     fn leftover(
-        view: &dyn MetadataView,
+        [before, after]: [&dyn MetadataView; 2],
         _: &str,
         grant: &pb::Grant,
     ) -> Result<Option<String>, ViewError> {
-        crate::grants::outranked(view, grant)
+        // A promotion removes the lower role on purpose.
+        Ok(crate::grants::outranked(before, grant)?.and(crate::grants::outranked(after, grant)?))
     }
 
     fn transition(

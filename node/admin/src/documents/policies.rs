@@ -228,7 +228,7 @@ impl Described for Retentions {
     }
 
     fn leftover(
-        view: &dyn MetadataView,
+        [_, view]: [&dyn MetadataView; 2],
         name: &str,
         removed: &RetentionRule,
     ) -> Result<Option<String>, ViewError> {
@@ -239,12 +239,11 @@ impl Described for Retentions {
                 .is_some_and(|own| own.overlaps(other_repositories))
                 && (glob_matches(tags, other_tags) || glob_matches(other_tags, tags));
             (overlaps
-                && ![tags, other_tags].contains(&UNTAGGED)
+                && (tags == UNTAGGED) == (other_tags == UNTAGGED)
                 && (other.body.by_owner || !removed.by_owner))
                 .then_some(())
         })?;
-        Ok((!rules.is_empty())
-            .then(|| "no longer keeps tags that another rule may delete".to_owned()))
+        Ok((!rules.is_empty()).then(|| "no longer keeps what another rule may delete".to_owned()))
     }
 
     fn transition(

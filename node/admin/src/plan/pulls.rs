@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metadata::query::{self, browse};
 use metadata::view::MetadataView;
-use oci::{Digest, Reference, RepositoryName};
+use oci::{Digest, RepositoryName};
 use policy::{Forecast, Policies, Rules};
 use tokio::time::{Instant, timeout_at};
 
@@ -177,37 +177,26 @@ impl Pulls {
     }
 
     async fn note_signatures(self, policies: &Policies, planner: &mut Planner, deadline: Instant) {
-        // The rules that require a signature of an image, each with the one that it has.
-        let required = async |name: &RepositoryName, digest| {
-            let reference = Reference::Digest(digest);
-            let verdict = timeout_at(deadline, Box::pin(policies.inspect(name, &reference))).await;
-            let checks = verdict.ok()?.ok()?.signatures.into_iter();
-            Some(Vec::from_iter(
-                checks
-                    .filter(|check| check.is_required)
-                    .map(|check| (check.rule, check.signature)),
-            ))
+        let own = async |name: &RepositoryName, digest| {
+            let found = timeout_at(deadline, Box::pin(policies.own_signatures(name, digest))).await;
+            found
+                .ok()
+                .and_then(std::result::Result::ok)
+                .unwrap_or_default()
         };
         for (name, attachment, subject) in &self.attachments {
-            let checks = required(name, *subject)
-                .await
-                .unwrap_or_default()
-                .into_iter();
-            planner.warn(checks.filter(|(_, signature)| *signature == attachment.to_string()).map(|(rule, _)| {
+            let rules = own(name, *subject).await.into_iter();
+            planner.warn(rules.filter(|(_, signature)| *signature == Some(*attachment)).map(|(rule, _)| {
                 format!("this deletes the signature of {name}@{subject}; without another, the signature rule {rule} refuses its pulls")
             }));
         }
         for (name, index, platform) in &self.indexes {
-            let checks = required(name, *platform).await.unwrap_or_default();
-            let of_index = required(name, *index).await;
-            // A retention run that nothing could stop has deleted the index already.
-            let relies = |check: &&(String, String)| {
-                of_index.as_ref().map_or(check.1.is_empty(), |all| {
-                    !check.1.is_empty() && all.contains(check)
-                })
-            };
-            planner.warn(checks.iter().filter(relies).map(|(rule, _)| {
-                format!("{name}@{platform} stays, but loses the signature of its index; without another, the signature rule {rule} refuses its pulls")
+            let rules = own(name, *platform)
+                .await
+                .into_iter()
+                .zip(own(name, *index).await);
+            planner.warn(rules.filter(|(platform, index)| platform.1.is_none() && index.1.is_some()).map(|((rule, _), _)| {
+                format!("the platform {name}@{platform} stays, but loses the signature of its index; without another, the signature rule {rule} refuses its pulls")
             }));
         }
     }

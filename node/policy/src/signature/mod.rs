@@ -132,6 +132,19 @@ impl Policies {
         Ok(None)
     }
 
+    /// A signature of this very manifest, whereas [`Policies::verify`] may return that of its index.
+    pub(crate) async fn verify_own(
+        &self,
+        pull: &Pull<'_>,
+        rule: &SignatureRule,
+    ) -> Result<Option<Verified>> {
+        let (keys, mut reads_left) = (
+            TrustedKeys::parse(&rule.keys_pem).map_err(MirrorError::Invalid)?,
+            READS_MAX,
+        );
+        self.find(pull, pull.digest, &keys, &mut reads_left).await
+    }
+
     /// A deleted signature stops counting at once.
     fn is_still_there(&self, pull: &Pull<'_>, known: &Verified) -> Result<bool> {
         self.local.look(|view| {

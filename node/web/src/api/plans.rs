@@ -4,6 +4,7 @@ use admin::{AdminError, Held, Review, ReviewOptions};
 use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse as _, Response};
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderName, StatusCode};
 use input::Limits;
@@ -124,6 +125,7 @@ struct Reading {
     options: ReviewOptions,
     query: Vec<(String, String)>,
     stray: Vec<String>,
+    has_pattern: bool,
 }
 
 impl Reading {
@@ -168,7 +170,8 @@ impl Reading {
 
     /// A value can ask for a dry run too, as in `mode=dry-run` or a multipart body.
     fn unknown(&mut self, name: &str, value: &str) {
-        let suffix = if stray::names_dry_run(value) {
+        self.has_pattern |= [name, value].iter().any(|text| text.contains(['/', '*']));
+        let suffix = if stray::asks_for_dry_run(name, value) {
             " (dry run)"
         } else {
             ""
@@ -244,6 +247,7 @@ impl Operation {
                 .map(HeaderName::to_string)
                 .filter(|name| stray::names_dry_run(name)),
         );
+        self.refuse_unread_selection(request, &mut reading);
         let is_destructive = self.is_planned() && !ADDING.contains(&self.id.as_str());
         for name in std::mem::take(&mut reading.stray) {
             let shown = format!("{:?}", format!("{name:.64}"));
@@ -281,6 +285,22 @@ impl Operation {
             ..options
         };
         Ok((Review::new(options), body))
+    }
+
+    fn refuse_unread_selection(&self, request: &Parts, reading: &mut Reading) {
+        if headers::text(&request.headers, CONTENT_TYPE)
+            .is_some_and(|kind| kind.starts_with("multipart/"))
+            && matches!(self.body, Body::None)
+        {
+            reading.object("a multipart body is not read; use the query or JSON".to_owned());
+        } else if reading.has_pattern
+            && self.query.iter().any(|name| name == "repositories")
+            && self.method == "POST"
+        {
+            reading.object(
+                "an unknown input has a pattern; select with repositories=PATTERN".to_owned(),
+            );
+        }
     }
 
     fn read_body(&self, reading: &mut Reading, body: Bytes) -> Bytes {

@@ -42,6 +42,17 @@ pub(super) fn names_dry_run(text: &str) -> bool {
         .contains("dryrun")
 }
 
+/// Such as `mode=preview` or `apply=false`.
+pub(super) fn asks_for_dry_run(name: &str, value: &str) -> bool {
+    let (name, word) = (letters(name), letters(value));
+    names_dry_run(value)
+        || [
+            "dry", "preview", "plan", "simulate", "noop", "whatif", "check", "validate",
+        ]
+        .contains(&word.as_str())
+        || (word == "false" && ["apply", "commit", "confirm", "execute"].contains(&name.as_str()))
+}
+
 pub(super) fn resembles_dry_run(name: &str) -> bool {
     let name = letters(name);
     DRY_RUNS.iter().any(|word| name.contains(word))
@@ -56,7 +67,10 @@ pub(super) fn resembles_selection<'k>(
 ) -> bool {
     let name = letters(name);
     SELECTIONS.iter().any(|word| name.contains(word))
-        || ["name", "names", "path", "rule", "scope", "team", "target"].contains(&name.as_str())
+        || [
+            "q", "search", "name", "names", "path", "rule", "scope", "team", "target",
+        ]
+        .contains(&name.as_str())
         || known.any(|known| is_near(&name, known))
 }
 
