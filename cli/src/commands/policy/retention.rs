@@ -112,32 +112,33 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             );
             remove(endpoints, format, "retention", name).await
         }
-        Command::Run { repositories } => {
-            let dry_run = endpoints.review().dry_run;
-            let default = if endpoints.server().is_some() {
-                ""
-            } else {
-                "*"
-            };
-            let wanted = tonic::Request::new(RetainRequest {
-                repositories: repositories.unwrap_or_else(|| default.to_owned()),
-                dry_run,
-            });
-            let (done, plan) =
-                plan::submit_or_try::<RetainReply>(endpoints, format, "Policies/Retain", wanted)
-                    .await?;
-            if format == Format::Json {
-                plan::print_json(json!(done), plan);
-            } else {
-                show(&done, dry_run);
-                plan::print_rest(plan.as_ref());
-                if dry_run {
-                    println!("{}", crate::client::CommandError::DryRun);
-                }
-            }
-            Ok(())
+        Command::Run { repositories } => run_now(endpoints, format, repositories).await,
+    }
+}
+
+async fn run_now(endpoints: &Endpoints, format: Format, repositories: Option<String>) -> Outcome {
+    let dry_run = endpoints.review().dry_run;
+    let default = if endpoints.server().is_some() {
+        ""
+    } else {
+        "*"
+    };
+    let wanted = tonic::Request::new(RetainRequest {
+        repositories: repositories.unwrap_or_else(|| default.to_owned()),
+        dry_run,
+    });
+    let (done, plan) =
+        plan::submit_or_try::<RetainReply>(endpoints, format, "Policies/Retain", wanted).await?;
+    if format == Format::Json {
+        plan::print_json(json!(done), plan);
+    } else {
+        show(&done, dry_run);
+        plan::print_rest(plan.as_ref());
+        if dry_run {
+            println!("{}", crate::client::CommandError::DryRun);
         }
     }
+    Ok(())
 }
 
 fn show(done: &RetainReply, dry_run: bool) {
