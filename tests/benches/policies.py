@@ -13,6 +13,12 @@ from benches.tending import argosy, ask, say
 from harness.remotes import client
 
 ROUNDS = 7
+PLANNED = (
+    "retention add bench/* --keep-last 0",
+    "immutable add bench/*",
+    "scan set bench/* --block high",
+    "repo delete bench/app",
+)
 KINDS: dict[str, dict[str, object]] = {
     "immutable": {"tags": "v*"},
     "quota": {"limit": "1TiB"},
@@ -41,6 +47,15 @@ def rules(bench: Any) -> None:
             say(f"{title} with 1,000 rules", f"{ratio:.2f}x the rate without")
 
 
+def plan_seconds(bench: Any, server: Any) -> dict[str, float]:
+    seconds = {}
+    for command in PLANNED:
+        started = time.monotonic()
+        ask(bench, server, *command.split(), "--dry-run")
+        seconds[command] = time.monotonic() - started
+    return seconds
+
+
 def retention(bench: Any) -> None:
     """Each tag has a manifest of its own, in one repository, and all are deleted."""
     first: dict[str, float] = {}
@@ -48,6 +63,11 @@ def retention(bench: Any) -> None:
         with argosy(bench, 1) as server:
             write_images(Path(server.home, "layout"), tags, 0)
             ask(bench, server, "import", f"{server.home}/layout", "--repository", "bench/app")
+            # The import's peak would hide that of the plans.
+            server.kill(0)
+            server.revive(0)
+            server.wait("/readyz")
+            plans = plan_seconds(bench, server)
             ask(bench, server, "retention", "add", "bench/*", "--keep-last", "0")
             for title, flags in (("dry run", ["--dry-run"]), ("run", [])):
                 started = time.monotonic()
@@ -57,6 +77,10 @@ def retention(bench: Any) -> None:
                     f"retention, {title}, {deleted:,} tags",
                     f"{seconds:.2f} s ({seconds / first.setdefault(title, seconds):.1f}x)",
                 )
+                if flags:
+                    for command, took in plans.items():
+                        say(f"plan of {command}", f"{took:.2f} s, {took / seconds:.2f}x that dry run")
+                    say("peak memory of the plans", f"{server.memory_mib('VmHWM'):.0f} MiB")
             say("peak memory", f"{server.memory_mib('VmHWM'):.0f} MiB")
 
 
