@@ -4,7 +4,9 @@ import pytest
 
 from compat.content import admin, stopped_cluster
 from faults import whole
+from harness import artifacts
 from harness.cluster import wait_for
+from harness.governance import refused
 from harness.releases import binaries
 from operating import clusterctl
 
@@ -59,3 +61,23 @@ def test_each_version_follows_the_other(old):
             second.start()
             second.wait_ready()
         clusterctl(odd, "check")
+
+
+@pytest.mark.full
+def test_an_old_node_never_takes_a_dry_run_for_the_change():
+    with stopped_cluster() as cluster:
+        old, new, _ = cluster.nodes
+        old.program = binaries("0.3.0") / "argosy"
+        cluster.start()
+        lead(old)
+        registry = old.registry()
+        index = artifacts.index(registry, "app", "multi")
+        registry.image("app", "v1")
+        for flags in (["--dry-run"], ["--strict"], ["--plan", "0"]):
+            assert "too old" in refused(old, "tag", "delete", "app:v1", *flags)
+        plan = admin(new, "manifest", "delete", f"app@{index['digest']}", "--dry-run")["plan"]
+        assert (plan["counts"], registry.tag_names("app")) == ({"delete-tag": 1, "delete-image": 3}, ["multi", "v1"])
+        assert admin(new, "manifest", "delete", f"app@{index['digest']}", "--plan", plan["id"])["platforms"] == 2
+        admin(old, "tag", "delete", "app:v1")
+        assert registry.manifest("app", "v1").status == 404
+        clusterctl(new, "check")
