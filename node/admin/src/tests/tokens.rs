@@ -129,6 +129,10 @@ async fn expired_tokens_leave_room_and_do_not_pile_up() {
 #[tokio::test(start_paused = true)]
 async fn logins_do_not_fill_the_limit_of_tokens() {
     let (fixture, admin, _) = with_token(SECOND).await;
+    admin
+        .add_grants(OPERATOR, "user:ann", "owner", &["shop/*".to_owned()])
+        .await
+        .unwrap();
     let ann = Principal::Client(log_in(&admin, &password()).await.unwrap());
     for _ in 0..110 {
         fixture.jump(60 * SECOND);
