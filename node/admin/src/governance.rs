@@ -235,7 +235,7 @@ impl Governance {
         self.inspect(principal, name, reference).await
     }
 
-    /// Queues a scan of an image that has no result and that no rule would scan. Pushers thus cause one scan for each image.
+    /// Queues a scan of an image whose last scan failed, or that has no result and no rule that would scan it.
     pub async fn ensure_scan(
         &self,
         principal: &Principal,
@@ -249,7 +249,7 @@ impl Governance {
             .admin
             .look(|view| Ok(!metadata::policy::matching::<Scans>(view, &repository)?.is_empty()))?;
         let has = |state| verdict.scans.iter().any(|scan| scan.state == state);
-        // A rule has new images scanned. A failed scan is tried again, because its cause may be gone.
+        // The cause of a failure may be gone.
         if !has("failed") && (!has("none") || (is_covered && self.policies.has_scanner())) {
             return Ok(verdict);
         }

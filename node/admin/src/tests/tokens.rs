@@ -106,11 +106,7 @@ async fn token_keys_of_another_secret_are_an_obstacle_until_a_restore_has_replac
 #[tokio::test(start_paused = true)]
 async fn expired_tokens_leave_room_and_do_not_pile_up() {
     let (fixture, admin, _) = with_token(SECOND).await;
-    admin
-        .add_grants(OPERATOR, "user:ann", "owner", &["shop/*".to_owned()])
-        .await
-        .unwrap();
-    let ann = Principal::Client(log_in(&admin, &password()).await.unwrap());
+    let ann = ann_as_owner(&admin).await;
     let issue = async || {
         admin
             .create_token(&ann, "ann", Some(DAY), String::new())
@@ -129,11 +125,7 @@ async fn expired_tokens_leave_room_and_do_not_pile_up() {
 #[tokio::test(start_paused = true)]
 async fn logins_do_not_fill_the_limit_of_tokens() {
     let (fixture, admin, _) = with_token(SECOND).await;
-    admin
-        .add_grants(OPERATOR, "user:ann", "owner", &["shop/*".to_owned()])
-        .await
-        .unwrap();
-    let ann = Principal::Client(log_in(&admin, &password()).await.unwrap());
+    let ann = ann_as_owner(&admin).await;
     for _ in 0..110 {
         fixture.jump(60 * SECOND);
         admin.login(&ann).await.unwrap();
@@ -143,6 +135,15 @@ async fn logins_do_not_fill_the_limit_of_tokens() {
         .await
         .unwrap();
     assert_eq!(admin.tokens(OPERATOR, None).await.unwrap().len(), 102);
+}
+
+/// An owner is not bound by the rate limit on changes to one's own account.
+async fn ann_as_owner(admin: &crate::Admin) -> Principal {
+    admin
+        .add_grants(OPERATOR, "user:ann", "owner", &["shop/*".to_owned()])
+        .await
+        .unwrap();
+    Principal::Client(log_in(admin, &password()).await.unwrap())
 }
 
 fn password() -> Credentials {
