@@ -99,6 +99,7 @@ pub(crate) const ROOMS: &[Room] = &[
         ]),
         ..room("trust", &[])
     },
+    room("objects", &["input", "trust"]),
     Room {
         grpc: true,
         ..room("striping", &["proto"])
@@ -144,11 +145,10 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "bucket",
         &[
-            "input",
+            "objects",
             "oci",
             "metadata",
             "runtime",
-            "trust",
             "proto",
             "storage",
             "replication",
@@ -221,7 +221,7 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room(
             "cli",
             &[
-                "input", "oci", "trust", "proto", "airgap", "archive", "delta",
+                "input", "oci", "trust", "objects", "proto", "airgap", "archive", "delta",
             ],
         )
     },
@@ -237,6 +237,7 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         FIXTURE,
         &[
+            "objects",
             "metadata",
             "runtime",
             "trust",
@@ -252,7 +253,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 23] = [
+const ALL_OF_THE_NODE: [&str; 24] = [
+    "objects",
     "rpc",
     "responses",
     "web",
@@ -349,15 +351,19 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
             "consensus",
             "replication",
             "bucket",
+            "objects",
+            "tls",
             "rpc",
             "cli",
         ],
     ),
     (
         "reqwest",
-        &["mirror", "access", "trust", "webhook", "node", "cli"],
+        &[
+            "mirror", "access", "trust", "webhook", "objects", "tls", "node", "cli",
+        ],
     ),
-    ("object_store", &["cli", "bucket", "mirror"]),
+    ("object_store", &["cli", "objects", "bucket", "mirror"]),
     ("clap", &["node", "cli"]),
     ("toml", &["node", "cli", "admin"]),
     ("anyhow", &["node", "cli"]),

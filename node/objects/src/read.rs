@@ -1,0 +1,179 @@
+//! Reads that tell a failure of one object from a failure of the store.
+//!
+//! No status says which it is: MinIO answers bit rot with 503, and Ceph an absent key with 403. So the object is read in turn
+//! with another one, each without retries. It is unreadable only if it fails every time and the other never does.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use object_store::path::Path;
+use object_store::{Error, GetOptions, GetRange, ObjectMeta, Result};
+
+use crate::Client;
+use crate::failure::{Failure, Unreadable};
+use crate::transport::SingleAttempt;
+
+/// A store that fails requests at random makes an intact object look unreadable in at most 1 of 6,000 reads.
+const ROUNDS: usize = 6;
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
+/// Other objects may be unreadable too.
+const CONTROLS_MAX: usize = 8;
+
+/// An object that is being read.
+pub struct Object {
+    /// Of the whole object.
+    pub meta: ObjectMeta,
+    /// It resumes by itself, and its errors are diagnosed too.
+    pub bytes: BoxStream<'static, Result<Bytes>>,
+}
+
+fn generic(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Generic {
+        store: "object store",
+        source: Box::new(error),
+    }
+}
+
+impl Client {
+    /// Reads from `offset_bytes` on. [`Failure::of`] says what an error means.
+    pub async fn read(&self, path: &Path, offset_bytes: u64) -> Result<Object> {
+        let Object { meta, bytes } = self.open_at(path, offset_bytes).await?;
+        let state = (self.clone(), meta.clone(), offset_bytes, bytes);
+        let resuming = stream::try_unfold(state, |(client, meta, at, mut bytes)| async move {
+            let piece = match bytes.try_next().await {
+                Err(_) if at >= meta.size => None,
+                Err(error) => {
+                    let rest = Box::pin(client.open_at(&meta.location, at)).await?;
+                    if rest.meta.e_tag != meta.e_tag {
+                        return Err(error);
+                    }
+                    bytes = rest.bytes;
+                    bytes.try_next().await?
+                }
+                Ok(piece) => piece,
+            };
+            Ok(piece.map(|piece| {
+                let at = at + piece.len() as u64;
+                (piece, (client, meta, at, bytes))
+            }))
+        });
+        Ok(Object {
+            meta,
+            bytes: resuming.boxed(),
+        })
+    }
+
+    /// Whether the listing of its folder has the object.
+    async fn is_listed(&self, path: &Path) -> Result<bool> {
+        let folder = path.parent().filter(|folder| !folder.as_ref().is_empty());
+        match self.objects.list_with_delimiter(folder.as_ref()).await {
+            Ok(listed) => Ok(listed.objects.iter().any(|one| one.location == *path)),
+            // The bucket is missing, or a proxy responds in its place.
+            Err(Error::NotFound { source, .. }) => Err(generic(std::io::Error::other(source))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Succeeds once the first bytes have arrived.
+    async fn attempt(&self, path: &Path, range: Option<GetRange>, retries: bool) -> Result<Object> {
+        let mut options = GetOptions {
+            range,
+            ..GetOptions::default()
+        };
+        if !retries {
+            options.extensions.insert(SingleAttempt::default());
+        }
+        let found = self.objects.get_opts(path, options).await?;
+        let meta = found.meta.clone();
+        let mut rest = found
+            .into_stream()
+            .try_filter(|piece| future::ready(!piece.is_empty()))
+            .fuse();
+        let first = rest.try_next().await?;
+        Ok(Object {
+            meta,
+            bytes: stream::iter(first.map(Ok)).chain(rest).boxed(),
+        })
+    }
+
+    async fn open_at(&self, path: &Path, offset_bytes: u64) -> Result<Object> {
+        let range = (offset_bytes > 0).then_some(GetRange::Offset(offset_bytes));
+        let error = match self.attempt(path, range.clone(), false).await {
+            Ok(object) => return Ok(object),
+            Err(error) => error,
+        };
+        if let Some(outcome) = Box::pin(self.diagnose(path, &range, error)).await? {
+            return Ok(outcome);
+        }
+        match self.attempt(path, range, true).await {
+            // Nothing has shown that the store works.
+            Err(Error::NotFound { source, .. }) if self.is_listed(path).await? => {
+                Err(generic(std::io::Error::other(source)))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// `None` if the store itself may be at fault, which retries can outlast.
+    async fn diagnose(
+        &self,
+        path: &Path,
+        range: &Option<GetRange>,
+        mut error: Error,
+    ) -> Result<Option<Object>> {
+        let failure = Failure::of(&error);
+        if failure == Failure::Throttled {
+            return Ok(None);
+        } else if failure != Failure::Down && !self.is_listed(path).await? {
+            return Err(Error::NotFound {
+                path: path.to_string(),
+                source: Box::new(error),
+            });
+        }
+        let others = self.objects.list(Some(&self.root));
+        let mut controls: Vec<ObjectMeta> = others
+            .try_filter(|other| future::ready(other.size > 0 && other.location != *path))
+            .take(CONTROLS_MAX)
+            .try_collect()
+            .await
+            .map_err(generic)?;
+        let is_alone = controls.is_empty();
+        while let Some(control) = controls.last()
+            && !self.is_readable(control).await
+        {
+            controls.pop();
+        }
+        // With no other object, the listing must do as the proof. It shows nothing about the right to read.
+        if controls.is_empty() && (!is_alone || failure == Failure::Denied) {
+            return Ok(None);
+        }
+        for _ in 0..ROUNDS {
+            tokio::time::sleep(ROUND_PAUSE).await;
+            error = match self.attempt(path, range.clone(), false).await {
+                Ok(object) => return Ok(Some(object)),
+                Err(error) if Failure::of(&error) != failure => return Ok(None),
+                Err(error) => error,
+            };
+            if let Some(control) = controls.last()
+                && !self.is_readable(control).await
+            {
+                return Ok(None);
+            }
+        }
+        if (failure == Failure::Absent || is_alone) && !self.is_listed(path).await? {
+            return Err(error);
+        }
+        Err(generic(Unreadable {
+            path: path.to_string(),
+            source: error,
+        }))
+    }
+
+    async fn is_readable(&self, object: &ObjectMeta) -> bool {
+        let first_byte = Some(GetRange::Bounded(0..1));
+        let read = self.attempt(&object.location, first_byte, false).await;
+        read.is_ok()
+    }
+}

@@ -1,0 +1,200 @@
+//! The client against an S3 server on loopback, whose responses each test chooses.
+
+use std::sync::Mutex;
+
+use futures::TryStreamExt as _;
+use object_store::ObjectStoreExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::*;
+
+const CONTENT: &str = "0123456789";
+
+fn response(status: u16, headers: &str, length: usize, body: &str) -> String {
+    format!(
+        "HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {length}\r\nETag: \"1\"\r\n{headers}\r\n{body}"
+    )
+}
+
+fn refusal(status: u16, code: &str) -> Option<String> {
+    let body = format!("<Error><Code>{code}</Code><Request>token</Request></Error>");
+    Some(response(status, "", body.len(), &body))
+}
+
+/// A bucket with the objects `p/a` and `p/b`.
+fn intact(head: &str) -> String {
+    let range = head.split_once("range: bytes=").map(|(_, rest)| {
+        let (first, last) = rest.lines().next().unwrap().split_once('-').unwrap();
+        (first.parse::<usize>().unwrap(), last.parse().unwrap_or(9))
+    });
+    if head.contains("list-type=2") {
+        let entry = |key| {
+            format!(
+                "<Contents><Key>{key}</Key><Size>10</Size><LastModified>2030-01-01T00:00:00Z</LastModified></Contents>"
+            )
+        };
+        let body = format!("<R>{}{}</R>", entry("p/a"), entry("p/b"));
+        response(200, "", body.len(), &body)
+    } else if head.contains("/p/none") {
+        refusal(404, "NoSuchKey").unwrap()
+    } else if let Some((first, last)) = range {
+        let header = format!("Content-Range: bytes {first}-{last}/10\r\n");
+        response(206, &header, last + 1 - first, &CONTENT[first..=last])
+    } else {
+        response(200, "", 10, CONTENT)
+    }
+}
+
+/// `fault` gets the request's head in lower case.
+async fn client(
+    more: &[(&str, &str)],
+    mut fault: impl FnMut(&str) -> Option<String> + Send + 'static,
+) -> Client {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap_or(0) > 2 {}
+            let head = head.to_lowercase();
+            if let Some((_, rest)) = head.split_once("content-length: ") {
+                let mut body = vec![0; rest.lines().next().unwrap().parse().unwrap()];
+                stream.read_exact(&mut body).await.unwrap();
+            }
+            let response = fault(&head).unwrap_or_else(|| intact(&head));
+            drop(stream.write_all(response.as_bytes()).await);
+        }
+    });
+    let own = [
+        ("endpoint", "{url}"),
+        ("access_key_id", "key"),
+        ("secret_access_key", "secret"),
+    ];
+    let settings = own.iter().chain(more);
+    let settings = settings.map(|(key, value)| ((*key).into(), value.replace("{url}", &url)));
+    Client::open(&Options {
+        url: "s3://images/p".to_owned(),
+        settings: settings.collect(),
+        ca_file: None,
+        retries: Retries::Few,
+        observer: Some(|operation, _| {
+            Box::new(move |outcome| SEEN.lock().unwrap().push((operation, outcome.failure)))
+        }),
+    })
+    .unwrap()
+}
+
+static SEEN: Mutex<Vec<(&str, Option<Failure>)>> = Mutex::new(Vec::new());
+
+async fn read(client: &Client, key: &str) -> std::result::Result<String, Failure> {
+    let whole = async {
+        let object = client.read(&key.into(), 0).await?;
+        object.bytes.try_collect::<Vec<_>>().await
+    };
+    let pieces = whole.await.map_err(|error| Failure::of(&error))?;
+    Ok(String::from_utf8(pieces.concat()).unwrap())
+}
+
+#[tokio::test]
+async fn a_failure_of_one_object_is_told_from_a_failure_of_the_store() {
+    let cases = [
+        ("p/none", "never", 0, "", Failure::Absent),
+        ("p/none", "/p/none", 403, "AccessDenied", Failure::Absent),
+        ("p/a", "/p/a", 503, "SlowDownRead", Failure::Unreadable),
+        ("p/a", "/p/a", 404, "NoSuchKey", Failure::Unreadable),
+        (
+            "p/a",
+            "/p/a",
+            403,
+            "InvalidObjectState",
+            Failure::Unreadable,
+        ),
+        ("p/a", "/p/a", 503, "SlowDown", Failure::Throttled),
+        ("p/a", "/", 429, "", Failure::Throttled),
+        ("p/a", "/", 403, "AccessDenied", Failure::Denied),
+        ("p/a", "/p/", 403, "AccessDenied", Failure::Denied),
+        ("p/a", "/", 503, "SlowDownRead", Failure::Down),
+        ("p/a", "/p/", 503, "SlowDownRead", Failure::Down),
+        ("p/a", "/", 404, "NoSuchBucket", Failure::Down),
+        ("p/a", "/p/", 404, "", Failure::Down),
+    ];
+    let checks = cases.map(|(key, at, status, code, expected)| async move {
+        let fault = move |head: &str| refusal(status, code).filter(|_| head.contains(at));
+        let found = read(&client(&[], fault).await, key).await;
+        assert_eq!(found, Err(expected), "{status} {code} at {at}");
+    });
+    futures::future::join_all(checks).await;
+    for seen in [("get", Some(Failure::Throttled)), ("list", None)] {
+        assert!(SEEN.lock().unwrap().contains(&seen), "{seen:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_outage_of_any_length_never_looks_like_damage() {
+    let checks = (0..3).flat_map(|start| (1..20).map(move |length| start..start + length));
+    let checks = checks.map(|outage| async move {
+        let (mut count, failing) = (0.., outage.clone());
+        let fault = move |_: &str| {
+            refusal(500, "InternalError").filter(|_| failing.contains(&count.next().unwrap()))
+        };
+        let found = read(&client(&[], fault).await, "p/a").await;
+        assert!(
+            matches!(found.as_deref(), Ok(CONTENT) | Err(Failure::Down)),
+            "{outage:?}: {found:?}"
+        );
+    });
+    futures::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn a_download_resumes_unless_its_rest_is_unreadable() {
+    for (is_rotten, expected) in [(false, Ok(CONTENT)), (true, Err(&Failure::Unreadable))] {
+        let fault = move |head: &str| match (head.contains("/p/a"), head.contains("range")) {
+            (true, false) => Some(response(200, "", 10, &CONTENT[..4])),
+            (true, true) if is_rotten => refusal(503, "SlowDownRead"),
+            _ => None,
+        };
+        let found = read(&client(&[], fault).await, "p/a").await;
+        assert_eq!(found.as_deref(), expected);
+    }
+}
+
+#[tokio::test]
+async fn object_lock_gets_its_checksum_or_the_error_names_the_setting() {
+    let locked =
+        |head: &str| refusal(400, "InvalidRequest").filter(|_| !head.contains("x-amz-checksum-"));
+    let path = Path::from("p/a");
+    let plain = client(&[], locked).await;
+    let text = describe(&plain.objects.put(&path, "x".into()).await.unwrap_err());
+    assert!(
+        text.contains("AWS_CHECKSUM_ALGORITHM") && !text.contains("token"),
+        "{text}"
+    );
+    let checked = client(&[("checksum_algorithm", "sha256")], locked).await;
+    checked.objects.put(&path, "x".into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn requests_go_through_the_proxy() {
+    let settings = [("endpoint", "http://127.0.0.1:1"), ("proxy_url", "{url}")];
+    let proxied = client(&settings, |_| None).await;
+    assert_eq!(read(&proxied, "p/a").await.as_deref(), Ok(CONTENT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_times_out_only_when_it_stops_moving() {
+    for (pause_s, expected) in [(59, Some(())), (61, None)] {
+        let (note, moved) = watch::channel(Instant::now());
+        let upload = async {
+            for _ in 0..100 {
+                sleep(Duration::from_secs(pause_s)).await;
+                note.send_replace(Instant::now());
+            }
+        };
+        let outcome = transport::while_moving(upload, moved, Duration::from_secs(60)).await;
+        assert_eq!(outcome, expected);
+    }
+}

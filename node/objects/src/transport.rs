@@ -1,0 +1,261 @@
+//! One HTTP request: its timeouts, its typed error, and its observer. The library signs and retries it.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpResponseBody, HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+use trust::web::CertificateDer;
+
+use crate::failure::{Failure, Refusal};
+use crate::{Retries, http_client};
+
+/// The progress of an upload is seen in pieces of this size.
+const PIECE_BYTES: usize = 64 << 10;
+/// One of eight uploads on a link of 1 Mbit/s.
+const SLOWEST_BYTES_PER_SECOND: u64 = 15_000;
+/// As much as the kernel and a proxy may take at once, and then send slowly.
+const BUFFERED_MAX_BYTES: u64 = 8 << 20;
+const ERROR_MAX_BYTES: usize = 4 << 10;
+/// The library falls back to IMDSv1 by the status of this request.
+const IMDS_TOKEN_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
+
+/// How a request ended. A download counts from its headers on.
+#[derive(Clone, Copy, Debug)]
+pub struct Outcome {
+    /// `None` for a success, and for a condition that did not hold.
+    pub failure: Option<Failure>,
+    /// The length of the request's body.
+    pub sent_bytes: u64,
+    /// The length that the response announced.
+    pub received_bytes: u64,
+}
+
+/// Gets the operation (`get`, `head`, `list`, `put`, `post` or `delete`) and the path as a request starts.
+pub type Observer = fn(&'static str, &str) -> Box<dyn FnOnce(Outcome) + Send>;
+
+/// An extension of a request that must be neither retried nor resumed.
+#[derive(Clone, Default)]
+pub(crate) struct SingleAttempt(Arc<AtomicBool>);
+
+#[derive(Debug)]
+pub(crate) struct Connector {
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+    pub(crate) retries: Retries,
+    pub(crate) observer: Option<Observer>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let read_timeout = http_client::duration(options, ClientConfigKey::ReadTimeout)?;
+        Ok(HttpClient::new(Transport {
+            client: http_client::build(options, &self.certificates)?,
+            read_timeout: read_timeout.unwrap_or(self.retries.read_timeout()),
+            retries: self.retries,
+            observer: self.observer,
+            was_reached: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    client: reqwest::Client,
+    read_timeout: Duration,
+    retries: Retries,
+    observer: Option<Observer>,
+    was_reached: AtomicBool,
+    /// An upload has timed out, so buffers may be hiding its progress.
+    is_slow: AtomicBool,
+}
+
+fn operation(request: &HttpRequest) -> &'static str {
+    let is_list = |query: &str| query.contains("list-type=") || query.contains("comp=list");
+    match *request.method() {
+        Method::GET if request.uri().query().is_some_and(is_list) => "list",
+        Method::GET => "get",
+        Method::HEAD => "head",
+        Method::PUT => "put",
+        Method::DELETE => "delete",
+        _ => "post",
+    }
+}
+
+fn failed(error: reqwest::Error) -> HttpError {
+    let kind = if error.is_connect() {
+        HttpErrorKind::Connect
+    } else if error.is_timeout() {
+        HttpErrorKind::Timeout
+    } else if error.is_builder() || error.is_redirect() {
+        HttpErrorKind::Unknown
+    } else {
+        HttpErrorKind::Request
+    };
+    HttpError::new(kind, error.without_url())
+}
+
+fn stalled() -> HttpError {
+    let error = io::Error::new(io::ErrorKind::TimedOut, "timed out without progress");
+    HttpError::new(HttpErrorKind::Timeout, error)
+}
+
+/// Notes the time whenever the connection takes a piece.
+fn watched(body: HttpRequestBody, moved: watch::Sender<Instant>) -> reqwest::Body {
+    if let Some(bytes) = body.as_bytes() {
+        return bytes.clone().into();
+    }
+    let pieces = body.into_data_stream().map_ok(|mut rest: Bytes| {
+        stream::iter(std::iter::from_fn(move || {
+            let piece = rest.split_to(rest.len().min(PIECE_BYTES));
+            (!piece.is_empty()).then_some(Ok::<_, HttpError>(piece))
+        }))
+    });
+    let note = move |_: &_| _ = moved.send_replace(Instant::now());
+    reqwest::Body::wrap_stream(pieces.try_flatten().inspect(note))
+}
+
+/// `None` once nothing has moved for `limit`. Buffers drain after the last piece, so the time until then is added.
+pub(crate) async fn while_moving<T>(
+    request: impl Future<Output = T>,
+    moved: watch::Receiver<Instant>,
+    limit: Duration,
+) -> Option<T> {
+    let (mut request, started) = (std::pin::pin!(request), Instant::now());
+    loop {
+        let last = *moved.borrow();
+        let deadline = last + limit + last.saturating_duration_since(started);
+        match timeout_at(deadline, &mut request).await {
+            Ok(response) => return Some(response),
+            Err(_) if *moved.borrow() == last => return None,
+            Err(_) => {}
+        }
+    }
+}
+
+async fn next_piece(
+    response: &mut reqwest::Response,
+    limit: Duration,
+) -> Result<Option<Bytes>, HttpError> {
+    let piece = timeout(limit, response.chunk()).await;
+    piece.map_err(|_| stalled())?.map_err(failed)
+}
+
+impl Transport {
+    async fn send(&self, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
+        let (parts, body) = request.into_parts();
+        let buffered = (body.content_length() as u64).min(BUFFERED_MAX_BYTES);
+        let mut limit = self.read_timeout;
+        if self.retries == Retries::Many || self.is_slow.load(Ordering::Relaxed) {
+            limit += Duration::from_secs(buffered / SLOWEST_BYTES_PER_SECOND);
+        }
+        let (started, (note, moved)) = (Instant::now(), watch::channel(Instant::now()));
+        let request = self.client.request(parts.method, parts.uri.to_string());
+        let request = request.headers(parts.headers).body(watched(body, note));
+        let response = while_moving(request.send(), moved, limit).await;
+        let was_fast = started.elapsed() < limit / 100;
+        if buffered > PIECE_BYTES as u64 && (response.is_none() || was_fast) {
+            self.is_slow.store(response.is_none(), Ordering::Relaxed);
+        }
+        match response.ok_or_else(stalled)? {
+            // Most likely a wrong address, which minutes of retries would not cure.
+            Err(error)
+                if error.is_connect()
+                    && self.retries == Retries::Many
+                    && !self.was_reached.load(Ordering::Relaxed) =>
+            {
+                Err(HttpError::new(HttpErrorKind::Unknown, error.without_url()))
+            }
+            response => {
+                self.was_reached.store(true, Ordering::Relaxed);
+                response.map_err(failed)
+            }
+        }
+    }
+
+    async fn refusal(&self, mut response: reqwest::Response) -> Refusal {
+        let mut body = Vec::new();
+        while body.len() < ERROR_MAX_BYTES
+            && let Ok(Some(piece)) = next_piece(&mut response, self.read_timeout).await
+        {
+            body.extend_from_slice(&piece);
+        }
+        Refusal::new(response.status(), &String::from_utf8_lossy(&body))
+    }
+
+    async fn exchange(
+        &self,
+        request: HttpRequest,
+        outcome: &mut Outcome,
+    ) -> Result<HttpResponse, HttpError> {
+        let has = |prefix: &str| {
+            let mut names = request.headers().keys();
+            names.any(|name| name.as_str().starts_with(prefix))
+        };
+        let lacks_checksum = request.method() == Method::PUT && !has("x-amz-checksum-");
+        let (is_head, is_imds) = (request.method() == Method::HEAD, has(IMDS_TOKEN_HEADER));
+        let mut response = self.send(request).await?;
+        let status = response.status();
+        // The library acts on these itself.
+        let is_expected = matches!(status.as_u16(), ..400 | 404 | 409 | 412) || is_imds;
+        if !is_expected {
+            let mut refusal = self.refusal(response).await;
+            refusal.lacks_checksum = lacks_checksum;
+            let kind = match *outcome.failure.insert(refusal.failure()) {
+                Failure::Denied => HttpErrorKind::Unknown,
+                _ => HttpErrorKind::Request,
+            };
+            return Err(HttpError::new(kind, refusal));
+        }
+        outcome.failure = (status == StatusCode::NOT_FOUND).then_some(Failure::Absent);
+        outcome.received_bytes = response.content_length().filter(|_| !is_head).unwrap_or(0);
+        let (headers, limit) = (std::mem::take(response.headers_mut()), self.read_timeout);
+        let pieces = stream::try_unfold(response, move |mut response| async move {
+            let piece = next_piece(&mut response, limit).await?;
+            Ok(piece.map(|piece| (http_body::Frame::data(piece), response)))
+        });
+        let mut response = HttpResponse::new(HttpResponseBody::new(StreamBody::new(pieces)));
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        Ok(response)
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let single = request.extensions().get::<SingleAttempt>();
+        let is_single = single.is_some();
+        if single.is_some_and(|was_sent| was_sent.0.swap(true, Ordering::Relaxed)) {
+            let error = io::Error::other("the response ended early");
+            return Err(HttpError::new(HttpErrorKind::Unknown, error));
+        }
+        let ended = self
+            .observer
+            .map(|observe| observe(operation(&request), request.uri().path()));
+        let mut outcome = Outcome {
+            failure: Some(Failure::Down),
+            sent_bytes: request.body().content_length() as u64,
+            received_bytes: 0,
+        };
+        let response = self.exchange(request, &mut outcome).await;
+        if let Some(ended) = ended {
+            ended(outcome);
+        }
+        match response {
+            Err(error) if is_single => Err(HttpError::new(HttpErrorKind::Unknown, error)),
+            response => response,
+        }
+    }
+}
