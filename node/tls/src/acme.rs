@@ -1,11 +1,13 @@
 //! One ACME order for the cluster: the leader orders and stores the certificate, and every node serves the stored one.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::vault::Vault;
 use instant_acme::{
-    Account, AuthorizationStatus, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, Identifier, NewAccount, NewOrder, Order,
+    OrderStatus, RetryPolicy,
 };
 use metadata::ids::LogIndex;
 use metadata::log::MetadataLog;
@@ -19,7 +21,7 @@ use trust::x509::Certificate;
 use crate::challenge::Challenges;
 use crate::error::TlsError;
 use crate::options::{AcmeOptions, ChallengeType};
-use crate::server;
+use crate::{acme_client, renewal, server};
 
 const CERTIFICATES: &str = "acme-certificate/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,6 +29,14 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// CAs limit failed validations to a few an hour.
 const RETRY: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(3600));
+
+/// The CA's renewal information, which only the leader has.
+struct Advice {
+    /// Of the certificate that the window is for.
+    revision: LogIndex,
+    window: Option<Range<u64>>,
+    next_poll: tokio::time::Instant,
+}
 
 pub(crate) struct Acme {
     options: AcmeOptions,
@@ -112,14 +122,51 @@ impl Acme {
         Ok((slot.revision, key.transpose()?))
     }
 
-    /// The revision to replace, once two thirds of the certificate's life have passed.
-    fn due(&self) -> Option<LogIndex> {
+    /// The revision to replace, once its time has come.
+    fn due(&self, advice: &Advice) -> Option<LogIndex> {
         let (revision, key) = self.stored(&self.certificate_name).ok()?;
         let leaf = key.and_then(|key| Certificate::parse(key.cert.first()?));
-        let renew_at = |leaf: Certificate| {
-            leaf.not_after_ms - leaf.not_after_ms.saturating_sub(leaf.not_before_ms) / 3
+        let window = advice
+            .window
+            .clone()
+            .filter(|_| advice.revision == revision);
+        let renew_at = leaf.map_or(0, |leaf| renewal::time_ms(&leaf, window));
+        (renew_at <= self.clock.unix_ms()).then_some(revision)
+    }
+
+    fn identifier(&self) -> Option<(LogIndex, CertificateIdentifier<'static>)> {
+        let (revision, key) = self.stored(&self.certificate_name).ok()?;
+        let id = CertificateIdentifier::try_from(key?.cert.first()?)
+            .ok()?
+            .into_owned();
+        Some((revision, id))
+    }
+
+    /// A failure is no reason to wait with a renewal that is due by the certificate's own dates.
+    async fn update(&self, advice: &mut Advice) {
+        if advice.next_poll > tokio::time::Instant::now() {
+            return;
+        }
+        let Some((revision, id)) = self.identifier() else {
+            return;
         };
-        (leaf.map_or(0, renew_at) <= self.clock.unix_ms()).then_some(revision)
+        let mut pause = renewal::PAUSE;
+        let Ok(Some(account)) = self.stored_account().await else {
+            advice.next_poll = tokio::time::Instant::now() + pause;
+            return;
+        };
+        match account.renewal_info(&id).await {
+            Ok((info, retry_after)) => {
+                let window = info.suggested_window;
+                let [start, end] = [window.start, window.end]
+                    .map(|time| u64::try_from(time.unix_timestamp()).unwrap_or(0) * 1000);
+                (advice.revision, advice.window) = (revision, Some(start..end));
+                pause = retry_after.clamp(renewal::POLL.0, renewal::POLL.1);
+            }
+            Err(instant_acme::Error::Unsupported(_)) => pause = renewal::POLL.1,
+            Err(error) => tracing::warn!(%error, "failed to get the CA's renewal information"),
+        }
+        advice.next_poll = tokio::time::Instant::now() + pause;
     }
 
     async fn renew(&self, work: &Shutdown) {
@@ -128,14 +175,20 @@ impl Acme {
         let mut job = Job::new(work, "acme", "order a certificate", POLL_INTERVAL)
             .on_leader(move || log.is_leader())
             .retrying(RETRY.0, RETRY.1);
+        let mut advice = Advice {
+            revision: ABSENT,
+            window: None,
+            next_poll: tokio::time::Instant::now(),
+        };
         loop {
-            job.run(self.renew_if_due()).await;
+            job.run(self.renew_if_due(&mut advice)).await;
         }
     }
 
-    async fn renew_if_due(&self) -> Result<(), TlsError> {
+    async fn renew_if_due(&self, advice: &mut Advice) -> Result<(), TlsError> {
+        Box::pin(self.update(advice)).await;
         // A new leader may not have applied its predecessor's certificate yet.
-        while self.due().is_some()
+        while self.due(advice).is_some()
             && self
                 .log
                 .barrier(Instant::now() + BARRIER_TIMEOUT)
@@ -144,7 +197,7 @@ impl Acme {
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let Some(revision) = self.due() else {
+        let Some(revision) = self.due(advice) else {
             return Ok(());
         };
         let outcome = tokio::time::timeout(ORDER_TIMEOUT, Box::pin(self.order(revision))).await;
@@ -152,7 +205,8 @@ impl Acme {
             tracing::debug!(%error, "failed to remove ACME challenges");
         }
         outcome.map_err(|_| TlsError::Acme("timed out".to_owned()))??;
-        self.due().map_or(Ok(()), |_| {
+        advice.next_poll = tokio::time::Instant::now() + renewal::PAUSE;
+        self.due(advice).map_or(Ok(()), |_| {
             Err(TlsError::unusable(
                 "it is due for renewal already; check this node's clock",
             ))
@@ -167,8 +221,20 @@ impl Acme {
             .cloned()
             .map(Identifier::Dns)
             .collect();
-        let account = self.account().await?;
-        let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
+        let mut ordered = None;
+        if let Some(account) = self.stored_account().await? {
+            let previous = self.identifier().map(|(_, id)| id);
+            match new_order(&account, &identifiers, previous).await {
+                Err(error) if is_gone(&error) => {
+                    tracing::warn!(%error, "the CA no longer knows the account; registering again");
+                }
+                outcome => ordered = Some(outcome?),
+            }
+        }
+        let mut order = match ordered {
+            Some(order) => order,
+            None => new_order(&self.register().await?, &identifiers, None).await?,
+        };
         self.authorize(&mut order).await?;
         let retries = RetryPolicy::new().timeout(ORDER_TIMEOUT);
         if order.poll_ready(&retries).await? != OrderStatus::Ready {
@@ -207,18 +273,18 @@ impl Acme {
         Ok(())
     }
 
-    async fn account(&self) -> Result<Account, TlsError> {
-        let builder = match &self.options.ca_file {
-            Some(path) => Account::builder_with_root(path)?,
-            None => public_client()?,
+    async fn stored_account(&self) -> Result<Option<Account>, TlsError> {
+        let stored = self.vault.get(&self.account_name)?.value;
+        let Some(credentials) = stored.and_then(|json| serde_json::from_slice(&json).ok()) else {
+            return Ok(None);
         };
+        let builder = acme_client::builder(self.options.ca_file.as_deref())?;
+        Ok(Some(builder.from_credentials(credentials).await?))
+    }
+
+    async fn register(&self) -> Result<Account, TlsError> {
+        let builder = acme_client::builder(self.options.ca_file.as_deref())?;
         let slot = self.vault.get(&self.account_name)?;
-        if let Some(credentials) = slot
-            .value
-            .and_then(|json| serde_json::from_slice(&json).ok())
-        {
-            return Ok(builder.from_credentials(credentials).await?);
-        }
         let contact = self
             .options
             .email
@@ -257,21 +323,30 @@ fn pair_of(text: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
     server::pair(pem::certificates(text)?, pem::private_key(text)?)
 }
 
-/// The library's own client needs the system's CAs, which the container image does not have.
-fn public_client() -> Result<instant_acme::AccountBuilder, TlsError> {
-    let roots = rustls::RootCertStore::from_iter(trust::web::anchors(&[]));
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::unusable)?;
-    let tls = tls.with_root_certificates(roots).with_no_client_auth();
-    let connector = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_only()
-        .enable_http1()
-        .build();
-    let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
-    Ok(Account::builder_with_http(Box::new(
-        client.build(connector),
-    )))
+/// The CA has lost or deactivated the account.
+fn is_gone(error: &instant_acme::Error) -> bool {
+    let instant_acme::Error::Api(problem) = error else {
+        return false;
+    };
+    let kind = problem.r#type.as_deref().unwrap_or_default();
+    matches!(
+        kind.strip_prefix("urn:ietf:params:acme:error:"),
+        Some("accountDoesNotExist" | "unauthorized")
+    )
+}
+
+/// Naming the replaced certificate exempts an order from rate limits. A CA refuses that for a second order, or another account.
+async fn new_order(
+    account: &Account,
+    identifiers: &[Identifier],
+    replaced: Option<CertificateIdentifier<'static>>,
+) -> Result<Order, instant_acme::Error> {
+    if let Some(id) = replaced
+        && let Ok(order) = account
+            .new_order(&NewOrder::new(identifiers).replaces(id))
+            .await
+    {
+        return Ok(order);
+    }
+    account.new_order(&NewOrder::new(identifiers)).await
 }

@@ -3,10 +3,12 @@
 //! Connections between nodes are the `trust` crate's. This crate must not know HTTP.
 
 mod acme;
+mod acme_client;
 mod authority;
 mod challenge;
 mod error;
 mod options;
+mod renewal;
 mod server;
 
 pub use authority::Authority;
