@@ -114,6 +114,7 @@ fn upkeep(config: &Config, raft: &Arc<RaftNode>) -> Upkeep {
         trash_ttl_ms: raw.storage.trash_ttl_ms,
         scrub_interval: config.heal.scrub_interval,
         scrub_bytes_per_second: config.heal.scrub_bytes_per_second,
+        scrub_bytes_per_month: raw.bucket.scrub_bytes_per_month,
         scrubs_content: raw.bucket.scrub_content,
     }
 }

@@ -127,7 +127,11 @@ async fn await_bucket(
             Ok(()) | Err(BucketError::Log(_)) => {
                 "waiting for every node to reach the bucket".to_owned()
             }
-            Err(error @ (BucketError::Foreign(_) | BucketError::Ownerless)) => error.to_string(),
+            Err(
+                error @ (BucketError::Foreign(_)
+                | BucketError::Ownerless
+                | BucketError::OwnerDamaged),
+            ) => error.to_string(),
             Err(_) => "the bucket cannot be reached; see the node's log".to_owned(),
         };
         pending.send_replace(restorer.waiting.borrow().clone().or(Some(reason)));

@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{TryStreamExt as _, future};
+use futures::TryStreamExt as _;
 use metadata::bucket;
 use metadata::ids::{NodeId, TicketId};
+use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetRange, ObjectStoreExt as _};
+use objects::Failure;
 use oci::Digest;
 use replication::error::PeerError;
 use replication::objects::{ObjectHolder, ObjectUpload};
@@ -73,71 +74,62 @@ impl ObjectHolder for Bucket {
     }
 
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError> {
-        let absent = || {
-            self.suspect(*digest);
-            PeerError::Absent {
-                node: NodeId::BUCKET,
-                digest: *digest,
-            }
+        let absent = PeerError::Absent {
+            node: NodeId::BUCKET,
+            digest: *digest,
         };
-        let failed = |error| match error {
-            Error::NotFound { .. } => absent(),
-            error => unreachable(error),
+        let Some((path, size_bytes)) = self.locate(digest).map_err(unreachable)? else {
+            return Err(absent);
         };
-        let (key, size_bytes) = self
-            .locate(digest)
-            .map_err(unreachable)?
-            .ok_or_else(absent)?;
-        if offset_bytes >= size_bytes {
-            // So that a push sends the blob. A pull still tries, since the object may have been put back.
-            if self.scrub.is_suspect(digest, &self.store.key(&key))
+        let (suspects, digest, key) = (self.suspects.clone(), *digest, self.store.key(&path));
+        // So that a push sends the blob. A pull still tries, since the object may have been put back.
+        if offset_bytes >= size_bytes
+            && (suspects.contains(&digest, &key)
                 || self
-                    .look(|view| bucket::is_damaged(view, digest))
-                    .map_err(unreachable)?
-            {
-                return Err(PeerError::Absent {
-                    node: NodeId::BUCKET,
-                    digest: *digest,
-                });
-            }
-            let stored = self.store.objects.head(&key).await.map_err(failed)?.size;
-            return Some(Fetched {
-                size_bytes,
-                bytes: Box::pin(futures::stream::empty()),
-            })
-            .filter(|_| stored == size_bytes)
-            .ok_or_else(absent);
+                    .look(|view| bucket::is_damaged(view, &digest))
+                    .map_err(unreachable)?)
+        {
+            return Err(absent);
         }
-        let options = GetOptions {
-            range: (offset_bytes > 0).then_some(GetRange::Offset(offset_bytes)),
-            ..GetOptions::default()
+        let failed = move |error| {
+            if !Failure::of(&error).is_of_object() {
+                return unreachable(error);
+            }
+            suspects.add(digest, key.clone());
+            let node = NodeId::BUCKET;
+            PeerError::Absent { node, digest }
         };
-        let object = self
-            .store
-            .objects
-            .get_opts(&key, options)
-            .await
-            .map_err(failed)?;
+        let client = &self.store.client;
+        if offset_bytes < size_bytes {
+            let object = client.read(&path, offset_bytes).await.map_err(&failed)?;
+            return Ok(Fetched {
+                size_bytes: object.meta.size,
+                bytes: Box::pin(object.bytes.map_err(failed)),
+            });
+        }
+        let stored = match client.objects.head(&path).await {
+            Ok(stored) => stored,
+            // Only a read tells whether the object or the store is at fault.
+            Err(_) => client.read(&path, 0).await.map_err(failed)?.meta,
+        };
+        if stored.size != size_bytes {
+            self.suspect(digest);
+            return Err(absent);
+        }
         Ok(Fetched {
-            size_bytes: object.meta.size,
-            bytes: Box::pin(
-                object
-                    .into_stream()
-                    .try_filter(|bytes| future::ready(!bytes.is_empty()))
-                    .map_err(unreachable),
-            ),
+            size_bytes,
+            bytes: Box::pin(futures::stream::empty()),
         })
     }
 
     fn suspect(&self, digest: Digest) {
         if let Ok(Some(object)) = self.look(|view| keys::locate(view, &digest)) {
-            self.scrub.suspect(digest, object.key);
+            self.suspects.add(digest, object.key);
         }
     }
 
     fn start_scrub(&self) {
-        self.scrub
-            .is_wanted
+        self.wants_scrub
             .store(self.log.is_leader(), Ordering::Relaxed);
     }
 
@@ -146,7 +138,10 @@ impl ObjectHolder for Bucket {
     }
 
     async fn url(&self, digest: &Digest) -> Option<String> {
-        let (signer, (key, _)) = (self.store.signer.as_ref()?, self.locate(digest).ok()??);
+        let (signer, (key, _)) = (
+            self.store.client.signer.as_ref()?,
+            self.locate(digest).ok()??,
+        );
         let signed = signer
             .signed_url(http::Method::GET, &key, URL_LIFETIME)
             .await;

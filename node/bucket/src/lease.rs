@@ -2,21 +2,20 @@
 //! that the original has made since, and is fenced (decision 42).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use metadata::bucket::{History, Scrub};
-use metadata::command::{ChangeResources, Command};
-use metadata::entry::OPERATOR;
+use metadata::bucket::History;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::log::{self, LogError, Ownership};
 use metadata::query;
 use metadata::resource::{self, ABSENT, SINGLETON};
-use proto::resource::{BucketHistory, BucketInUse, BucketScrub};
+use proto::resource::{BucketHistory, BucketInUse};
 use runtime::{Job, Shutdown};
 
 use crate::owner::{Head, Owner, Read, Relation};
-use crate::status::{InUse, in_use};
+use crate::status::in_use;
 use crate::{Bucket, BucketError, Result};
 
 /// Without conditional writes, a rival's write may land this much later.
@@ -30,7 +29,7 @@ pub(crate) struct Facts {
     pub(crate) cluster_id: String,
     pub(crate) used: Option<BucketInUse>,
     pub(crate) history: BucketHistory,
-    revision: LogIndex,
+    pub(crate) revision: LogIndex,
 }
 
 impl Facts {
@@ -76,11 +75,11 @@ impl Bucket {
             let Facts {
                 cluster_id, used, ..
             } = self.facts()?;
+            *self.verified() = None;
+            self.store.require_unused().await?;
             if let Some(used) = used {
-                *self.verified() = None;
                 return Err(BucketError::Other(used.url));
             }
-            self.store.require_unused().await?;
             self.store.create_owner(cluster_id).await?;
             read = self.store.owner().await?;
         }
@@ -155,19 +154,10 @@ impl Bucket {
         if !self.log.is_leader() {
             return Err(LogError::NoLeader.into());
         }
-        read.owner
-            .head
-            .iter()
-            .for_each(|head| head.add_to(&mut facts.history));
-        let mut head = self.next_head(&read.owner);
-        // Above any that a copy of this state could know, also one that never reached the bucket.
-        head.beat = facts
-            .history
-            .sessions
-            .iter()
-            .fold(head.beat, |beat, known| {
-                beat.max(known.beat.saturating_add(1))
-            });
+        if let Some(found) = &read.owner.head {
+            self.note_heartbeat(found, &mut facts.history);
+        }
+        let mut head = self.next_head(&read.owner).after(&facts.history);
         change(&mut head);
         self.describe_journal(&mut head)?;
         head.add_to(&mut facts.history);
@@ -185,8 +175,25 @@ impl Bucket {
             },
         )
         .await?;
+        self.last_beat.store(head.beat, Ordering::Relaxed);
         self.ownership.send_replace(Ownership::Own);
         Ok(head)
+    }
+
+    /// A bucket that was restored, or failed over to a replica, lacks what came after the heartbeat that it has.
+    fn note_heartbeat(&self, found: &Head, history: &mut BucketHistory) {
+        if found.beat < history.seen_beat {
+            tracing::error!(
+                found = found.beat,
+                expected = history.seen_beat,
+                "the bucket has gone back in time; checking its objects and writing the metadata again"
+            );
+            history.rolled_back_unix_ms = self.clock.unix_ms();
+            self.journal.is_broken.store(true, Ordering::Relaxed);
+            self.wants_walk.store(true, Ordering::Relaxed);
+        }
+        history.seen_beat = found.beat;
+        found.add_to(history);
     }
 
     pub(crate) fn next_head(&self, owner: &Owner) -> Head {
@@ -284,53 +291,5 @@ impl Bucket {
         {
             tracing::warn!(%error, "failed to release the bucket");
         }
-    }
-
-    /// An operator's word that this history is the one to keep. It is refused while the owner is running.
-    pub async fn take_over(&self) -> Result<()> {
-        match self.own().await {
-            Err(BucketError::Fenced | BucketError::Foreign(_) | BucketError::Other(_)) => {}
-            outcome => return outcome.map(drop),
-        }
-        let Facts {
-            cluster_id,
-            used,
-            mut history,
-            revision,
-        } = self.facts()?;
-        let mut used = used.ok_or(BucketError::NotInUse)?;
-        match self.store.owner().await? {
-            None => self.store.create_owner(cluster_id).await?,
-            Some(Read { owner, .. }) if self.store.has_stopped(&owner).await? => {
-                owner.head.iter().for_each(|head| head.add_to(&mut history));
-                used.owner = owner.cluster_id;
-                history.claimed_checkpoint = owner
-                    .head
-                    .and_then(|head| head.journal)
-                    .unwrap_or_default()
-                    .checkpoint;
-            }
-            Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
-        }
-        history.is_fenced = false;
-        let scrub = BucketScrub {
-            started_unix_ms: self.clock.unix_ms(),
-            ..BucketScrub::default()
-        };
-        let puts = vec![
-            resource::put_command::<History>(SINGLETON, history, Some(revision))?,
-            resource::put_command::<InUse>(SINGLETON, used, None)?,
-            // The bucket may lack objects that this state needs.
-            resource::put_command::<Scrub>(SINGLETON, scrub, None)?,
-        ];
-        self.propose_as(
-            OPERATOR,
-            Command::ChangeResources(ChangeResources {
-                puts,
-                deletes: Vec::new(),
-            }),
-        )
-        .await?;
-        self.own().await.map(drop)
     }
 }

@@ -58,8 +58,13 @@ impl Bucket {
         }
         // Removes the journal, which an empty node would take for the registry. A fenced copy leaves it to the original.
         match self.compact_once().await {
-            Ok(()) | Err(BucketError::Fenced | BucketError::Foreign(_) | BucketError::Other(_)) => {
-            }
+            Ok(())
+            | Err(
+                BucketError::Fenced
+                | BucketError::Foreign(_)
+                | BucketError::Other(_)
+                | BucketError::Ownerless,
+            ) => {}
             Err(error) => return Err(error),
         }
         self.propose(resource::delete::<InUse>(SINGLETON, None))

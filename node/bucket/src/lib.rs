@@ -7,6 +7,7 @@
 //!
 //! This crate must not know HTTP servers, gRPC or Raft.
 
+mod damage;
 mod holder;
 mod journal;
 mod keys;
@@ -20,11 +21,14 @@ mod setup;
 mod status;
 mod stream;
 mod sweep;
+mod take_over;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod versions;
+mod walk;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -49,7 +53,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum BucketError {
     /// The object store failed.
-    #[error("{:.600}", .0.to_string().replace(char::is_control, " "))]
+    #[error("{}", objects::describe(.0))]
     Store(#[from] object_store::Error),
     /// The object store is silent.
     #[error("the bucket does not respond")]
@@ -78,10 +82,22 @@ pub enum BucketError {
     /// An object with metadata is missing or corrupt.
     #[error("the bucket's {0} is missing or corrupt")]
     Damaged(String),
+    /// Nobody can tell whose the bucket is.
+    #[error(
+        "the bucket's argosy/owner is unreadable or corrupt; run `clusterctl bucket claim`, on an empty node after `bucket \
+         restore --allow-missing`"
+    )]
+    OwnerDamaged,
+    /// The owner object does not know the newest metadata.
+    #[error(
+        "the bucket has gone back in time: its argosy/owner is older than its metadata; `clusterctl bucket restore \
+         --allow-missing` restores the newest that is there"
+    )]
+    RolledBack,
     /// A new cluster would take the objects for garbage.
     #[error(
-        "the prefix holds a registry but no argosy/owner; put it back, use another prefix, or run `clusterctl bucket restore \
-         --allow-missing` and `bucket claim`"
+        "the prefix holds a registry but no argosy/owner; put it back, use another prefix, or run `clusterctl bucket claim`, \
+         on an empty node after `bucket restore --allow-missing`"
     )]
     Ownerless,
     /// Nothing can be restored.
@@ -138,6 +154,8 @@ pub struct Upkeep {
     pub scrub_interval: Duration,
     /// 0: no limit.
     pub scrub_bytes_per_second: u64,
+    /// What scheduled scrubs may read in 30 days; 0: no limit.
+    pub scrub_bytes_per_month: u64,
     /// Otherwise a scrub compares only sizes.
     pub scrubs_content: bool,
 }
@@ -150,6 +168,7 @@ impl Default for Upkeep {
             trash_ttl_ms: 86_400_000,
             scrub_interval: Duration::from_secs(14 * 86_400),
             scrub_bytes_per_second: 20 << 20,
+            scrub_bytes_per_month: 100 << 30,
             scrubs_content: true,
         }
     }
@@ -172,6 +191,8 @@ pub struct Bucket {
     session: String,
     first_contact: OnceLock<Instant>,
     beating: tokio::sync::Mutex<()>,
+    /// The last heartbeat that this process wrote.
+    last_beat: AtomicU64,
     /// When the store was last seen to be this cluster's.
     verified: Mutex<Option<Instant>>,
     /// A write has failed, and the check has not written since.
@@ -179,7 +200,9 @@ pub struct Bucket {
     check_now: Notify,
     ownership: watch::Sender<Ownership>,
     journal: journal::State,
-    scrub: scrub::State,
+    suspects: damage::Suspects,
+    wants_scrub: AtomicBool,
+    wants_walk: AtomicBool,
     /// For the parts of all uploads, in bytes.
     memory: Semaphore,
 }
@@ -214,6 +237,7 @@ impl Bucket {
             session: format!("{:016x}", rand::random::<u64>()),
             first_contact: OnceLock::new(),
             beating: tokio::sync::Mutex::default(),
+            last_beat: AtomicU64::new(0),
             store,
             log,
             blobs,
@@ -222,7 +246,9 @@ impl Bucket {
             check_now: Notify::new(),
             ownership: watch::Sender::new(Ownership::Unconfirmed),
             journal: journal::State::default(),
-            scrub: scrub::State::default(),
+            suspects: damage::Suspects::default(),
+            wants_scrub: AtomicBool::new(false),
+            wants_walk: AtomicBool::new(false),
             memory: Semaphore::new(upload::MEMORY_BYTES),
         })
     }
@@ -235,6 +261,7 @@ impl Bucket {
         work.background("compact the metadata", self.clone().compact(work.clone()));
         work.background("scrub the bucket", self.clone().scrub(work.clone()));
         work.background("repair objects", self.clone().repair(work.clone()));
+        work.background("recheck objects", self.clone().recheck(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
         work.background(
             "move blobs to the bucket",

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use metadata::resource::Invalid;
-use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion};
+use object_store::{ObjectStoreExt as _, PutMode, UpdateVersion};
+use objects::Failure;
 use proto::resource::{BucketHistory, BucketSession};
 use serde::{Deserialize, Serialize};
 
 use crate::{BucketError, Result, Store, promptly};
 
-const OWNER: &str = "argosy/owner";
+pub(crate) const OWNER: &str = "argosy/owner";
 const OWNER_MAX_BYTES: u64 = 64 << 10;
 const SESSIONS_MAX: usize = 32;
 /// An owner that has missed this many heartbeats has stopped.
@@ -46,12 +47,35 @@ pub(crate) struct Journal {
     pub(crate) end_index: u64,
     /// One node without placement rules, so that an empty one can take its place unasked.
     pub(crate) is_self_contained: bool,
+    /// The journal before its checkpoint. It stays, in case that checkpoint gets damaged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<Box<Journal>>,
+}
+
+impl Journal {
+    /// The same metadata, from the checkpoint before.
+    pub(crate) fn fallback(&self) -> Option<Journal> {
+        let previous = self.previous.as_deref()?;
+        Some(Journal {
+            writers: &previous.writers | &self.writers,
+            end_index: self.end_index.max(self.checkpoint_index),
+            previous: None,
+            ..previous.clone()
+        })
+    }
 }
 
 impl Head {
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.heartbeat_ms.into())
             * if self.is_released { 0 } else { LEASE_BEATS }
+    }
+
+    /// Numbers it above any that a copy of this state could know, also one that never reached the bucket.
+    pub(crate) fn after(mut self, history: &BucketHistory) -> Head {
+        let known = history.sessions.iter().map(|session| session.beat);
+        self.beat = known.fold(self.beat, |beat, known| beat.max(known.saturating_add(1)));
+        self
     }
 
     fn is_in(&self, history: &BucketHistory) -> bool {
@@ -100,7 +124,7 @@ impl Owner {
         let head = lines.next().map(serde_json::from_str).transpose();
         Ok(Owner {
             cluster_id,
-            head: head.map_err(|_| BucketError::Damaged(OWNER.to_owned()))?,
+            head: head.map_err(|_| BucketError::OwnerDamaged)?,
         })
     }
 
@@ -143,7 +167,7 @@ impl Owner {
 /// An owner object as it was read.
 pub(crate) struct Read {
     pub(crate) owner: Owner,
-    version: UpdateVersion,
+    pub(crate) version: UpdateVersion,
 }
 
 impl Store {
@@ -160,30 +184,46 @@ impl Store {
 
     /// Whether a cluster keeps, or kept, its blobs under this prefix.
     pub async fn has_owner(&self) -> Result<bool> {
-        Ok(self.owner().await?.is_some())
+        match self.owner().await {
+            Err(BucketError::OwnerDamaged) => Ok(true),
+            read => Ok(read?.is_some()),
+        }
     }
 
     pub(crate) async fn owner(&self) -> Result<Option<Read>> {
-        let object = match promptly(self.objects.get(&self.path(OWNER))).await {
-            Err(BucketError::Store(Error::NotFound { .. })) => return Ok(None),
-            Ok(object) if object.meta.size > OWNER_MAX_BYTES => {
-                return Err(BucketError::Damaged(OWNER.to_owned()));
+        let read = async {
+            let object = self.client.read(&self.path(OWNER), 0).await?;
+            if object.meta.size > OWNER_MAX_BYTES {
+                return Ok(None);
             }
-            object => object?,
+            let pieces: Vec<_> = object.bytes.try_collect().await?;
+            Ok(Some((object.meta, pieces.concat())))
         };
-        let version = UpdateVersion {
-            e_tag: object.meta.e_tag.clone(),
-            version: object.meta.version.clone(),
+        let (meta, bytes) = match promptly(Box::pin(read)).await {
+            Err(BucketError::Store(error)) => {
+                return match Failure::of(&error) {
+                    Failure::Absent => Ok(None),
+                    Failure::Unreadable => Err(BucketError::OwnerDamaged),
+                    _ => Err(error.into()),
+                };
+            }
+            read => read?.ok_or(BucketError::OwnerDamaged)?,
         };
         Ok(Some(Read {
-            owner: Owner::parse(&promptly(object.bytes()).await?)?,
-            version,
+            owner: Owner::parse(&bytes)?,
+            version: UpdateVersion {
+                e_tag: meta.e_tag,
+                version: meta.version,
+            },
         }))
     }
 
     /// For a prefix without an owner object.
     pub(crate) async fn require_unused(&self) -> Result<()> {
-        let mut blobs = self.objects.list(Some(&self.path(crate::keys::BLOBS)));
+        let mut blobs = self
+            .client
+            .objects
+            .list(Some(&self.path(crate::keys::BLOBS)));
         let is_unused =
             promptly(blobs.try_next()).await?.is_none() && self.list_metadata().await?.is_empty();
         is_unused.then_some(()).ok_or(BucketError::Ownerless)
@@ -196,8 +236,9 @@ impl Store {
             PutMode::Update(read.version.clone())
         });
         match promptly(
-            self.objects
-                .put_opts(&path, text.clone().into(), mode.into()),
+            self.client
+                .objects
+                .put_opts(&path, text.into(), mode.into()),
         )
         .await
         {
@@ -206,13 +247,17 @@ impl Store {
         }
         match self.owner().await?.as_ref().map(|now| &now.owner) {
             now if now == Some(new) => Ok(()),
-            now if now == read.map(|read| &read.owner) => {
-                promptly(self.objects.put(&path, text.into()))
-                    .await
-                    .map(drop)
-            }
+            now if now == read.map(|read| &read.owner) => self.overwrite_owner(new).await,
             _ => Err(BucketError::Contested),
         }
+    }
+
+    /// Only for an operator's claim: an object that cannot be read has no version to compare.
+    pub(crate) async fn overwrite_owner(&self, new: &Owner) -> Result<()> {
+        let (path, text) = (self.path(OWNER), new.text()?);
+        promptly(self.client.objects.put(&path, text.into()))
+            .await
+            .map(drop)
     }
 
     /// Watches the owner object for one lease. It compares no clocks.

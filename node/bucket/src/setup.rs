@@ -109,6 +109,7 @@ impl Bucket {
         let is_set_up = self.register().await?;
         if self.is_suspect.load(Ordering::Relaxed) {
             self.store
+                .client
                 .objects
                 .put(&self.store.path(PROBE), "probe".into())
                 .await?;

@@ -1,7 +1,8 @@
 //! The leader deletes the objects and multipart uploads that nothing can need again, the objects after a trash period.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::bucket::{Streamed, Trash};
@@ -9,11 +10,13 @@ use metadata::command::{ChangeResources, Command};
 use metadata::query::{self, TicketState};
 use metadata::{log, resource};
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt as _};
+use object_store::{Error, ObjectMeta, ObjectStoreExt as _};
 use proto::resource::TrashedObject;
 use runtime::{Job, Shutdown};
+use tokio::time::Instant;
 
 use crate::upload::Uploads;
+use crate::walk::Walk;
 use crate::{Bucket, Result, keys};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,9 +42,13 @@ impl Bucket {
                 if !self.is_leased() {
                     return Ok(());
                 }
+                if self.wants_walk.swap(false, Ordering::Relaxed) {
+                    walked = None;
+                }
                 if walked.is_none_or(|walked| walked.elapsed() >= walk_interval) {
                     self.claim().await?;
-                    self.fill_trash().await?;
+                    self.watch_versions().await?;
+                    self.walk(Walk::Sweep).await?;
                     self.empty_trash().await?;
                     walked = Some(Instant::now());
                 }
@@ -53,37 +60,29 @@ impl Bucket {
     }
 
     /// Trashed objects stay where they are, so a state that needs them can still read them.
-    async fn fill_trash(&self) -> Result<()> {
-        let mut pages = self
-            .store
-            .objects
-            .list(Some(&self.store.path(keys::BLOBS)))
-            .chunks(BATCH);
-        while let Some(page) = pages.next().await {
-            let (mut puts, since_ms) = (Vec::new(), self.look(query::time)?.0.0);
-            for object in page {
-                let path = object?.location;
-                let (key, upload) = (self.store.key(&path), format!("{path} "));
-                // While its upload is recorded, a streamed object can still get a digest.
-                if self.look(|view| {
-                    Ok(keys::is_garbage(view, &key)?
-                        && resource::list::<Uploads>(view, &upload, None, 1)?.is_empty()
-                        && resource::get::<Trash>(view, &key)?.is_none())
-                })? {
-                    puts.push(resource::put_command::<Trash>(
-                        &key,
-                        TrashedObject { since_ms },
-                        None,
-                    )?);
-                }
+    pub(crate) async fn fill_trash(&self, listed: Vec<ObjectMeta>) -> Result<()> {
+        let (mut puts, since_ms) = (Vec::new(), self.look(query::time)?.0.0);
+        for ObjectMeta { location: path, .. } in listed {
+            let (key, upload) = (self.store.key(&path), format!("{path} "));
+            // While its upload is recorded, a streamed object can still get a digest.
+            if self.look(|view| {
+                Ok(keys::is_garbage(view, &key)?
+                    && resource::list::<Uploads>(view, &upload, None, 1)?.is_empty()
+                    && resource::get::<Trash>(view, &key)?.is_none())
+            })? {
+                puts.push(resource::put_command::<Trash>(
+                    &key,
+                    TrashedObject { since_ms },
+                    None,
+                )?);
             }
-            if !puts.is_empty() {
-                self.propose(Command::ChangeResources(ChangeResources {
-                    puts,
-                    deletes: Vec::new(),
-                }))
-                .await?;
-            }
+        }
+        if !puts.is_empty() {
+            self.propose(Command::ChangeResources(ChangeResources {
+                puts,
+                deletes: Vec::new(),
+            }))
+            .await?;
         }
         Ok(())
     }
@@ -130,7 +129,13 @@ impl Bucket {
 
     pub(crate) async fn delete_all(&self, keys: Vec<String>) -> Result<()> {
         let delete = |key: String| async move {
-            unless_gone(self.store.objects.delete(&self.store.path(&key)).await)
+            unless_gone(
+                self.store
+                    .client
+                    .objects
+                    .delete(&self.store.path(&key))
+                    .await,
+            )
         };
         stream::iter(keys)
             .map(delete)
@@ -150,6 +155,7 @@ impl Bucket {
                 self.beat(|_| {}).await?;
                 unless_gone(
                     self.store
+                        .client
                         .multipart
                         .abort_multipart(&key, &upload.body.upload_id)
                         .await,

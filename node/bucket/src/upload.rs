@@ -62,6 +62,7 @@ impl Bucket {
                 .await?;
             return Ok(self
                 .store
+                .client
                 .objects
                 .put(&self.store.path(key), payload)
                 .await
@@ -79,7 +80,7 @@ impl Bucket {
     pub(crate) async fn open_multipart(&self, key: &str) -> Result<Multipart> {
         // A crash before this is recorded leaves an upload without parts.
         let path = self.store.path(key);
-        let id = self.store.multipart.create_multipart(&path).await?;
+        let id = self.store.client.multipart.create_multipart(&path).await?;
         // Unique, because a client may repeat its request under the same ticket.
         let record = format!(
             "{path} {}",
@@ -126,7 +127,7 @@ impl Bucket {
             tokio::select! {
                 part = parts.next(), if !has_ended && sending.len() < PARTS_AT_ONCE => match part.transpose()? {
                     Some((payload, memory)) => {
-                        let put = self.store.multipart.put_part(path, id, upload.parts.len() + sending.len(), payload);
+                        let put = self.store.client.multipart.put_part(path, id, upload.parts.len() + sending.len(), payload);
                         sending.push_back(async move {
                             let _memory = memory;
                             put.await
@@ -147,6 +148,7 @@ impl Bucket {
         let parts = std::mem::take(&mut upload.parts);
         Ok(self
             .store
+            .client
             .multipart
             .complete_multipart(&upload.path, &upload.id, parts)
             .await

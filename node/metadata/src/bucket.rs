@@ -1,7 +1,9 @@
 //! What the state records about object storage, from feature level 4 on. None of it is in backups.
 
 use oci::Digest;
-use proto::resource::{BucketHistory, BucketScrub, DamagedObject, StreamedObject, TrashedObject};
+use proto::resource::{
+    BucketHistory, BucketScrub, BucketVersions, DamagedObject, StreamedObject, TrashedObject,
+};
 
 use crate::view::{MetadataView, ViewError};
 use crate::{query, resource};
@@ -36,6 +38,10 @@ kind! {
 kind! {
     /// The progress of the scrub.
     Scrub(BucketScrub) = "bucket-scrub"
+}
+kind! {
+    /// What is known of the bucket's versioning.
+    Versions(BucketVersions) = "bucket-versions"
 }
 
 /// Whether the blob's present object is missing or corrupt.

@@ -39,6 +39,9 @@ pub struct BucketSection {
     /// A scrub reads every object, instead of comparing only its size.
     #[serde(deserialize_with = "values::flag")]
     pub scrub_content: bool,
+    /// What scheduled scrubs may download in 30 days; 0: no limit.
+    #[serde(deserialize_with = "values::bytes")]
+    pub scrub_bytes_per_month: u64,
 }
 
 impl Default for BucketSection {
@@ -55,6 +58,7 @@ impl Default for BucketSection {
             heartbeat_ms: 5000,
             metadata: true,
             scrub_content: true,
+            scrub_bytes_per_month: 100 << 30,
         }
     }
 }

@@ -108,6 +108,11 @@ impl Bucket for BucketService {
         let restored = restored
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| match error {
+                LoadError::Bucket(error @ BucketError::Damaged(_)) if load == Load::Complete => {
+                    Status::failed_precondition(format!(
+                        "{error}; --allow-missing restores the state before it"
+                    ))
+                }
                 LoadError::Bucket(error) => failed(error),
                 LoadError::Restore(error) => rpc::status::of_restore(&error),
             })?;

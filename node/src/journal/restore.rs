@@ -15,6 +15,7 @@ use metadata::placement::Topology;
 use proto::admin::RestoreBucketReply;
 use proto::log::Segment;
 use runtime::Backoff;
+use storage::error::StorageError;
 use storage::rocks::{RocksState, StorageOptions};
 use storage::state::StateStore as _;
 use tokio::sync::{Mutex, watch};
@@ -61,7 +62,12 @@ impl Loader for Scratch {
                 .map_err(io::Error::other)?;
             state
                 .install(&mut BufReader::new(std::fs::File::open(&file)?))
-                .map_err(io::Error::other)?;
+                .map_err(|error| match error {
+                    StorageError::DamagedStream { .. } => {
+                        io::Error::new(io::ErrorKind::InvalidData, error)
+                    }
+                    error => io::Error::other(error),
+                })?;
             std::fs::remove_file(file).map(|()| Arc::new(state))
         };
         self.state = Some(spawn_blocking(install).await??);
@@ -125,7 +131,9 @@ impl Restorer {
                     BucketError::Live(_)
                     | BucketError::Foreign(_)
                     | BucketError::Contested
-                    | BucketError::Ownerless,
+                    | BucketError::Ownerless
+                    | BucketError::OwnerDamaged
+                    | BucketError::RolledBack,
                 ) => (&*reported, backoff.next_delay()),
                 LoadError::Bucket(BucketError::Store(_) | BucketError::Timeout) => (
                     "the bucket cannot be reached; see the node's log",

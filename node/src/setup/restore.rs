@@ -164,6 +164,7 @@ fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table
                 &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
             ),
             ("region", &["AWS_REGION", "AWS_DEFAULT_REGION"]),
+            ("ca_file", &["AWS_CA_BUNDLE"]),
             ("access_key_id", &["AWS_ACCESS_KEY_ID"]),
             ("secret_access_key", &["AWS_SECRET_ACCESS_KEY"]),
         ],
@@ -180,8 +181,17 @@ fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table
         .filter(|(key, _)| !(is_temporary && key.contains("access_key")))
     {
         if let Some(value) = names.iter().find_map(|name| variable(name)) {
+            // The service runs in another directory.
+            let path = std::path::absolute(value.trim())
+                .ok()
+                .filter(|_| *key == "ca_file");
+            let value = path.map_or(value, |path| path.display().to_string());
             set(&mut settings, "bucket", key, value.trim());
         }
+    }
+    if let Some(algorithm) = variable("AWS_CHECKSUM_ALGORITHM").filter(|_| url.starts_with("s3")) {
+        let option = format!("checksum_algorithm={}", algorithm.trim());
+        set(&mut settings, "bucket", "options", vec![option]);
     }
     settings
 }

@@ -29,6 +29,7 @@ impl Admin {
                 "retention is paused since a restore; check `clusterctl retention run --dry-run`, then run `retention resume`".to_owned()
             }));
             findings.cluster_warnings.extend(admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?);
+            findings.cluster_warnings.extend(admin.look(|view| super::bucket::warnings(view, admin.now_ms()))?);
             let upgrade = admin.look(crate::upgrade::status)?;
             findings.cluster_warnings.extend(upgrade.is_held.then(|| {
                 format!("the upgrade is held at feature level {}; `clusterctl upgrade finalize` ends that", upgrade.feature_level)

@@ -1,6 +1,7 @@
 //! Checkpoints, which bound the time of a restore and replace whatever the journal has lost.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::TryStreamExt as _;
 use metadata::log;
@@ -9,8 +10,8 @@ use runtime::{Job, Shutdown};
 use tokio::io::AsyncWriteExt as _;
 
 use super::Replica;
-use super::layout::{self, Chain};
-use crate::owner::Journal;
+use super::layout::{self, Chain, Listed};
+use crate::owner::{Head, Journal};
 use crate::{Bucket, Result};
 
 /// Heartbeats between two listings of the journal.
@@ -22,13 +23,17 @@ const SEGMENT_MIN_BYTES: u64 = 64 << 10;
 const WRITERS_MAX: usize = 8;
 const AGE_MAX_MS: u64 = 86_400_000;
 
-fn is_due(journal: &Journal, chain: &Chain, now_ms: u64) -> bool {
+fn is_due(journal: &Journal, listed: &[Listed], now_ms: u64) -> bool {
+    let chain = Chain::of(journal, listed);
     let log_bytes: u64 = chain
         .segments
         .iter()
         .map(|one| one.size_bytes.max(SEGMENT_MIN_BYTES))
         .sum();
     !chain.is_complete
+        || journal
+            .fallback()
+            .is_none_or(|fallback| !Chain::of(&fallback, listed).is_complete)
         || log_bytes > LOG_MIN_BYTES.max(chain.checkpoint_bytes.unwrap_or(0))
         || journal.writers.len() > WRITERS_MAX
         || now_ms.abs_diff(journal.checkpoint_unix_ms) > AGE_MAX_MS
@@ -40,7 +45,7 @@ impl Bucket {
         let _turn = self.journal.checkpointing.lock().await;
         let (index, mut chunks) = replica.export_state().await?;
         let key = layout::checkpoint_key(&self.session, index.0);
-        let mut writer = BufWriter::new(self.store.objects.clone(), self.store.path(&key))
+        let mut writer = BufWriter::new(self.store.client.objects.clone(), self.store.path(&key))
             .with_max_concurrency(1);
         let copy = async {
             while let Some(chunk) = chunks.try_next().await? {
@@ -53,23 +58,40 @@ impl Bucket {
             return Err(error.into());
         }
         writer.shutdown().await?;
-        let journal = Journal {
+        let mut journal = Journal {
             cluster_id: self.facts()?.cluster_id,
             checkpoint: key,
             checkpoint_index: index.0,
             checkpoint_unix_ms: self.clock.unix_ms(),
             ..Journal::default()
         };
-        self.beat(|head| head.journal = Some(journal))
-            .await
-            .map(|_| index.0)
+        let replace = |head: &mut Head| {
+            journal.previous = self.own_journal(head).ok().flatten().map(|last| {
+                Box::new(Journal {
+                    previous: None,
+                    ..last
+                })
+            });
+            head.journal = Some(journal);
+        };
+        self.beat(replace).await?;
+        self.journal.is_broken.store(false, Ordering::Relaxed);
+        Ok(index.0)
+    }
+
+    /// The log is written up to the checkpoint too, so that the one before leads to the same state.
+    async fn checkpoint_with_log(&self, replica: &dyn Replica) -> Result<()> {
+        self.checkpoint(replica).await?;
+        self.flush().await
     }
 
     /// Cheaper than verifying the journal, and it repairs it too.
     pub(crate) async fn rewrite_journal(&self) -> Result<()> {
         if let Some(replica) = self.replica() {
             self.flush().await?;
-            self.checkpoint(replica).await?;
+            // Either of the two that are kept may be damaged.
+            self.checkpoint_with_log(replica).await?;
+            self.checkpoint_with_log(replica).await?;
         }
         Ok(())
     }
@@ -89,7 +111,7 @@ impl Bucket {
         }
     }
 
-    /// It deletes what the previous checkpoint replaced, so a late write of the owner object finds its journal intact.
+    /// It deletes before it writes a checkpoint, so a late write of the owner object finds its journal intact.
     pub(crate) async fn compact_once(&self) -> Result<()> {
         if !self.is_leased() {
             return Ok(());
@@ -109,25 +131,28 @@ impl Bucket {
         else {
             return Ok(());
         };
-        let unneeded = listed.iter().filter(|one| {
-            head.journal
-                .as_ref()
-                .is_none_or(|journal| !one.is_part_of(journal))
-        });
-        self.delete_all(unneeded.map(|one| one.key.clone()).collect())
-            .await?;
-        drop(turn);
-        let journal = self.own_journal(&before)?;
-        if let Some(replica) = self.replica()
-            && journal.is_none_or(|journal| {
-                is_due(
-                    &journal,
-                    &Chain::of(&journal, &listed),
-                    self.clock.unix_ms(),
-                )
-            })
+        let kept = head.journal.iter();
+        let kept = Vec::from_iter(
+            kept.flat_map(|one| [Some(one.clone()), one.fallback()])
+                .flatten(),
+        );
+        // Beside a journal that does not restore, the other objects may be all there is.
+        if kept
+            .first()
+            .is_none_or(|journal| Chain::of(journal, &listed).is_complete)
         {
-            self.checkpoint(replica).await?;
+            let unneeded = listed
+                .iter()
+                .filter(|one| !kept.iter().any(|journal| one.is_part_of(journal)));
+            self.delete_all(unneeded.map(|one| one.key.clone()).collect())
+                .await?;
+        }
+        drop(turn);
+        let (journal, now_ms) = (self.own_journal(&before)?, self.clock.unix_ms());
+        if let Some(replica) = self.replica()
+            && journal.is_none_or(|journal| is_due(&journal, &listed, now_ms))
+        {
+            self.checkpoint_with_log(replica).await?;
         }
         Ok(())
     }

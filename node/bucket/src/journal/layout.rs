@@ -1,8 +1,10 @@
 //! The objects of the journal, under `argosy/metadata/SESSION/`: `state-INDEX` and `log-FIRST-LAST`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use object_store::ObjectStoreExt as _;
+use objects::Failure;
 use oci::{Algorithm, Digest};
 use prost::Message as _;
 use proto::log::Segment;
@@ -24,7 +26,7 @@ pub(crate) struct Listed {
 
 impl Listed {
     /// Of a segment: its writer, and its first and last index.
-    fn span(&self) -> Option<(&str, u64, u64)> {
+    pub(super) fn span(&self) -> Option<(&str, u64, u64)> {
         let (session, name) = self
             .key
             .strip_prefix(METADATA)?
@@ -47,7 +49,7 @@ pub(super) fn checkpoint_key(session: &str, index: u64) -> String {
     format!("{METADATA}/{session}/state-{index:020}")
 }
 
-/// The journal of the highest checkpoint, for a prefix that has lost its owner object.
+/// The journal of the two highest checkpoints, for a prefix without a usable owner object.
 pub(super) fn infer_journal(listed: &[Listed]) -> Option<Journal> {
     let checkpoints = listed.iter().filter_map(|one| {
         Some((
@@ -55,17 +57,33 @@ pub(super) fn infer_journal(listed: &[Listed]) -> Option<Journal> {
             one.key.clone(),
         ))
     });
-    let (checkpoint_index, checkpoint) = checkpoints.max()?;
-    let writers = listed
-        .iter()
-        .filter_map(|one| Some(one.span()?.0.to_owned()))
-        .collect();
-    Some(Journal {
+    let journal = |(checkpoint_index, checkpoint)| Journal {
         checkpoint,
         checkpoint_index,
-        writers,
         ..Journal::default()
+    };
+    let mut checkpoints = BTreeSet::from_iter(checkpoints);
+    let newest = journal(checkpoints.pop_last()?);
+    let writers = listed
+        .iter()
+        .filter_map(|one| Some(one.span()?.0.to_owned()));
+    Some(Journal {
+        writers: writers.collect(),
+        previous: checkpoints.pop_last().map(journal).map(Box::new),
+        ..newest
     })
+}
+
+/// Only a failure of that one object is damage.
+pub(super) fn failed(key: &str, error: object_store::Error) -> BucketError {
+    if !Failure::of(&error).is_of_object() {
+        return error.into();
+    }
+    tracing::warn!(
+        error = objects::describe(&error),
+        "failed to read metadata from the bucket"
+    );
+    BucketError::Damaged(key.to_owned())
 }
 
 fn segment_key(session: &str, first: u64, last: u64) -> String {
@@ -134,7 +152,7 @@ fn decode(bytes: &Bytes) -> Option<Segment> {
 
 impl Store {
     pub(crate) async fn list_metadata(&self) -> Result<Vec<Listed>> {
-        let objects = self.objects.list(Some(&self.path(METADATA)));
+        let objects = self.client.objects.list(Some(&self.path(METADATA)));
         let mut listed: Vec<Listed> = objects
             .map_ok(|one| Listed {
                 key: self.key(&one.location),
@@ -150,12 +168,14 @@ impl Store {
     }
 
     pub(super) async fn segment(&self, listed: &Listed) -> Result<Segment> {
-        let object = self.objects.get(&self.path(&listed.key)).await?;
-        let bytes = if object.meta.size <= SEGMENT_MAX_BYTES {
-            object.bytes().await?
-        } else {
-            Bytes::new()
+        let read = async {
+            let object = self.client.read(&self.path(&listed.key), 0).await?;
+            if object.meta.size > SEGMENT_MAX_BYTES {
+                return Ok(Bytes::new());
+            }
+            object_store::collect_bytes(object.bytes, Some(object.meta.size)).await
         };
+        let bytes = read.await.map_err(|error| failed(&listed.key, error))?;
         let fits = |segment: &Segment| {
             listed.span().is_some_and(|(_, first, last)| {
                 first == segment.first_index
@@ -212,6 +232,7 @@ mod tests {
         let segment = Segment {
             first_index: 7,
             entries: vec!["one".into(), Bytes::new()],
+            beat: 3,
         };
         let (_, bytes) = encode("a", &segment);
         assert_eq!(decode(&bytes.clone().into()), Some(segment));

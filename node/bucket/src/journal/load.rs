@@ -1,17 +1,17 @@
 //! Reads the journal for an empty node, after fencing the cluster that wrote it.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use object_store::ObjectStoreExt as _;
 use proto::log::Segment;
 use tokio_util::sync::CancellationToken;
 
-use super::layout::{Chain, Listed, infer_journal};
-use crate::owner::{Journal, Owner, Read};
+use super::layout::{self, Chain, Listed, infer_journal};
+use crate::owner::{Head, Journal, Owner, Read};
 use crate::{Bucket, BucketError, Result};
 
 const SEGMENTS_AT_ONCE: usize = 8;
@@ -19,7 +19,7 @@ const SEGMENTS_AT_ONCE: usize = 8;
 /// Builds a state from the journal.
 #[async_trait]
 pub trait Loader: Send {
-    /// Starts with a snapshot stream.
+    /// Starts anew with a snapshot stream. `InvalidData` says that the stream is corrupt.
     async fn install(&mut self, state: BoxStream<'static, io::Result<Bytes>>) -> io::Result<()>;
     /// Applies the entries that the state lacks.
     async fn replay(&mut self, segment: Segment) -> io::Result<()>;
@@ -36,10 +36,34 @@ pub enum Load {
     Partial,
 }
 
+/// The checkpoints from which a load can start, the newest first, each with its log.
+fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(String, Chain)>> {
+    let journals = [Some(journal.clone()), journal.fallback()]
+        .into_iter()
+        .flatten();
+    let mut starts =
+        Vec::from_iter(journals.map(|one| (one.checkpoint.clone(), Chain::of(&one, listed))));
+    starts.retain(|(_, chain)| {
+        chain.checkpoint_bytes.is_some() && (chain.is_complete || load == Load::Partial)
+    });
+    if !starts.is_empty() {
+        return Ok(starts);
+    }
+    let chain = Chain::of(journal, listed);
+    Err(BucketError::Damaged(match chain.checkpoint_bytes {
+        None => journal.checkpoint.clone(),
+        Some(_) => format!("log after index {}", chain.end),
+    }))
+}
+
 impl Bucket {
     /// Returns whether the journal was complete. The prefix is this process's afterwards.
     pub async fn load(&self, load: Load, loader: &mut dyn Loader) -> Result<bool> {
-        let Some(read) = self.store.owner().await? else {
+        let read = match self.store.owner().await {
+            Err(BucketError::OwnerDamaged) if load == Load::Partial => None,
+            read => read?,
+        };
+        let Some(read) = read else {
             if load == Load::Partial
                 && let Some(journal) = infer_journal(&self.store.list_metadata().await?)
             {
@@ -48,13 +72,11 @@ impl Bucket {
             self.store.require_unused().await?;
             return Err(BucketError::NoJournal);
         };
-        let journal = read
-            .owner
-            .head
-            .as_ref()
-            .and_then(|head| head.journal.clone());
-        let journal = journal.ok_or_else(|| BucketError::Foreign(read.owner.cluster_id.clone()))?;
-        if load == Load::Automatic && !journal.is_self_contained {
+        let head = read.owner.head.clone().unwrap_or_default();
+        let journal = head.journal.clone().unwrap_or_default();
+        if (head.journal.is_none() && load != Load::Partial)
+            || (load == Load::Automatic && !journal.is_self_contained)
+        {
             return Err(BucketError::Foreign(read.owner.cluster_id));
         } else if !read.owner.is_held_by(&self.session)
             && !self.store.has_stopped(&read.owner).await?
@@ -62,7 +84,21 @@ impl Bucket {
             return Err(BucketError::Live(read.owner.cluster_id));
         }
         // A load that cannot succeed must not fence an owner that may come back.
-        self.chain(&journal, load).await?;
+        let listed = self.store.list_metadata().await?;
+        let usable = if self.has_later_writer(&head, &listed).await? {
+            Err(BucketError::RolledBack)
+        } else {
+            starts(&journal, &listed, load)
+        };
+        if let Err(error) = usable {
+            let Some(mut found) = infer_journal(&listed).filter(|_| load == Load::Partial) else {
+                return Err(head
+                    .journal
+                    .map_or(BucketError::Foreign(read.owner.cluster_id), |_| error));
+            };
+            found.end_index = journal.end_index.max(journal.checkpoint_index);
+            return Box::pin(self.read_journal(&found, load, loader)).await;
+        }
         self.hold(&read).await?;
         let done = CancellationToken::new();
         let renew = async {
@@ -103,18 +139,36 @@ impl Bucket {
         .await
     }
 
-    async fn chain(&self, journal: &Journal, load: Load) -> Result<Chain> {
-        let chain = Chain::of(journal, &self.store.list_metadata().await?);
-        if chain.checkpoint_bytes.is_none() {
-            Err(BucketError::Damaged(journal.checkpoint.clone()))
-        } else if !chain.is_complete && load != Load::Partial {
-            Err(BucketError::Damaged(format!(
-                "log after index {}",
-                chain.end
-            )))
-        } else {
-            Ok(chain)
+    /// Heartbeats rise across restores and claims, so a segment with a later one shows that the owner object was rolled back.
+    async fn has_later_writer(&self, head: &Head, listed: &[Listed]) -> Result<bool> {
+        let spans = listed.iter().filter_map(|one| Some((one.span()?.0, one)));
+        let mut last = BTreeMap::from_iter(spans);
+        last.retain(|writer, _| {
+            head.journal
+                .iter()
+                .all(|journal| !journal.writers.contains(*writer))
+        });
+        for one in last.into_values() {
+            match self.store.segment(one).await {
+                Ok(segment) if segment.beat > head.beat => return Ok(true),
+                Ok(_) | Err(BucketError::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
+        Ok(false)
+    }
+
+    async fn install(&self, key: &str, loader: &mut dyn Loader) -> Result<()> {
+        let state = self.store.client.read(&self.store.path(key), 0).await;
+        let state = state.map_err(|error| layout::failed(key, error))?;
+        let installed = loader.install(state.bytes.map_err(io::Error::other).boxed());
+        installed.await.map_err(|error| match error.downcast() {
+            Ok(error) => layout::failed(key, error),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                BucketError::Damaged(key.to_owned())
+            }
+            Err(error) => io::Error::other(format!("{key}: {error}")).into(),
+        })
     }
 
     async fn read_journal(
@@ -123,16 +177,21 @@ impl Bucket {
         load: Load,
         loader: &mut dyn Loader,
     ) -> Result<bool> {
-        let chain = self.chain(journal, load).await?;
-        let state = self
-            .store
-            .objects
-            .get(&self.store.path(&journal.checkpoint))
-            .await?;
-        loader
-            .install(state.into_stream().err_into().boxed())
-            .await
-            .map_err(|error| io::Error::other(format!("{}: {error}", journal.checkpoint)))?;
+        let mut failure = BucketError::NoJournal;
+        for (key, chain) in starts(journal, &self.store.list_metadata().await?, load)? {
+            match self.install(&key, loader).await {
+                Ok(()) => return self.replay(chain, load, loader).await,
+                Err(error @ BucketError::Damaged(_)) => {
+                    tracing::warn!(%error, "failed to load a checkpoint");
+                    failure = error;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn replay(&self, chain: Chain, load: Load, loader: &mut dyn Loader) -> Result<bool> {
         let fetch = |listed: Listed| async move { self.store.segment(&listed).await };
         let mut segments = stream::iter(chain.segments)
             .map(fetch)

@@ -6,7 +6,7 @@ mod load;
 mod ship;
 
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,5 +31,7 @@ pub(crate) struct State {
     cursor: Mutex<Option<u64>>,
     /// The last index that this process knows to be in the bucket.
     shipped: AtomicU64,
+    /// A part of it is known to be lost, so it continues with a checkpoint.
+    pub(crate) is_broken: AtomicBool,
     checkpointing: Mutex<()>,
 }

@@ -70,7 +70,10 @@ impl Bucket {
             return Ok(false);
         };
         let segment = match self.store.segment(&last).await {
-            Err(BucketError::Damaged(_)) => return Ok(false),
+            Err(BucketError::Damaged(_)) => {
+                self.journal.is_broken.store(true, Ordering::Relaxed);
+                return Ok(false);
+            }
             segment => segment?,
         };
         let Some(at) = segment.entries.iter().rposition(|entry| !entry.is_empty()) else {
@@ -85,6 +88,10 @@ impl Bucket {
         Ok(own.is_some_and(|own| own.first() != segment.entries.get(at)))
     }
 
+    pub(super) fn is_broken(&self) -> bool {
+        self.journal.is_broken.load(Ordering::Relaxed)
+    }
+
     /// Returns once the bucket has all that this node has applied.
     pub(crate) async fn flush(&self) -> Result<()> {
         self.flush_through(self.look(|view| Ok(view.applied()))?)
@@ -96,8 +103,8 @@ impl Bucket {
             return Ok(());
         };
         let mut cursor = self.journal.cursor.lock().await;
-        while cursor.is_none_or(|at| at < index.0) {
-            let end = match cursor.take() {
+        while cursor.is_none_or(|at| at < index.0) || self.is_broken() {
+            let end = match cursor.take().filter(|_| !self.is_broken()) {
                 Some(at) => self.append(replica, at).await?,
                 None => self.resume(replica).await?,
             };
@@ -116,7 +123,7 @@ impl Bucket {
         }
         if let Some(journal) = self.own_journal(&head)? {
             let chain = Chain::of(&journal, &self.store.list_metadata().await?);
-            if chain.is_complete {
+            if chain.is_complete && !self.is_broken() {
                 return Ok(chain.end);
             }
         }
@@ -138,9 +145,11 @@ impl Bucket {
             &Segment {
                 first_index: after + 1,
                 entries,
+                beat: self.last_beat.load(Ordering::Relaxed),
             },
         );
         self.store
+            .client
             .objects
             .put(&self.store.path(&key), bytes.into())
             .await
@@ -172,7 +181,7 @@ impl Bucket {
                         view.applied().0 / IDLE_ENTRIES,
                     ))
                 })?;
-                if self.is_leased() && saved != Some(now) {
+                if self.is_leased() && (saved != Some(now) || self.is_broken()) {
                     self.flush().await?;
                     saved = Some(now);
                 }

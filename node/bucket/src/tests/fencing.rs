@@ -1,51 +1,6 @@
-//! Fencing: of all nodes that have a cluster's state, only one history writes to its bucket.
-
-use fixture::Fixture;
-use metadata::bucket::Scrub;
-use metadata::resource::{self, SINGLETON};
+//! Of all nodes that have a cluster's state, only one history writes to its bucket.
 
 use super::*;
-
-/// Longer than a lease, and than the checks around it.
-const SETTLE_SECONDS: u64 = 60;
-
-/// A process that serves `log`, until it is dropped.
-struct Node(Arc<Bucket>, Shutdown);
-
-impl Node {
-    async fn start(fixture: &Fixture, log: Arc<dyn MetadataLog>) -> Node {
-        let (store, clock) = (
-            Store::in_memory(fixture.objects.clone()),
-            fixture.work.clock(),
-        );
-        let bucket = Bucket::with_clock(
-            store,
-            log,
-            fixture.blobs.clone(),
-            Upkeep::default(),
-            clock.clone(),
-        );
-        let work = Shutdown::with_clock(clock.clone());
-        bucket.start(fixture::DAY, &work);
-        fixture.pass(SETTLE_SECONDS).await;
-        Node(bucket, work)
-    }
-
-    fn ownership(&self) -> Ownership {
-        *self.0.ownership.borrow()
-    }
-
-    async fn holds_lease(&self) -> bool {
-        let read = self.0.store.owner().await.unwrap();
-        read.unwrap().owner.is_held_by(&self.0.session)
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.1.token().cancel();
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_killed_gets_its_bucket_back() {
@@ -76,22 +31,41 @@ async fn a_copy_is_fenced_and_cannot_claim_from_a_running_original() {
 async fn an_older_disk_stays_fenced_until_it_claims_and_then_fences_the_original() {
     let fixture = Fixture::default();
     let original = Node::start(&fixture, fixture.log()).await;
+    let key = push(&fixture, "lost").await;
     let older = Arc::new(fixture.copy_of_log());
     fixture.pass(SETTLE_SECONDS).await;
     drop(original);
+    remove(&fixture, &key).await;
 
     let copy = Node::start(&fixture, older).await;
     assert_eq!(copy.ownership(), Ownership::Fenced);
     copy.0.take_over().await.unwrap();
-    let scrub = copy.0.look(|view| resource::get::<Scrub>(view, SINGLETON));
-    assert_eq!(
-        scrub.unwrap().unwrap().body.started_unix_ms,
-        fixture.now_ms()
-    );
     fixture.pass(SETTLE_SECONDS).await;
+    assert_eq!(copy.damaged(), 1, "a claim checks the objects");
 
     let returned = Node::start(&fixture, fixture.log()).await;
     assert_eq!(returned.ownership(), Ownership::Fenced);
     assert_eq!(copy.ownership(), Ownership::Own);
     assert!(copy.holds_lease().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_owner_object_is_not_absent_and_a_claim_replaces_it() {
+    for damage in Damage::ALL {
+        let fixture = Fixture::default();
+        drop(Node::start(&fixture, fixture.log()).await);
+        let other = Arc::new(fixture.copy_of_log());
+        damage.inflict(&fixture, "argosy/owner").await;
+        let node = Node::start(&fixture, fixture.log()).await;
+        let refusal = node.0.claim().await.unwrap_err().to_string();
+        assert!(refusal.contains("bucket claim"), "{damage:?}: {refusal}");
+        assert!(load(&fixture, Load::Automatic).await.is_err());
+        node.0.take_over().await.unwrap();
+        assert_eq!(
+            Node::start(&fixture, other).await.ownership(),
+            Ownership::Fenced
+        );
+        assert!(node.holds_lease().await);
+        node.stop_and_load(&fixture).await;
+    }
 }

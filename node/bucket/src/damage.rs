@@ -1,0 +1,251 @@
+//! Missing, corrupt and unreadable objects: how they are confirmed, recorded, and written again from any copy on a disk.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use metadata::bucket::{self, Damaged};
+use metadata::command::{ChangeResources, Command};
+use metadata::view::{MetadataView, ViewError};
+use metadata::{log, resource};
+use objects::Failure;
+use oci::{Digest, Hasher};
+use proto::resource::DamagedObject;
+use runtime::{Backoff, Job, Pacer, Shutdown};
+
+use crate::keys::{self, Object};
+use crate::{Bucket, BucketError, Result};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const RECHECK: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+const PAGE: usize = 256;
+const SUSPECTS_MAX: usize = 1024;
+
+/// Blobs with the key that a read found wrong, until it is checked.
+#[derive(Clone, Default)]
+pub(crate) struct Suspects(Arc<Mutex<BTreeMap<Digest, String>>>);
+
+impl Suspects {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn contains(&self, digest: &Digest, key: &str) -> bool {
+        self.lock().get(digest).is_some_and(|found| found == key)
+    }
+
+    pub(crate) fn add(&self, digest: Digest, key: String) {
+        let mut suspects = self.lock();
+        if suspects.len() < SUSPECTS_MAX {
+            suspects.insert(digest, key);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Intact,
+    Missing,
+    Corrupt,
+    Unreadable,
+}
+
+/// A blob's object, as the state has it.
+pub(crate) struct Recorded {
+    pub(crate) digest: Digest,
+    pub(crate) object: Object,
+    pub(crate) condition: Condition,
+}
+
+impl Recorded {
+    pub(crate) fn load(
+        view: &dyn MetadataView,
+        digest: Digest,
+    ) -> std::result::Result<Option<Recorded>, ViewError> {
+        let Some(object) = keys::locate(view, &digest)? else {
+            return Ok(None);
+        };
+        let mark = resource::get::<Damaged>(view, &digest.to_string())?.map(|mark| mark.body);
+        let condition = match mark.filter(|mark| mark.ticket == object.ticket.as_u64()) {
+            None => Condition::Intact,
+            Some(mark) if mark.is_corrupt => Condition::Corrupt,
+            Some(mark) if mark.is_unreadable => Condition::Unreadable,
+            Some(_) => Condition::Missing,
+        };
+        Ok(Some(Recorded {
+            digest,
+            object,
+            condition,
+        }))
+    }
+}
+
+impl Bucket {
+    /// Reads all of the object. A failure of the store is an error, never a condition.
+    pub(crate) async fn examine(&self, recorded: &Recorded, pace: &Pacer) -> Result<Condition> {
+        let Recorded { digest, object, .. } = recorded;
+        let matches = async {
+            let mut stored = self
+                .store
+                .client
+                .read(&self.store.path(&object.key), 0)
+                .await?;
+            if stored.meta.size != object.size_bytes {
+                return Ok(false);
+            }
+            let mut hasher = Hasher::new(digest.algorithm());
+            while let Some(chunk) = stored.bytes.try_next().await? {
+                hasher.update(&chunk);
+                pace.take(chunk.len() as u64).await;
+            }
+            Ok(hasher.finish() == *digest)
+        };
+        match matches.await {
+            Ok(true) => Ok(Condition::Intact),
+            Ok(false) => Ok(Condition::Corrupt),
+            Err(error) => match Failure::of(&error) {
+                Failure::Absent => Ok(Condition::Missing),
+                Failure::Unreadable => {
+                    tracing::warn!(
+                        error = objects::describe(&error),
+                        "failed to read an object"
+                    );
+                    Ok(Condition::Unreadable)
+                }
+                _ => Err(error.into()),
+            },
+        }
+    }
+
+    /// Records the conditions that have changed.
+    pub(crate) async fn record(&self, found: Vec<(Recorded, Condition)>) -> Result<()> {
+        let mut damaged = Vec::new();
+        for (recorded, condition) in found {
+            match condition {
+                _ if condition == recorded.condition => {}
+                Condition::Intact => self.clear_damage(&recorded.digest).await?,
+                _ => damaged.push((recorded, condition)),
+            }
+        }
+        if damaged.is_empty() {
+            return Ok(());
+        }
+        // A wrong address has no objects either. A prefix that only lacks a usable owner object is no wrong address.
+        match self.claim().await {
+            Ok(_) | Err(BucketError::Ownerless | BucketError::OwnerDamaged) => {}
+            Err(error) => return Err(error),
+        }
+        let mut change = ChangeResources {
+            puts: Vec::new(),
+            deletes: Vec::new(),
+        };
+        for (Recorded { digest, object, .. }, condition) in damaged {
+            tracing::error!(%digest, key = object.key, ?condition, "an object of the bucket is damaged");
+            let mark = DamagedObject {
+                ticket: object.ticket.as_u64(),
+                is_corrupt: condition == Condition::Corrupt,
+                is_unreadable: condition == Condition::Unreadable,
+            };
+            let put = resource::put_command::<Damaged>(&digest.to_string(), mark, None)?;
+            change.puts.push(put);
+        }
+        self.propose(Command::ChangeResources(change))
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn check_object(&self, digest: Digest, pace: &Pacer) -> Result<()> {
+        let Some(recorded) = self.look(|view| Recorded::load(view, digest))? else {
+            return Ok(());
+        };
+        let condition = self.examine(&recorded, pace).await?;
+        self.record(vec![(recorded, condition)]).await
+    }
+
+    async fn clear_damage(&self, digest: &Digest) -> Result<()> {
+        match self
+            .propose(resource::delete::<Damaged>(&digest.to_string(), None))
+            .await
+        {
+            // Another node was faster.
+            Err(BucketError::Rejected(_)) => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    }
+
+    /// Uploads this node's copy, if it has one, as a new object.
+    pub(crate) async fn replace_damaged(&self, digest: &Digest) -> Result<()> {
+        if self.look(|view| bucket::is_damaged(view, digest))?
+            && matches!(self.blobs.stat(digest).await, Ok(Some(_)))
+        {
+            self.copy_from_disk(*digest).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn repair(self: Arc<Self>, work: Shutdown) {
+        let (mut job, mut after) = (
+            Job::new(&work, "bucket-repair", "repair an object", INTERVAL),
+            None,
+        );
+        loop {
+            job.run(self.repair_round(&mut after)).await;
+        }
+    }
+
+    async fn repair_round(&self, after: &mut Option<String>) -> Result<()> {
+        if !self.is_leased() || !self.log.has_quorum() {
+            return Ok(());
+        }
+        let suspects = Vec::from_iter(self.suspects.lock().keys().copied());
+        for digest in suspects {
+            self.check_object(digest, &Pacer::new(0)).await?;
+            self.suspects.lock().remove(&digest);
+        }
+        let page =
+            self.look(|view| resource::list::<Damaged>(view, "", after.take().as_deref(), PAGE))?;
+        for mark in page {
+            let Ok(digest) = Digest::parse(after.insert(mark.name)) else {
+                continue;
+            };
+            self.replace_damaged(&digest).await?;
+            if self.log.is_leader() && !self.look(|view| bucket::is_damaged(view, &digest))? {
+                self.clear_damage(&digest).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A store that has lost some of its drives fails some objects only, and may get them back.
+    pub(crate) async fn recheck(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(&work, "bucket-recheck", "recheck an object", RECHECK.0)
+            .on_leader(log::leading(&self.log));
+        let mut backoff = Backoff::new(RECHECK.0, RECHECK.1);
+        loop {
+            match job.run(self.recheck_unreadable()).await {
+                Some(Ok(0)) => backoff.reset(),
+                Some(Ok(_)) => job.run_next_in(backoff.next_delay()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns how many it read.
+    async fn recheck_unreadable(&self) -> Result<u64> {
+        let (mut count, mut after) = (0, None::<String>);
+        while self.is_leased() {
+            let page =
+                self.look(|view| resource::list::<Damaged>(view, "", after.as_deref(), PAGE))?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.name.clone());
+            let unreadable = page.into_iter().filter(|mark| mark.body.is_unreadable);
+            for digest in Vec::from_iter(unreadable.flat_map(|mark| Digest::parse(&mark.name))) {
+                self.check_object(digest, &Pacer::new(0)).await?;
+                count += 1;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(count)
+    }
+}

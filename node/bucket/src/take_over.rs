@@ -1,0 +1,83 @@
+//! `clusterctl bucket claim`.
+
+use std::sync::atomic::Ordering;
+
+use metadata::bucket::History;
+use metadata::command::{ChangeResources, Command};
+use metadata::entry::OPERATOR;
+use metadata::resource::{self, SINGLETON};
+
+use crate::lease::Facts;
+use crate::owner::{Owner, Read};
+use crate::status::InUse;
+use crate::{Bucket, BucketError, Result};
+
+impl Bucket {
+    /// An operator's word that this history is the one to keep. It is refused while the owner is running.
+    pub async fn take_over(&self) -> Result<()> {
+        match self.own().await {
+            Err(
+                BucketError::Fenced
+                | BucketError::Foreign(_)
+                | BucketError::Other(_)
+                | BucketError::Ownerless
+                | BucketError::OwnerDamaged,
+            ) => {}
+            outcome => return outcome.map(drop),
+        }
+        let Facts {
+            cluster_id,
+            used,
+            mut history,
+            revision,
+        } = self.facts()?;
+        let mut used = used.ok_or(BucketError::NotInUse)?;
+        // With a heartbeat, so that every other copy of this state is fenced.
+        let mut new = Owner {
+            cluster_id,
+            head: None,
+        };
+        let head = self.next_head(&new).after(&history);
+        let mut read = self.store.owner().await;
+        if matches!(read, Err(BucketError::OwnerDamaged)) {
+            // The store may only have failed for a moment, and then a running owner shows.
+            tokio::time::sleep(head.lease()).await;
+            read = self.store.owner().await;
+        }
+        let is_damaged = matches!(read, Err(BucketError::OwnerDamaged));
+        match if is_damaged { None } else { read? } {
+            None => {
+                head.add_to(&mut history);
+                new.head = Some(head);
+            }
+            Some(Read { owner, .. }) if self.store.has_stopped(&owner).await? => {
+                owner.head.iter().for_each(|head| head.add_to(&mut history));
+                used.owner = owner.cluster_id;
+                history.claimed_checkpoint = owner
+                    .head
+                    .and_then(|head| head.journal)
+                    .unwrap_or_default()
+                    .checkpoint;
+            }
+            Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
+        }
+        (history.is_fenced, history.seen_beat) = (false, 0);
+        let change = ChangeResources {
+            puts: vec![
+                resource::put_command::<History>(SINGLETON, history, Some(revision))?,
+                resource::put_command::<InUse>(SINGLETON, used, None)?,
+            ],
+            deletes: Vec::new(),
+        };
+        self.propose_as(OPERATOR, Command::ChangeResources(change))
+            .await?;
+        if is_damaged {
+            self.store.overwrite_owner(&new).await?;
+        } else if new.head.is_some() {
+            self.store.replace_owner(None, &new).await?;
+        }
+        // The bucket may lack objects that this state needs.
+        self.wants_walk.store(true, Ordering::Relaxed);
+        self.own().await.map(drop)
+    }
+}

@@ -1,0 +1,146 @@
+//! The metadata in the bucket survives damage, or a load says that it has not.
+
+use super::*;
+
+/// A node with two checkpoints, and two segments after the newer one.
+async fn settled(fixture: &Fixture) -> Node {
+    let node = Node::start(fixture, fixture.log()).await;
+    fixture.pass(5).await;
+    for tag in ["a", "b"] {
+        fixture.push(tag);
+        node.0.flush().await.unwrap();
+    }
+    assert_eq!(fixture.objects.keys("/state-").await.len(), 2);
+    node
+}
+
+async fn newest(fixture: &Fixture, part: &str) -> String {
+    fixture.objects.keys(part).await.pop().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_damaged_checkpoint_loses_nothing() {
+    for (damage, at) in Damage::ALL.into_iter().flat_map(|one| [(one, 0), (one, 1)]) {
+        let fixture = Fixture::default();
+        let node = settled(&fixture).await;
+        damage
+            .inflict(&fixture, &fixture.objects.keys("/state-").await[at])
+            .await;
+        node.stop_and_load(&fixture).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_two_checkpoints_are_kept() {
+    let fixture = Fixture::default();
+    let node = settled(&fixture).await;
+    let oldest = fixture.objects.keys("/state-").await.remove(0);
+    fixture.jump(2 * fixture::DAY);
+    fixture.pass(2 * SETTLE_SECONDS).await;
+    let kept = fixture.objects.keys("/state-").await;
+    assert!(kept.len() == 2 && !kept.contains(&oldest), "{kept:?}");
+    Damage::Corrupt.inflict(&fixture, &kept[1]).await;
+    node.stop_and_load(&fixture).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_passes_a_damaged_segment_only_on_request() {
+    for damage in Damage::ALL {
+        let fixture = Fixture::default();
+        let node = settled(&fixture).await;
+        node.1.close_and_wait(Duration::from_secs(1)).await.unwrap();
+        // Without a heartbeat after it, nothing says that a segment existed.
+        node.0.flush().await.unwrap();
+        node.0.beat(|_| {}).await.unwrap();
+        damage
+            .inflict(&fixture, &newest(&fixture, "/log-").await)
+            .await;
+        let refused = load(&fixture, Load::Complete).await;
+        assert!(
+            matches!(refused, Err(BucketError::Damaged(_))),
+            "{refused:?}"
+        );
+        assert!(!load(&fixture, Load::Partial).await.unwrap().0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_its_disk_writes_past_a_damaged_segment() {
+    for damage in Damage::ALL {
+        let fixture = Fixture::default();
+        settled(&fixture).await.stop().await;
+        damage
+            .inflict(&fixture, &newest(&fixture, "/log-").await)
+            .await;
+        let node = Node::spawn(&fixture, fixture.log(), Upkeep::default());
+        fixture.push("after");
+        node.stop_and_load(&fixture).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_outage_at_any_call_cuts_a_load_short() {
+    let fixture = Fixture::default();
+    settled(&fixture).await.stop().await;
+    let before = fixture.objects.calls();
+    let (_, index) = load(&fixture, Load::Complete).await.unwrap();
+    let calls = fixture.objects.calls() - before;
+    for outage in Outage::ALL {
+        for (call, length) in (0..calls).flat_map(|call| [(call, 1), (call, 9)]) {
+            let first = fixture.objects.calls() + call;
+            fixture.objects.fail(outage, first..first + length);
+            match load(&fixture, Load::Partial).await {
+                Ok(loaded) => assert_eq!(loaded, (true, index), "{outage:?} at {call}"),
+                Err(error) => assert!(
+                    matches!(error, BucketError::Store(_)),
+                    "{outage:?} at {call}: {error}"
+                ),
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_that_goes_back_in_time_is_noticed_and_written_again() {
+    let fixture = Fixture::default();
+    let node = settled(&fixture).await;
+    let (keys, owner) = (
+        fixture.objects.keys("").await,
+        read(&fixture, "argosy/owner").await,
+    );
+    push(&fixture, "late").await;
+    fixture.pass(15).await;
+    assert_eq!(node.0.facts().unwrap().history.rolled_back_unix_ms, 0);
+    for key in fixture
+        .objects
+        .keys("")
+        .await
+        .iter()
+        .filter(|key| !keys.contains(key))
+    {
+        remove(&fixture, key).await;
+    }
+    write(&fixture, "argosy/owner", owner).await;
+    fixture.pass(10).await;
+    assert!(node.0.facts().unwrap().history.rolled_back_unix_ms > 0);
+    assert_eq!(node.damaged(), 1);
+    node.stop_and_load(&fixture).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_notices_an_owner_object_that_is_older_than_the_metadata() {
+    let fixture = Fixture::default();
+    settled(&fixture).await.stop().await;
+    let owner = read(&fixture, "argosy/owner").await;
+    let restarted = Node::spawn(&fixture, fixture.log(), Upkeep::default());
+    fixture.pass(20).await;
+    fixture.push("late");
+    let index = restarted.stop().await;
+    write(&fixture, "argosy/owner", owner).await;
+    let refused = load(&fixture, Load::Automatic).await;
+    assert!(
+        matches!(refused, Err(BucketError::RolledBack)),
+        "{refused:?}"
+    );
+    assert!(load(&fixture, Load::Partial).await.unwrap().1 >= index);
+}
