@@ -53,6 +53,9 @@ pub(crate) enum CommandError {
     /// A node answered with an error.
     #[error("{0}")]
     Refused(String),
+    /// One object of a backup store cannot be read, while others can.
+    #[error("{0}")]
+    Unreadable(String),
     /// The request names a node that was removed from the cluster.
     #[error("{0}")]
     NodeRemoved(String),
@@ -80,6 +83,7 @@ impl CommandError {
             CommandError::Unreachable(_) | CommandError::Unavailable(_) => true,
             CommandError::Usage(_)
             | CommandError::Refused(_)
+            | CommandError::Unreadable(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
             | CommandError::Denied(_)
@@ -92,6 +96,7 @@ impl CommandError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             CommandError::Refused(_)
+            | CommandError::Unreadable(_)
             | CommandError::Unavailable(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)

@@ -315,6 +315,17 @@ groups:
 
   - name: argosy-jobs
     rules:
+      - alert: ArgosyBackupOld
+        expr: >-
+          time() - max by (job) (argosy_backup_last_good_timestamp_seconds)
+          > 1.5 * max by (job) (argosy_backup_interval_seconds)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} has no recent backup that is complete.
+          description: Run `clusterctl backup schedule status`.
+          runbook: deploy/docs/backup.md#schedule-backups
       # Webhooks have an alert of their own.
       - alert: ArgosyJobFailing
         expr: max by (job, name) (argosy_job_failing{name!~"webhook:.*"}) > 0

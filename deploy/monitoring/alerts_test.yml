@@ -569,3 +569,22 @@ tests:
         exp_samples:
           - labels: '{alertname="ArgosyJobFailing", severity="warning", job="argosy", name="sync:old"}'
             value: 1
+
+  - name: no good backup for one and a half intervals
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x180
+      - series: argosy_backup_last_good_timestamp_seconds{job="argosy", instance="a"}
+        values: 0x180
+      - series: argosy_backup_interval_seconds{job="argosy", instance="a"}
+        values: 3600x180
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 140m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 160m
+        exp_samples:
+          - labels: '{alertname="ArgosyBackupOld", severity="warning", job="argosy"}'
+            value: 1

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use admin::Admin;
 use admin::backups::Runner;
 use tokio::process::Command;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use trust::LiveCredentials;
 
 use crate::config::Config;
@@ -18,8 +19,8 @@ struct Clusterctl {
     program: PathBuf,
     endpoint: String,
     credentials: LiveCredentials,
-    /// Holds this node's certificate and key for the command.
-    identity: PathBuf,
+    /// Holds this node's certificate and key for the command. A cancelled run may still have it when the next one starts.
+    identity: Arc<Mutex<PathBuf>>,
 }
 
 /// The one beside this binary, or else on the path.
@@ -39,6 +40,8 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
         .parse::<SocketAddr>()
         .ok()
         .filter(|address| address.ip().is_unspecified());
+    let identity = config.raw.node.data_dir.join("snapshots/backup-identity");
+    drop(std::fs::remove_file(&identity));
     let runner = Clusterctl {
         program: clusterctl(),
         endpoint: any.map_or_else(
@@ -46,18 +49,17 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
             |any| format!("{}:{}", Ipv4Addr::LOCALHOST, any.port()),
         ),
         credentials: credentials.clone(),
-        identity: config.raw.node.data_dir.join("snapshots/backup-identity"),
+        identity: Arc::new(Mutex::new(identity)),
     };
-    drop(Removed(runner.identity.clone()));
     admin.start_backups(Arc::new(runner), config.raw.backup.schedule());
 }
 
 /// A file that is removed with this value.
-struct Removed(PathBuf);
+struct Removed(OwnedMutexGuard<PathBuf>);
 
 impl Drop for Removed {
     fn drop(&mut self) {
-        drop(std::fs::remove_file(&self.0));
+        drop(std::fs::remove_file(&*self.0));
     }
 }
 
@@ -68,7 +70,8 @@ impl Runner for Clusterctl {
         arguments: &[&str],
         variables: &BTreeMap<String, String>,
     ) -> io::Result<serde_json::Value> {
-        let (identity, credentials) = (Removed(self.identity.clone()), self.credentials.get());
+        let identity = Removed(self.identity.clone().lock_owned().await);
+        let credentials = self.credentials.get();
         let identity = tokio::task::spawn_blocking(move || {
             credentials.save_bundle(&identity.0).map(|()| identity)
         })
@@ -83,7 +86,16 @@ impl Runner for Clusterctl {
                 &self.endpoint,
                 "--identity",
             ])
-            .arg(&identity.0);
+            .arg(&*identity.0);
+        let store = arguments.iter().find(|word| word.contains("://"));
+        let inherited = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        let given = Vec::from_iter(variables.clone());
+        for name in objects::overridden_variables(store.unwrap_or(&""), given, inherited.collect())
+        {
+            command.env_remove(name);
+        }
         command
             .arg("backup")
             .args(arguments)
@@ -106,5 +118,33 @@ impl Runner for Clusterctl {
             "backup {}: {reason:.500}",
             arguments.join(" ")
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trust::{Bearer, ClusterSecret, Credentials};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_run_that_starts_before_the_last_has_ended_gets_its_identity() {
+        let directory = tempfile::tempdir().unwrap();
+        let credentials = Credentials::issue(&ClusterSecret::generate(), Bearer::Node(1)).unwrap();
+        let runner = Clusterctl {
+            program: "false".into(),
+            endpoint: String::new(),
+            credentials: LiveCredentials::new(credentials).unwrap(),
+            identity: Arc::new(Mutex::new(directory.path().join("identity"))),
+        };
+        let none = BTreeMap::new();
+        let runs = futures::future::join_all((0..8).map(|_| runner.run(&["list"], &none)));
+        for outcome in runs.await {
+            assert_eq!(
+                outcome.unwrap_err().to_string(),
+                "backup list: exit status: 1"
+            );
+        }
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -17,6 +17,7 @@ from harness.images import tar_of, write_layout
 from harness.logins import PASSWORD
 from harness.probes import samples
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
+from harness.remotes import object_store
 from harness.shell import run
 from healing import blob_files
 from operating import clusterctl
@@ -197,6 +198,14 @@ class Tour:
             page = run("curl", "--silent", "--insecure", f"https://{cluster.nodes[0].host}/metrics")
             self.names.update(f"metric {name}" for name in re.findall(r"^# TYPE (.*)$", page, re.M))
 
+    def use_stores(self) -> None:
+        with tempfile.TemporaryDirectory() as home, object_store(Path(home), "moto") as store:
+            settings = f'{store.settings()}[backup]\nto = "{home}/backups"\n'
+            with Cluster(1, settings) as cluster:
+                node = cluster.nodes[0]
+                wait_for(lambda: "argosy_backup_interval_seconds gauge" in interface.metrics(node), "a schedule", 30)
+                self.names.update(metrics(node))
+
     def govern(self) -> None:
         with peer(), stopped_cluster(1) as cluster:
             governed.install_scanner(cluster.nodes)
@@ -277,6 +286,7 @@ def collect() -> set[str]:
         tour.lose_quorum()
         tour.lose_blob()
         tour.use_certificates()
+        tour.use_stores()
         tour.govern()
     return {*tour.names, *command_line(), *(f"config {key}" for key in interface.config_keys())}
 

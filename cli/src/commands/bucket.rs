@@ -5,16 +5,23 @@ use std::time::Duration;
 use clap::Subcommand;
 use proto::admin::bucket_client::BucketClient;
 use proto::admin::{
-    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, RestoreBucketReply,
-    RestoreBucketRequest,
+    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
+    RestoreBucketReply, RestoreBucketRequest,
 };
 use serde_json::json;
 
 use crate::client::{CommandError, Endpoints, request};
 use crate::confirm::confirm;
+use crate::loss::BrokenImages;
 use crate::old_secret::{self, OldSecret};
 use crate::output::{self, Format};
 use crate::progress::Progress;
+
+const IMAGES_SHOWN: usize = 50;
+/// Of 256 lost blobs each.
+const PAGES_READ: usize = 4;
+/// Other nodes replace missing objects from their caches. A claim waits until that has paused for this long.
+const REPAIR_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -30,7 +37,7 @@ pub(crate) enum Command {
         cancel: bool,
     },
     /// Restore the registry from its bucket as a new cluster, on an empty node with the same [bucket]. Refused while the old
-    /// cluster runs.
+    /// cluster runs. Exits with 1 if the bucket lacks blobs.
     Restore {
         /// If a part of the log is missing or corrupt, restore the state before it.
         #[arg(long)]
@@ -38,7 +45,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         old_secret: OldSecret,
     },
-    /// Make this cluster the bucket's owner, after it was fenced or the bucket was emptied. Refused while the owner runs.
+    /// Make this cluster the bucket's owner, after it was fenced, the bucket was emptied or its owner object was damaged.
+    /// Refused while the owner runs. Exits with 1 if the bucket lacks blobs.
     Claim {
         /// Do not ask for confirmation.
         #[arg(long, short)]
@@ -87,11 +95,83 @@ pub(crate) async fn run(
                     "nothing was claimed; confirm, or pass --yes",
                 )?;
             }
-            client.claim(ClaimBucketRequest {}).await?.into_inner()
+            client.claim(ClaimBucketRequest {}).await?;
+            return report_claim(endpoints, format).await;
         }
     };
     print(format, status);
     Ok(())
+}
+
+async fn status(endpoints: &Endpoints) -> Result<BucketStatus, CommandError> {
+    let mut client = BucketClient::new(endpoints.channel().await?);
+    let status = client.status(request(BucketStatusRequest {})).await?;
+    Ok(status.into_inner())
+}
+
+/// Has the node record the objects that its bucket lacks.
+pub(crate) async fn check_objects(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let (mut client, mut cursor) = (
+        BucketClient::new(endpoints.channel().await?),
+        ObjectCursor::default(),
+    );
+    loop {
+        cursor = match client.check_objects(cursor).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
+            reply => reply?.into_inner(),
+        };
+        if cursor.after.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// After a restore or a claim, when the node may not lead yet.
+async fn check_again(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let check = async || check_objects(endpoints).await;
+    let checked = crate::client::insist_through_election(endpoints, check).await;
+    checked.map_err(|error| {
+        CommandError::Refused(format!(
+            "failed to check that the bucket has every blob: {error}; `bucket claim` checks again"
+        ))
+    })
+}
+
+async fn broken_images(endpoints: &Endpoints) -> Result<Vec<String>, CommandError> {
+    let (mut broken, mut heal) = (
+        BrokenImages::default(),
+        crate::client::heal(endpoints).await?,
+    );
+    broken.add(&mut heal, PAGES_READ).await?;
+    let (mut lines, has_more) = broken.lines(IMAGES_SHOWN);
+    lines.extend(has_more.then(|| "`clusterctl repair status` lists more images".to_owned()));
+    Ok(lines)
+}
+
+fn require_all(lost_blobs: u64) -> Result<(), CommandError> {
+    match lost_blobs {
+        0 => Ok(()),
+        lost => Err(CommandError::Refused(format!(
+            "{lost} blobs are not in the bucket; supply them with `backup fill`, or push their images again"
+        ))),
+    }
+}
+
+async fn report_claim(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    check_again(endpoints).await?;
+    let (mut now, mut before) = (status(endpoints).await?, u64::MAX);
+    while (1..before).contains(&now.damaged_blobs) {
+        tokio::time::sleep(REPAIR_PAUSE).await;
+        before = std::mem::replace(&mut now, status(endpoints).await?).damaged_blobs;
+    }
+    let lost_blobs = now.damaged_blobs;
+    print(format, now);
+    if lost_blobs > 0 {
+        for line in broken_images(endpoints).await? {
+            eprintln!("clusterctl: {line}");
+        }
+    }
+    require_all(lost_blobs)
 }
 
 /// A backup is restored to the disk, so it also succeeds beside another cluster's prefix.
@@ -123,12 +203,7 @@ async fn await_leave(
     mut status: BucketStatus,
 ) -> Result<BucketStatus, CommandError> {
     let progress = Progress::new("moved", status.blobs);
-    let ask = async || {
-        Ok(BucketClient::new(endpoints.channel().await?)
-            .status(request(BucketStatusRequest {}))
-            .await?
-            .into_inner())
-    };
+    let ask = async || self::status(endpoints).await;
     while status.is_in_use {
         if !status.is_leaving {
             return Err(CommandError::Refused(
@@ -161,12 +236,16 @@ async fn report_restore(
         is_complete,
         rules_left_out,
     } = restored;
-    let status = crate::client::status(endpoints).await?;
+    let checked = check_again(endpoints).await;
+    let (status, broken) = (
+        crate::client::status(endpoints).await?,
+        broken_images(endpoints).await?,
+    );
     let (cluster_id, totals) = (status.cluster_id, status.totals.unwrap_or_default());
     if format == Format::Json {
         let document = json!({
             "cluster_id": cluster_id, "log_index": log_index, "is_complete": is_complete, "tags": totals.tags,
-            "lost_blobs": totals.lost_blobs, "rules_left_out": rules_left_out,
+            "lost_blobs": totals.lost_blobs, "rules_left_out": rules_left_out, "missing": broken,
         });
         println!("{document:#}");
     } else if log_index == 0 {
@@ -191,12 +270,10 @@ async fn report_restore(
             endpoints.command("member add ID=HOST:PORT")
         );
     }
-    match totals.lost_blobs {
-        0 => Ok(()),
-        lost => Err(CommandError::Refused(format!(
-            "{lost} blobs are not in the bucket; supply them with `backup fill`"
-        ))),
+    if format == Format::Table {
+        broken.iter().for_each(|line| println!("{line}"));
     }
+    checked.and(require_all(totals.lost_blobs))
 }
 
 fn print(format: Format, status: BucketStatus) {
@@ -232,6 +309,10 @@ fn print(format: Format, status: BucketStatus) {
         );
         if let Some(scrub) = status.scrub {
             let state = match scrub.ended_unix_ms {
+                0 if scrub.resumes_unix_ms > 0 => format!(
+                    "paused by its budget until {}",
+                    output::moment(scrub.resumes_unix_ms)
+                ),
                 0 => "running".to_owned(),
                 ended => format!("ended {}", output::moment(ended)),
             };

@@ -9,18 +9,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, BufWriter, Read, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::backup::{self, Incarnation};
 use metadata::ids::LogIndex;
+use metadata::invariants;
 use metadata::lineage::Rewriter;
 use metadata::view::ViewError;
 use openraft::vote::RaftLeaderId as _;
 use storage::error::StorageError;
 use storage::failpoints::storage_hit;
+use storage::rocks::{RocksState, StorageOptions};
 use storage::snapshot_stream::{SnapshotReader, SnapshotWriter};
-use storage::state::Applied;
+use storage::state::{Applied, StateStore as _};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OwnedMutexGuard;
 
@@ -31,7 +34,7 @@ use crate::incarnation;
 use crate::network::convert;
 use crate::node::RaftNode;
 use crate::options::Formation;
-use crate::snapshot::incoming::{Incoming, ReceivedFile};
+use crate::snapshot::incoming::{Incoming, ReceivedFile, SCRATCH_STATE};
 use crate::snapshot::{CHUNK_BYTES, Snapshot, SnapshotData, meta_of};
 use crate::types::{LogId, Membership, NodeAddress, StoredMembership, Vote};
 
@@ -48,8 +51,8 @@ pub struct IncomingState {
     file: tokio::fs::File,
     /// Where the old cluster's history ends, if that is not the index of the state, and its last event if nothing is lost.
     pub(crate) fork: Option<(LogIndex, Option<u64>)>,
-    /// One at a time.
-    _turn: OwnedMutexGuard<Option<Incoming>>,
+    /// One at a time, unless it is only checked.
+    _turn: Option<OwnedMutexGuard<Option<Incoming>>>,
 }
 
 impl RaftNode {
@@ -86,13 +89,21 @@ impl RaftNode {
         let turn = self.receiving.clone().try_lock_owned();
         let mut turn = turn.map_err(|_| RestoreError::Busy)?;
         *turn = None;
+        Ok(IncomingState {
+            _turn: Some(turn),
+            ..self.receive_state_to_check()?
+        })
+    }
+
+    /// Begins to receive a state for [`IncomingState::check`], which any node can do beside its work.
+    pub fn receive_state_to_check(self: &Arc<Self>) -> Result<IncomingState, RestoreError> {
         let (received, file) = ReceivedFile::create(&self.options.snapshot_directory)?;
         Ok(IncomingState {
             node: self.clone(),
             received,
             file: tokio::fs::File::from_std(file),
             fork: None,
-            _turn: turn,
+            _turn: None,
         })
     }
 }
@@ -126,28 +137,11 @@ impl IncomingState {
         // A new term: the vote must not be older than one that this node gave away while it waited.
         let term = node.status().term + 1;
         let vote = Vote::new_committed(term, NOBODY);
-        let (here, address) = (node.clone(), node.options.grpc_address.clone());
-        let rewriting = move || {
-            let alone = Alone {
-                node: here.options.node.0,
-                address,
-                vote,
-            };
-            let mut source = BufReader::with_capacity(CHUNK_BYTES, self.received.open()?);
-            let directory = &here.options.snapshot_directory;
-            let (state, file) = ReceivedFile::create(directory)?;
-            let mut sink = BufWriter::with_capacity(CHUNK_BYTES, file);
-            let (applied, level) =
-                rewrite(&mut source, &mut sink, &alone, &incarnation, self.fork)?;
-            Ok::<_, StorageError>((state, applied, level))
-        };
+        let (received, fork, here) = (self.received, self.fork, node.clone());
+        let rewriting = move || here.rewritten(received, &incarnation, vote, fork);
         let rewritten = tokio::task::spawn_blocking(rewriting).await;
-        let (state, applied, needed) =
+        let (state, applied) =
             rewritten.map_err(|error| RestoreError::Raft(error.to_string()))??;
-        let known = node.options.profile.feature_level;
-        if check_known(known, needed).is_err() {
-            return Err(RestoreError::TooOld { known, needed });
-        }
         let failed = |error: std::io::Error| RestoreError::Raft(error.to_string());
         let snapshot = Snapshot {
             meta: meta_of(&applied).map_err(failed)?,
@@ -166,9 +160,64 @@ impl IncomingState {
         node.wait_registered(Instant::now() + lead_time).await?;
         Ok((cluster_id, applied.index))
     }
+
+    /// Installs the state as a restore would, but into a scratch database, and returns what is wrong with it. Run one at a time.
+    pub async fn check(mut self, backup_id: &str) -> Result<Vec<String>, RestoreError> {
+        self.file.flush().await.map_err(not_written)?;
+        let (node, incarnation) = (self.node.clone(), self.node.incarnation(backup_id)?);
+        let directory = node.options.snapshot_directory.join(SCRATCH_STATE);
+        let check = move || {
+            let vote = Vote::new_committed(1, NOBODY);
+            let (rewritten, _) = node.rewritten(self.received, &incarnation, vote, None)?;
+            let violations = violations(&rewritten, &directory);
+            drop(std::fs::remove_dir_all(&directory));
+            violations
+        };
+        let checked = tokio::task::spawn_blocking(check).await;
+        match checked.map_err(|error| RestoreError::Raft(error.to_string()))? {
+            Err(error @ RestoreError::Storage(StorageError::DamagedStream { .. })) => {
+                Ok(vec![error.to_string()])
+            }
+            Err(RestoreError::View(error)) => Ok(vec![error.to_string()]),
+            outcome => outcome,
+        }
+    }
+}
+
+fn violations(state: &ReceivedFile, directory: &Path) -> Result<Vec<String>, RestoreError> {
+    std::fs::create_dir_all(directory).map_err(not_written)?;
+    let scratch = RocksState::open(directory, &StorageOptions::default())?;
+    scratch.install(&mut BufReader::with_capacity(CHUNK_BYTES, state.open()?))?;
+    let mut found = Vec::new();
+    scratch.read(&mut |view| invariants::check(view).map(|all| found = all))?;
+    Ok(Vec::from_iter(
+        found.iter().map(|one| format!("invariant {one}")),
+    ))
 }
 
 impl RaftNode {
+    /// The received state as that of a new cluster with this node alone. Blocks.
+    fn rewritten(
+        &self,
+        received: ReceivedFile,
+        incarnation: &Incarnation,
+        vote: Vote,
+        fork: Option<(LogIndex, Option<u64>)>,
+    ) -> Result<(ReceivedFile, Applied), RestoreError> {
+        let alone = Alone {
+            node: self.options.node.0,
+            address: self.options.grpc_address.clone(),
+            vote,
+        };
+        let mut source = BufReader::with_capacity(CHUNK_BYTES, received.open()?);
+        let (state, file) = ReceivedFile::create(&self.options.snapshot_directory)?;
+        let mut sink = BufWriter::with_capacity(CHUNK_BYTES, file);
+        let (applied, needed) = rewrite(&mut source, &mut sink, &alone, incarnation, fork)?;
+        let known = self.options.profile.feature_level;
+        check_known(known, needed).or(Err(RestoreError::TooOld { known, needed }))?;
+        Ok((state, applied))
+    }
+
     fn incarnation(&self, backup_id: &str) -> Result<Incarnation, ViewError> {
         let (copies, write_copies) = self.wanted_copies()?;
         Ok(Incarnation {

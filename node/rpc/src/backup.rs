@@ -18,7 +18,7 @@ use proto::admin::restore_state_request::Part as RestorePart;
 use registry::gc::GcError;
 use registry::{BodyError, HOLD_TTL_MS, Registry, is_hold_open};
 use storage::state::StateCheckpoint;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -42,6 +42,7 @@ pub struct BackupFront {
     registry: Arc<Registry>,
     raft: Arc<RaftNode>,
     restored: Semaphore,
+    checking: Arc<Mutex<()>>,
 }
 
 impl BackupFront {
@@ -51,6 +52,7 @@ impl BackupFront {
             registry,
             raft,
             restored: Semaphore::new(RESTORED_AT_ONCE),
+            checking: Arc::default(),
         }
     }
 
@@ -235,11 +237,7 @@ impl Backup for BackupFront {
     ) -> Result<Response<wire::RestoreStateReply>, Status> {
         let auditor = Auditor::of(&request);
         let mut parts = request.into_inner();
-        let first = parts.message().await?.and_then(|request| request.part);
-        let Some(RestorePart::BackupId(id)) = first else {
-            return Err(malformed("the first message must be the backup ID"));
-        };
-        let id = backup_id(id)?;
+        let id = receive_id(&mut parts).await?;
         if self
             .raft
             .prepare_restore(&id)
@@ -264,6 +262,24 @@ impl Backup for BackupFront {
             cluster_id,
             log_index: log_index.0,
         }))
+    }
+
+    async fn check_state(
+        &self,
+        request: Request<Streaming<wire::RestoreStateRequest>>,
+    ) -> Result<Response<wire::CheckStateReply>, Status> {
+        let (mut parts, turn) = (
+            request.into_inner(),
+            self.checking.clone().lock_owned().await,
+        );
+        let id = receive_id(&mut parts).await?;
+        let mut incoming = self.raft.receive_state_to_check().map_err(not_restored)?;
+        receive_state(&mut incoming, &mut parts).await?;
+        // It keeps its turn when the caller goes away.
+        let checked = tokio::spawn(async move { (incoming.check(&id).await, turn).0 }).await;
+        let checked = checked.map_err(|error| Status::internal(error.to_string()))?;
+        let problems = checked.map_err(not_restored)?;
+        Ok(Response::new(wire::CheckStateReply { problems }))
     }
 
     async fn restore_blob(
@@ -349,6 +365,13 @@ fn blob_list(blobs: Vec<(Digest, u64)>) -> wire::BlobList {
     };
     wire::BlobList {
         blobs: blobs.into_iter().map(entry).collect(),
+    }
+}
+
+async fn receive_id(parts: &mut Streaming<wire::RestoreStateRequest>) -> Result<String, Status> {
+    match parts.message().await?.and_then(|request| request.part) {
+        Some(RestorePart::BackupId(id)) => backup_id(id),
+        _ => Err(malformed("the first message must be the backup ID")),
     }
 }
 

@@ -49,6 +49,7 @@ impl Collector {
         expiries(&mut page, &self.credentials.get(), self.tls.as_deref());
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
+        backups(&mut page, &self.raft)?;
         jobs(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
@@ -91,6 +92,21 @@ fn jobs(page: &mut Page, jobs: &[JobStatus]) {
         "Unix time of a job's last success on this node; 0 before the first.",
         |job| job.last_success_ms.unwrap_or(0) / 1000,
     );
+}
+
+fn backups(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
+    let last = log::read(raft, admin::backups::last_good).map_err(|error| error.to_string())?;
+    if let Some((good_ms, interval_ms)) = last {
+        let help = "Unix time at which the last good scheduled backup began; 0 before the first.";
+        page.gauge(
+            "argosy_backup_last_good_timestamp_seconds",
+            help,
+            good_ms / 1000,
+        );
+        let help = "Time between two scheduled backups.";
+        page.gauge("argosy_backup_interval_seconds", help, interval_ms / 1000);
+    }
+    Ok(())
 }
 
 fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {

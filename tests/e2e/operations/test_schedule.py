@@ -1,8 +1,12 @@
 """Scheduled backups, and stored secrets through a restore."""
 
+import json
+import random
+
 from harness.cluster import Cluster, wait_for
 from harness.governance import refused
-from harness.probes import admin, attempt, leader_of
+from harness.probes import admin, attempt, leader_of, samples
+from harness.registry import sha256
 from harness.remotes import BUCKET, KEY, SECRET, object_store
 from harness.secret import VARIABLES, write
 
@@ -59,3 +63,36 @@ def test_a_restore_names_unreadable_secrets_and_keeps_them_with_the_old_one(tmp_
         assert "does not decrypt" in refused(node, *restore, "--old-secret-file", tmp_path / "new")
         admin(node, *restore, "--old-secret-file", key)
         assert "scheduled backups are paused" in str(admin(node, "health")["warnings"])
+
+
+def test_a_lost_blob_stops_no_backup_and_a_vanished_directory_does(tmp_path):
+    store, layer = tmp_path / "mount/backups", random.randbytes(400_000)
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        node.registry().image("old", "v1", [layer])
+        next((node.directory / "data").rglob(f"*{sha256(layer)[20:]}*")).unlink()
+        wait_for(lambda: node.registry().blob("old", sha256(layer)).status == 404, "the blob is lost", 20)
+        assert "lacks 1 blobs" in refused(node, "backup", "schedule", "set", "--to", store, "--every", "1h")
+        assert f"such as {sha256(layer)}" in attempt(node, "health").stdout
+        assert samples(node)["argosy_backup_last_good_timestamp_seconds"] == 0
+        wait_for(lambda: progress(node)["is_pruned"], "the backup has ended", 30)
+
+        store.parent.rename(tmp_path / "unmounted")
+        node.registry().image("old", "v1", [layer])
+        wait_for(lambda: "none of the earlier backups" in attempt(node, "health").stdout, "the refusal", 30)
+        assert not store.parent.exists()
+
+
+def test_a_verification_that_loads_the_metadata_finds_what_checksums_do_not(tmp_path):
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        node.registry().image("app", "v1")
+        home = tmp_path / "backups" / admin(node, "backup", "create", "--to", tmp_path)["id"]
+        admin(node, "backup", "verify", "--from", tmp_path, "--load")
+        state, summary = (home / "state").read_bytes()[:-1], json.loads((home / "backup.json").read_text())
+        summary["state"] = {"bytes": len(state), "sha256": sha256(state)[7:]}
+        (home / "state").write_bytes(state)
+        (home / "backup.json").write_text(json.dumps(summary))
+        admin(node, "backup", "verify", "--from", tmp_path)
+        assert "failed to install" in refused(node, "backup", "verify", "--from", tmp_path, "--load")
+        assert not list((node.directory / "data/snapshots").iterdir())

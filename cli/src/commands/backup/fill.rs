@@ -2,8 +2,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use oci::Digest;
-use proto::admin::bucket_client::BucketClient;
-use proto::admin::{CountOutsideRequest, ListLostRequest, LostBlob, ObjectCursor};
+use proto::admin::{CountOutsideRequest, ListLostRequest, LostBlob};
 use serde::Serialize;
 
 use super::FillArguments;
@@ -29,7 +28,8 @@ pub(super) async fn run(
     arguments: FillArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
-    find_missing_objects(endpoints).await?;
+    // Nobody may have missed them yet.
+    crate::commands::bucket::check_objects(endpoints).await?;
     let status = client::status(endpoints).await?;
     let totals = status.totals.unwrap_or_default();
     let lost_blobs = totals.lost_blobs + totals.unavailable_blobs + status.damaged_blobs;
@@ -85,23 +85,6 @@ async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandEr
         blobs => Err(CommandError::Refused(format!(
             "{blobs} blobs are only on unreachable nodes; repeat this once those are marked down"
         ))),
-    }
-}
-
-/// Nobody may have missed them yet.
-async fn find_missing_objects(endpoints: &Endpoints) -> Result<(), CommandError> {
-    let (mut client, mut cursor) = (
-        BucketClient::new(endpoints.channel().await?),
-        ObjectCursor::default(),
-    );
-    loop {
-        cursor = match client.check_objects(cursor).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
-            reply => reply?.into_inner(),
-        };
-        if cursor.after.is_empty() {
-            return Ok(());
-        }
     }
 }
 

@@ -23,7 +23,6 @@ mod owner;
 mod place;
 
 mod restore;
-mod s3;
 mod schedule;
 mod send;
 mod source;
@@ -93,6 +92,9 @@ pub(crate) struct VerifyArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "URL")]
     from: String,
+    /// Also have a node load each backup's metadata into a scratch database, and check its invariants.
+    #[arg(long)]
+    load: bool,
     /// Number of blobs to verify in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
@@ -189,7 +191,10 @@ pub(crate) async fn run(
         Command::Create(arguments) => create::run(&endpoints()?, format, arguments).await,
         Command::Schedule(command) => schedule::run(&endpoints()?, format, command).await,
         Command::List(arguments) => list::run(format, &arguments.from).await,
-        Command::Verify(arguments) => verify::run(format, arguments).await,
+        Command::Verify(arguments) => {
+            let endpoints = arguments.load.then(endpoints).transpose()?;
+            verify::run(endpoints.as_ref(), format, arguments).await
+        }
         Command::Restore(arguments) => restore::run(&endpoints()?, format, arguments).await,
         Command::Fill(arguments) => fill::run(&endpoints()?, format, arguments).await,
         Command::Rules(arguments) => rules(format, &arguments).await,

@@ -9,11 +9,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt as _};
-
+use objects::{Client, Failure, Retries, describe};
 use tokio_util::io::ReaderStream;
 
 use super::owner::Owner;
-use super::s3::bucket;
 use crate::client::CommandError;
 
 /// Bytes of one read of a file.
@@ -23,8 +22,6 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// Parts of a large object; S3 takes none below 5 MiB, and no more than 10,000.
 const PART_BYTES: usize = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
-/// What is shown of an error: some stores answer with a page of markup.
-const ERROR_CHARACTERS: usize = 600;
 
 /// Bytes as they come.
 pub(super) type ByteStream = BoxStream<'static, Result<Bytes, CommandError>>;
@@ -36,8 +33,8 @@ pub(super) struct Place {
     prefix: Path,
     /// As the operator named it.
     name: Arc<str>,
-    /// Otherwise a bucket, which is never made by a write.
-    is_directory: bool,
+    /// `None` for a directory.
+    client: Option<Client>,
     owner: Option<Owner>,
 }
 
@@ -53,25 +50,28 @@ impl Place {
 
     /// Opens a place that is there. Whether a store answers is seen with the first use.
     pub(super) fn open(url: &str) -> Result<Place, CommandError> {
-        let failed = |error: Error| CommandError::Refused(format!("{url}: {}", in_a_line(&error)));
-        let (store, prefix): (Arc<dyn ObjectStore>, Path) = match directory_of(url) {
+        let failed = |error: Error| CommandError::Refused(format!("{url}: {}", describe(&error)));
+        let (store, client): (Arc<dyn ObjectStore>, _) = match directory_of(url) {
             Some(directory) => {
                 std::fs::metadata(directory)
                     .map_err(|error| CommandError::Refused(format!("{url}: {error}")))?;
                 let store = LocalFileSystem::new_with_prefix(directory).map_err(failed)?;
                 let store = store.with_fsync(true).with_automatic_cleanup(true);
-                (Arc::new(store), Path::default())
+                (Arc::new(store), None)
             }
             None => {
-                let prefix = prefix_of(url)?;
-                (bucket(url).map_err(failed)?, prefix)
+                let client = Client::open(&options(url)?).map_err(failed)?;
+                (client.objects.clone(), Some(client))
             }
         };
         Ok(Place {
             store,
-            prefix,
+            prefix: client
+                .as_ref()
+                .map(|client| client.root.clone())
+                .unwrap_or_default(),
             name: url.into(),
-            is_directory: directory_of(url).is_some(),
+            client,
             owner: directory_of(url).and_then(|directory| Owner::of(directory.as_ref())),
         })
     }
@@ -90,6 +90,15 @@ impl Place {
 
     /// The size and the bytes of an object; `None` when there is none.
     pub(super) async fn read(&self, path: &str) -> Result<Option<(u64, ByteStream)>, CommandError> {
+        if let Some(client) = &self.client {
+            let place = self.clone();
+            let failed = move |error| place.failed("read", &error);
+            return match Box::pin(client.read(&self.path(path), 0)).await {
+                Ok(found) => Ok(Some((found.meta.size, found.bytes.map_err(failed).boxed()))),
+                Err(Error::NotFound { .. }) => Ok(None),
+                Err(error) => Err(failed(error)),
+            };
+        }
         let found = match self.store.get(&self.path(path)).await {
             Ok(found) => found,
             Err(Error::NotFound { .. }) => return Ok(None),
@@ -139,14 +148,15 @@ impl Place {
         Ok(Some(pieces.boxed()))
     }
 
-    /// What a failure to read one object says of that object, in words. Of a store it says nothing: it may pass.
+    /// What a failure to read one object says of that object, in words.
     ///
     /// # Errors
-    /// The place is no directory.
+    /// The object store itself failed, which may pass.
     pub(super) fn blame_object(&self, error: CommandError) -> Result<String, CommandError> {
-        match self.is_directory {
-            true => Ok(error.to_string()),
-            false => Err(error),
+        if self.client.is_none() || matches!(error, CommandError::Unreadable(_)) {
+            Ok(error.to_string())
+        } else {
+            Err(error)
         }
     }
 
@@ -183,7 +193,7 @@ impl Place {
                     sizes.insert(name.to_owned(), object.size);
                 }
                 // Removed meanwhile, or never there.
-                Err(Error::NotFound { .. }) if self.is_directory => {}
+                Err(Error::NotFound { .. }) if self.client.is_none() => {}
                 Err(error) => return Err(self.failed("list", &error)),
             }
         }
@@ -195,7 +205,7 @@ impl Place {
         let folder = self.path(folder);
         let listed = match self.store.list_with_delimiter(Some(&folder)).await {
             Ok(listed) => listed,
-            Err(Error::NotFound { .. }) if self.is_directory => return Ok(Vec::new()),
+            Err(Error::NotFound { .. }) if self.client.is_none() => return Ok(Vec::new()),
             Err(error) => return Err(self.failed("list", &error)),
         };
         let folders = listed.common_prefixes.iter();
@@ -240,8 +250,11 @@ impl Place {
     }
 
     fn failed(&self, action: &str, error: &Error) -> CommandError {
-        let name = &self.name;
-        CommandError::Refused(format!("cannot {action} {name}: {}", in_a_line(error)))
+        let message = format!("cannot {action} {}: {}", self.name, describe(error));
+        match Failure::of(error) {
+            Failure::Unreadable => CommandError::Unreadable(message),
+            _ => CommandError::Refused(message),
+        }
     }
 }
 
@@ -321,32 +334,22 @@ fn directory_of(url: &str) -> Option<&str> {
     }
 }
 
-/// What is in front of every name in the bucket.
-fn prefix_of(url: &str) -> Result<Path, CommandError> {
-    let path = ["s3://", "gs://", "az://"].iter().find_map(|scheme| url.strip_prefix(scheme)).ok_or_else(|| {
-        CommandError::Usage(format!(
+fn options(url: &str) -> Result<objects::Options, CommandError> {
+    if !["s3://", "gs://", "az://"]
+        .iter()
+        .any(|scheme| url.starts_with(scheme))
+    {
+        return Err(CommandError::Usage(format!(
             "{url:?} is neither a directory nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
-        ))
-    })?;
-    let (_bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    Ok(Path::from(prefix))
-}
-
-/// The causes of an error on one line, without what repeats.
-fn in_a_line(error: &Error) -> String {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(std::error::Error::source(error), |cause| cause.source()) {
-        let cause = cause.to_string();
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
+        )));
     }
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let line = words.join(" ");
-    match line.char_indices().nth(ERROR_CHARACTERS) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line,
-    }
+    Ok(objects::Options {
+        url: url.to_owned(),
+        settings: Vec::new(),
+        ca_file: None,
+        retries: Retries::Many,
+        observer: None,
+    })
 }
 
 #[cfg(test)]
@@ -402,6 +405,7 @@ mod tests {
         assert_eq!(directory_of("/a/b"), Some("/a/b"));
         assert_eq!(directory_of("file:///a/b"), Some("/a/b"));
         assert_eq!(directory_of("s3://bucket/a"), None);
+        let prefix_of = |url| Place::open(url).map(|place| place.prefix);
         assert_eq!(prefix_of("s3://bucket/a/b/").unwrap(), Path::from("a/b"));
         assert_eq!(prefix_of("s3://bucket").unwrap(), Path::default());
         assert!(matches!(prefix_of("ftp://a"), Err(CommandError::Usage(_))));

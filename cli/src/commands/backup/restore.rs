@@ -1,15 +1,14 @@
 //! `clusterctl backup restore`.
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use proto::admin::restore_state_request::Part as StatePart;
-use proto::admin::{PrepareRestoreRequest, RestoreStateRequest, StateEnd};
+use proto::admin::PrepareRestoreRequest;
 use serde_json::json;
 
 use super::RestoreArguments;
 use super::claim::Claim;
-use super::layout::{self, Entry, Summary};
+use super::layout::{Entry, Summary};
 use super::place::Place;
-use super::send::{Sender, Sent, pieces};
+use super::send::{self, Sender, Sent};
 use super::source::{self, Entries};
 use super::verify::{self, Findings};
 use crate::client::{self, CommandError, Endpoints};
@@ -198,17 +197,7 @@ impl Restore {
 
     /// Sends the state. Returns the name of the new cluster.
     async fn state(&self) -> Result<String, CommandError> {
-        let path = layout::state_path(&self.summary.id);
-        let Some((size_bytes, bytes)) = self.sender.place.read(&path).await? else {
-            return Err(CommandError::Refused(format!("{path} is missing")));
-        };
-        let (pieces, failure) = pieces(bytes);
-        let end = StatePart::End(StateEnd { size_bytes });
-        let id = StatePart::BackupId(self.summary.id.clone());
-        let parts = futures::stream::iter([id])
-            .chain(pieces.map(StatePart::Data))
-            .chain(futures::stream::iter([end]));
-        let requests = parts.map(|part| RestoreStateRequest { part: Some(part) });
+        let (requests, failure) = send::state(&self.sender.place, &self.summary.id).await?;
         let reply = self.sender.client.clone().restore_state(requests).await;
         failure.check()?;
         Ok(reply?.into_inner().cluster_id)

@@ -127,6 +127,12 @@ async fn set(
                     progress.error
                 )));
             }
+            Some(progress) if progress.verified_unix_ms > 0 && progress.missing_blobs > 0 => {
+                return Err(CommandError::Refused(format!(
+                    "backup {} lacks {} blobs that no node could supply; it has everything else, and the schedule continues",
+                    progress.last_id, progress.missing_blobs
+                )));
+            }
             Some(progress) if progress.verified_unix_ms > 0 => return Ok(now),
             Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -158,6 +164,12 @@ fn print(format: Format, status: BackupScheduleStatus) {
             "last backup: {}; the next at {}",
             progress.last_id,
             output::moment(progress.last_unix_ms.saturating_add(schedule.interval_ms))
+        );
+    }
+    if progress.missing_blobs > 0 {
+        println!(
+            "INCOMPLETE: it lacks {} blobs, such as {}",
+            progress.missing_blobs, progress.missing_example
         );
     }
     if progress.verified_unix_ms > 0 {

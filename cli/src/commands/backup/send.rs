@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use proto::admin::backup_client::BackupClient;
 use proto::admin::restore_blob_request::Part as BlobPart;
-use proto::admin::{BlobEntry, RestoreBlobRequest};
+use proto::admin::restore_state_request::Part as StatePart;
+use proto::admin::{BlobEntry, RestoreBlobRequest, RestoreStateRequest, StateEnd};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -96,6 +97,33 @@ impl Sender {
     }
 }
 
+/// The requests that carry a backup's state.
+pub(super) async fn state(
+    place: &Place,
+    id: &str,
+) -> Result<
+    (
+        impl Stream<Item = RestoreStateRequest> + Send + use<>,
+        Failure,
+    ),
+    CommandError,
+> {
+    let path = layout::state_path(id);
+    let Some((size_bytes, bytes)) = place.read(&path).await? else {
+        return Err(CommandError::Refused(format!("{path} is missing")));
+    };
+    let (pieces, failure) = pieces(bytes);
+    let parts = futures::stream::iter([StatePart::BackupId(id.to_owned())])
+        .chain(pieces.map(StatePart::Data))
+        .chain(futures::stream::iter([StatePart::End(StateEnd {
+            size_bytes,
+        })]));
+    Ok((
+        parts.map(|part| RestoreStateRequest { part: Some(part) }),
+        failure,
+    ))
+}
+
 pub(super) enum Sent {
     Stored,
     NotWanted,
@@ -123,7 +151,7 @@ impl Failure {
 }
 
 /// The bytes in pieces that fit into messages, until one cannot be read.
-pub(super) fn pieces(bytes: ByteStream) -> (impl Stream<Item = Bytes> + Send, Failure) {
+fn pieces(bytes: ByteStream) -> (impl Stream<Item = Bytes> + Send, Failure) {
     let failure = Failure::default();
     let noted = failure.clone();
     let read = bytes.scan((), move |(), piece| {

@@ -7,7 +7,7 @@ use super::VerifyArguments;
 use super::layout::{self, BACKUPS, Entry, Summary};
 use super::place::Place;
 use super::source::{self, Entries};
-use crate::client::CommandError;
+use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::progress::Progress;
 
@@ -15,7 +15,11 @@ use crate::progress::Progress;
 const TOLD: usize = 1000;
 
 /// Reads backups again and says what is wrong.
-pub(super) async fn run(format: Format, arguments: VerifyArguments) -> Result<(), CommandError> {
+pub(super) async fn run(
+    loader: Option<&Endpoints>,
+    format: Format,
+    arguments: VerifyArguments,
+) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
     let mut findings = Findings::default();
     let chosen = match &arguments.id {
@@ -24,9 +28,12 @@ pub(super) async fn run(format: Format, arguments: VerifyArguments) -> Result<()
     };
     let mut whole = Vec::new();
     for summary in &chosen {
-        let problems = file_problems(&place, summary).await?;
+        let mut problems = file_problems(&place, summary).await?;
         if problems.is_empty() {
             whole.push(summary.clone());
+            if let Some(endpoints) = loader {
+                problems = load_problems(endpoints, &place, &summary.id).await?;
+            }
         }
         let id = &summary.id;
         for problem in problems {
@@ -105,6 +112,18 @@ pub(super) async fn file_problems(
         problems.extend(source::file_problem(place, &path, expected).await?);
     }
     Ok(problems)
+}
+
+/// Checksums show only that the state is as it was written.
+async fn load_problems(
+    endpoints: &Endpoints,
+    place: &Place,
+    id: &str,
+) -> Result<Vec<String>, CommandError> {
+    let (requests, failure) = super::send::state(place, id).await?;
+    let reply = client::backup(endpoints).await?.check_state(requests).await;
+    failure.check()?;
+    Ok(reply?.into_inner().problems)
 }
 
 /// Reads the blobs of all these backups, each once.

@@ -7,7 +7,7 @@ use access::vault::Vault;
 use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid, SINGLETON};
-use metadata::view::MetadataView;
+use metadata::view::{MetadataView, ViewError};
 use proto::admin::{BackupScheduleStatus, Findings, SetScheduleRequest};
 use proto::resource::{BackupProgress, BackupSchedule};
 
@@ -70,6 +70,22 @@ fn fresh(schedule: &BackupSchedule, now_ms: u64) -> BackupProgress {
     }
 }
 
+/// The start of the last backup that lacked no blob and failed no verification; 0 before the first.
+fn last_good_ms(progress: &BackupProgress) -> u64 {
+    if progress.is_pruned && progress.missing_blobs == 0 {
+        progress.last_unix_ms
+    } else {
+        progress.good_unix_ms
+    }
+}
+
+/// For metrics, in milliseconds: when the last good backup began, and the interval. `None` without a running schedule.
+pub fn last_good(view: &dyn MetadataView) -> std::result::Result<Option<(u64, u64)>, ViewError> {
+    let progress = resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body);
+    Ok(progress
+        .and_then(|progress| Some((last_good_ms(&progress), progress.schedule?.interval_ms))))
+}
+
 /// From the state, so it also shows a backup that hangs, or leaders that change too often to finish one.
 pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatus, now_ms: u64) {
     match &status.progress {
@@ -79,6 +95,12 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
                 ..
             },
         ) => {
+            findings.cluster_problems.extend((progress.missing_blobs > 0).then(|| {
+                format!(
+                    "backup {} lacks {} blobs that no node could supply, such as {}; see `clusterctl repair status`",
+                    progress.last_id, progress.missing_blobs, progress.missing_example
+                )
+            }));
             let age_ms = now_ms.saturating_sub(progress.last_unix_ms.max(progress.since_unix_ms));
             if age_ms.saturating_sub(schedule.interval_ms)
                 > LATE_MIN_MS.max(schedule.interval_ms / 2)

@@ -12,7 +12,7 @@ use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
 use runtime::Job;
 
-use super::{Progress, SECRET, Schedule, fresh};
+use super::{Progress, SECRET, Schedule, fresh, last_good_ms};
 use crate::{Admin, AdminError, Result, deadline};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,8 +39,14 @@ enum Step {
 }
 
 /// Nothing is pruned in favour of a backup that failed its verification.
-fn due(schedule: &BackupSchedule, progress: &BackupProgress, now_ms: u64) -> Option<Step> {
-    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= schedule.interval_ms;
+fn due(
+    schedule: &BackupSchedule,
+    progress: &BackupProgress,
+    has_all_blobs: bool,
+    now_ms: u64,
+) -> Option<Step> {
+    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= schedule.interval_ms
+        || (progress.awaits_blobs && has_all_blobs);
     if progress.last_id.is_empty() || (is_old && (progress.is_pruned || !progress.error.is_empty()))
     {
         Some(Step::Create)
@@ -51,6 +57,25 @@ fn due(schedule: &BackupSchedule, progress: &BackupProgress, now_ms: u64) -> Opt
     } else {
         Some(Step::Prune)
     }
+}
+
+/// A directory whose disk is not mounted is missing or empty, and a backup there would go to the root disk.
+fn has_vanished(store: &str, listed: &std::io::Result<serde_json::Value>) -> bool {
+    let mut backups = listed.iter().filter_map(|all| all.as_array()).flatten();
+    (store.starts_with('/') || store.starts_with("file:"))
+        && !backups.any(|one| one["complete"] == true)
+}
+
+/// From the JSON of `backup create`.
+fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: u64) -> Result<()> {
+    let id = made["id"].as_str();
+    let id =
+        id.ok_or_else(|| AdminError::Internal("clusterctl printed no backup ID".to_owned()))?;
+    progress.good_unix_ms = last_good_ms(progress);
+    (progress.last_id, progress.last_unix_ms, progress.is_pruned) = (id.to_owned(), now_ms, false);
+    progress.missing_blobs = made["missing"].as_array().map_or(0, Vec::len) as u64;
+    progress.missing_example = made["missing"][0].as_str().unwrap_or_default().to_owned();
+    Ok(())
 }
 
 impl Admin {
@@ -128,9 +153,10 @@ impl Admin {
             };
             let (mut progress, mut outcome) =
                 (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
+            let has_all_blobs = progress.awaits_blobs && self.has_all_blobs()?;
             if progress.schedule.as_ref() != Some(schedule) {
                 progress = fresh(schedule, self.now_ms());
-            } else if let Some(step) = due(schedule, &progress, self.now_ms()) {
+            } else if let Some(step) = due(schedule, &progress, has_all_blobs, self.now_ms()) {
                 outcome = self.take_step(runner, step, schedule, &mut progress).await;
                 progress.error = outcome
                     .as_ref()
@@ -165,8 +191,16 @@ impl Admin {
         let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
         if !progress.is_copy && !progress.last_id.is_empty() {
             match runner.run(&["list", "--from", store], &variables).await {
+                listed if has_vanished(store, &listed) => {
+                    let cause = listed.err().map(|error| format!(" ({error})"));
+                    return Err(AdminError::Precondition(format!(
+                        "the directory {store} has none of the earlier backups{}; mount it again, or start anew with `clusterctl \
+                         backup create --to {store}`",
+                        cause.unwrap_or_default()
+                    )));
+                }
                 Ok(listed) => progress.is_copy = self.is_behind(&listed).await?,
-                // An emptied store must not stop new backups.
+                // An emptied bucket must not stop new backups.
                 Err(_) if step == Step::Create => {}
                 Err(error) => return Err(failed(error)),
             }
@@ -178,47 +212,40 @@ impl Admin {
         }
         match step {
             Step::Create => {
+                let had_all_blobs = self.has_all_blobs()?;
                 let made = runner
-                    .run(&["create", "--to", store], &variables)
+                    .run(&["create", "--to", store, "--allow-missing"], &variables)
                     .await
                     .map_err(failed)?;
-                let id = made["id"].as_str().ok_or_else(|| {
-                    AdminError::Internal("clusterctl printed no backup ID".to_owned())
-                })?;
-                tracing::info!(id, store, "made a backup");
-                (progress.last_id, progress.last_unix_ms, progress.is_pruned) =
-                    (id.to_owned(), now_ms, false);
+                note_backup(progress, &made, now_ms)?;
+                progress.awaits_blobs =
+                    progress.missing_blobs > 0 && !(had_all_blobs && self.has_all_blobs()?);
+                tracing::info!(id = progress.last_id, store, "made a backup");
             }
             Step::Verify => {
                 runner
-                    .run(&["verify", &progress.last_id, "--from", store], &variables)
+                    .run(
+                        &["verify", &progress.last_id, "--from", store, "--load"],
+                        &variables,
+                    )
                     .await
                     .map_err(failed)?;
                 progress.verified_unix_ms = now_ms;
             }
             Step::Prune => {
                 let cluster = self.look(|view| Ok(query::cluster(view)?))?;
-                runner
-                    .run(
-                        &[
-                            "delete",
-                            "--keep",
-                            &schedule.keep.to_string(),
-                            "--cluster",
-                            &cluster
-                                .map(|cluster| cluster.cluster_id)
-                                .unwrap_or_default(),
-                            "--from",
-                            store,
-                        ],
-                        &variables,
-                    )
-                    .await
-                    .map_err(failed)?;
+                let id = cluster.map(|one| one.cluster_id).unwrap_or_default();
+                let keep = schedule.keep.to_string();
+                let words = ["delete", "--keep", &keep, "--cluster", &id, "--from", store];
+                runner.run(&words, &variables).await.map_err(failed)?;
                 progress.is_pruned = true;
             }
         }
         Ok(())
+    }
+
+    fn has_all_blobs(&self) -> Result<bool> {
+        self.look(|view| Ok(query::loss(view)? == query::Loss::default()))
     }
 
     /// Only a copy of a data directory finds a backup of its cluster from beyond its own log.
@@ -261,7 +288,7 @@ mod tests {
         );
         let mut progress = BackupProgress::default();
         let steps = |progress: &BackupProgress| {
-            [now, now + 1000].map(|now_ms| due(&schedule, progress, now_ms))
+            [now, now + 1000].map(|now_ms| due(&schedule, progress, true, now_ms))
         };
         assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
         (progress.last_id, progress.last_unix_ms) = ("one".to_owned(), now);
@@ -272,5 +299,24 @@ mod tests {
         assert_eq!(steps(&progress), [Some(Step::Prune), Some(Step::Prune)]);
         progress.is_pruned = true;
         assert_eq!(steps(&progress), [None, Some(Step::Create)]);
+        progress.awaits_blobs = true;
+        assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
+        assert_eq!(due(&schedule, &progress, false, now), None);
+    }
+
+    #[test]
+    fn a_backup_is_good_once_it_is_checked_and_lacks_nothing() {
+        let mut progress = BackupProgress::default();
+        for (now_ms, missing, is_checked, good_ms) in [
+            (1, vec![], true, 1),
+            (2, vec!["sha256:a"], true, 1),
+            (3, vec![], false, 1),
+            (4, vec![], true, 4),
+        ] {
+            let made = serde_json::json!({"id": "b", "missing": missing});
+            note_backup(&mut progress, &made, now_ms).unwrap();
+            progress.is_pruned = is_checked;
+            assert_eq!(last_good_ms(&progress), good_ms);
+        }
     }
 }

@@ -26,13 +26,17 @@ impl Runner for Recorder {
     ) -> std::io::Result<Value> {
         let command = arguments[0];
         if command == "list" {
-            return Ok(json!([]));
+            let is_mounted = *self.failing.lock().unwrap() != "mount";
+            return Ok(json!(Vec::from_iter(
+                is_mounted.then(|| json!({ "complete": true }))
+            )));
         }
         self.commands.lock().unwrap().push(command.to_owned());
         if command == *self.failing.lock().unwrap() {
             return Err(std::io::Error::other("the store is broken"));
         }
-        Ok(json!({ "id": "an ID" }))
+        let lacks_blob = *self.failing.lock().unwrap() == "blob";
+        Ok(json!({ "id": "an ID", "missing": Vec::from_iter(lacks_blob.then_some("sha256:a")) }))
     }
 }
 
@@ -74,11 +78,15 @@ impl Daily {
     }
 
     async fn is_overdue(&self) -> bool {
+        self.has_problem("overdue").await
+    }
+
+    async fn has_problem(&self, text: &str) -> bool {
         let findings = self.admin.findings(&self.fixture.registry()).await.unwrap();
         findings
             .cluster_problems
             .iter()
-            .any(|problem| problem.contains("overdue"))
+            .any(|problem| problem.contains(text))
     }
 }
 
@@ -118,4 +126,23 @@ async fn only_the_leader_makes_backups_and_a_missed_one_fails_health() {
     daily.fixture.images.log.set_leader(NodeId(1));
     assert_eq!(daily.after(Duration::ZERO).await, "create delete");
     assert!(!daily.is_overdue().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_has_vanished_is_not_made_anew() {
+    let daily = Daily::start("").await;
+    assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
+    *daily.runner.failing.lock().unwrap() = "mount";
+    assert_eq!(daily.after(2 * DAY).await, "");
+    assert!(daily.is_overdue().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_without_some_blob_fails_health_until_a_later_one_has_it() {
+    let daily = Daily::start("blob").await;
+    assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
+    assert!(daily.has_problem("lacks 1 blobs").await);
+    *daily.runner.failing.lock().unwrap() = "";
+    assert_eq!(daily.after(DAY).await, "create delete");
+    assert!(!daily.has_problem("lacks").await);
 }

@@ -75,6 +75,9 @@ impl Incoming {
     }
 }
 
+/// The directory in which a backup's state is checked.
+pub(crate) const SCRATCH_STATE: &str = "check";
+
 /// A received state on disk, removed when dropped.
 pub(crate) struct ReceivedFile(PathBuf);
 
@@ -133,6 +136,7 @@ pub(crate) fn prepare_directory(directory: &Path) -> Result<(), StorageError> {
         source,
     };
     std::fs::create_dir_all(directory).map_err(failed)?;
+    drop(std::fs::remove_dir_all(directory.join(SCRATCH_STATE)));
     for entry in std::fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path
