@@ -26,7 +26,7 @@ impl Access {
         if let Some(id) = personal::id_of(password) {
             return self.admit(key, sources, self.personal_token(id, password)?, u64::MAX);
         }
-        let name = Name::account(user).map_err(AccessError::bad)?;
+        let name = Name::user(user).map_err(AccessError::bad)?;
         let robot = log::read(&*self.log, |view| {
             resource::get::<Robots>(view, name.as_str())
         })?;

@@ -134,6 +134,7 @@ impl Kind for Tokens {
             metadata::feature_level::PLANS_LEVEL
         } else {
             guards_if(!body.role.is_empty() || !body.repositories.is_empty())
+                .max(Subject::feature_level(&body.owner))
         }
     }
 
@@ -205,6 +206,7 @@ impl Kind for Memberships {
 
     fn feature_level(body: &pb::Membership) -> u32 {
         Subject::feature_level(&format!("group:{}", body.group))
+            .max(Subject::feature_level(&body.member))
     }
 
     fn redact(body: pb::Membership) -> pb::Membership {

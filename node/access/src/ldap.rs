@@ -114,7 +114,7 @@ impl Ldap {
         let names = user
             .names
             .iter()
-            .flat_map(|name| Name::account(name))
+            .flat_map(|name| Name::user(name))
             .collect();
         Ok(Ok(Account { names, groups }))
     }

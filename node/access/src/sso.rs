@@ -142,10 +142,7 @@ impl Access {
             ));
         }
         let groups = groups(&claims, &options.groups_claim);
-        let (name, sources) = (
-            Name::account(name).map_err(AccessError::bad)?,
-            self.sources(),
-        );
+        let (name, sources) = (Name::user(name).map_err(AccessError::bad)?, self.sources());
         let is_in_file = sources
             .htpasswd
             .as_ref()

@@ -2,34 +2,41 @@
 
 use std::fmt;
 
-use metadata::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
+use metadata::feature_level::{GUARDS_LEVEL, NAMES_LEVEL, RESOURCES_LEVEL};
 use metadata::resource::Invalid;
 
 use crate::personal;
 
 const NAME_MAX_BYTES: usize = 128;
+const ACCOUNT: &str = "._-@+$";
+const OLD_GROUP: &str = "._-@+$/&(): ";
+/// What Entra ID and Active Directory allow, but for braces and the backtick. The backslash is for `DOMAIN\user`.
+const USER: &str = "._-@+$'!#^~&%()\\ ";
+/// A group may also be named by its DN.
+const GROUP: &str = "._-@+$'!#^~&%()\\ /:,=;[]";
 
 /// A name in lower case: directories ignore case, and a second spelling must not be a second account.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(String);
 
 impl Name {
-    /// The name of a user or robot.
+    /// The name of a local user or a robot.
     pub fn account(text: &str) -> Result<Name, Invalid> {
-        Name::parse(text, "._-@+$", "letters, digits and ._-@+$")
+        Name::parse(text, ACCOUNT)
+    }
+
+    /// The name of a user of any source.
+    pub fn user(text: &str) -> Result<Name, Invalid> {
+        Name::parse(text, USER)
     }
 
     /// The name of a group, which in a directory often has spaces, and at a provider colons.
     pub fn group(text: &str) -> Result<Name, Invalid> {
-        Name::parse(
-            text,
-            "._-@+$/&(): ",
-            "letters, digits, spaces and ._-@+$/&():",
-        )
+        Name::parse(text, GROUP)
     }
 
     // The error omits the text: it may be a password in the wrong field.
-    fn parse(text: &str, punctuation: &str, described: &str) -> Result<Name, Invalid> {
+    fn parse(text: &str, punctuation: &str) -> Result<Name, Invalid> {
         let name = text.to_lowercase();
         let is_allowed = |c: char| {
             is_plain_case(c)
@@ -46,12 +53,27 @@ impl Name {
             let named = refused
                 .filter(|c| !c.is_ascii())
                 .map(|c| format!("; U+{:04X} is not allowed", u32::from(c)));
+            let spaces = if punctuation.contains(' ') { ", spaces" } else { "" };
             Invalid(format!(
-                "invalid name: use 1 to {NAME_MAX_BYTES} {described}, not starting with {}{}",
+                "invalid name: use 1 to {NAME_MAX_BYTES} letters, digits{spaces} and {}, not starting with {}{}",
+                punctuation.replace(' ', ""),
                 personal::PREFIX,
                 named.unwrap_or_default()
             ))
         })
+    }
+
+    /// The name as one word of a shell command.
+    pub fn quoted(&self) -> String {
+        if self
+            .0
+            .chars()
+            .all(|c| c.is_alphanumeric() || "._-@+".contains(c))
+        {
+            self.0.clone()
+        } else {
+            format!("'{}'", self.0.replace('\'', r"'\''"))
+        }
     }
 
     /// The name as text.
@@ -93,7 +115,7 @@ impl Subject {
         match (kind.unwrap_or(text).to_lowercase().as_str(), name) {
             ("anonymous", None) => Ok(Subject::Anonymous),
             ("authenticated", None) => Ok(Subject::Authenticated),
-            ("user", Some(name)) => Name::account(name).map(Subject::User),
+            ("user", Some(name)) => Name::user(name).map(Subject::User),
             ("robot", Some(name)) => Name::account(name).map(Subject::Robot),
             ("group", Some(name)) => Name::group(name).map(Subject::Group),
             _ => Err(Invalid(format!(
@@ -105,7 +127,7 @@ impl Subject {
     /// A user or robot. A bare name is a user.
     pub fn account(text: &str) -> Result<Subject, Invalid> {
         if !text.contains(':') {
-            return Name::account(text).map(Subject::User);
+            return Name::user(text).map(Subject::User);
         }
         match Subject::parse(text)? {
             account @ (Subject::User(_) | Subject::Robot(_)) => Ok(account),
@@ -113,9 +135,17 @@ impl Subject {
         }
     }
 
-    /// Nodes below level 4 cannot parse a group with a colon, and would take its grants for another group's.
+    /// Nodes below level 4 cannot parse a group with a colon, and would take its grants for another group's. Those below level 5
+    /// know fewer other characters.
     pub(crate) fn feature_level(text: &str) -> u32 {
-        if text.matches(':').count() > 1 {
+        let (kind, name) = text.split_once(':').unwrap_or_default();
+        let known = if kind == "group" { OLD_GROUP } else { ACCOUNT };
+        if name
+            .chars()
+            .any(|c| !c.is_alphanumeric() && !known.contains(c))
+        {
+            NAMES_LEVEL
+        } else if text.matches(':').count() > 1 {
             GUARDS_LEVEL
         } else {
             RESOURCES_LEVEL
@@ -143,6 +173,27 @@ impl fmt::Display for Subject {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directorys_names_are_subjects_once_every_node_knows_them() {
+        for (text, level) in [
+            ("user:a.o'test@example.com", NAMES_LEVEL),
+            ("user:ann_example.com#ext#@t.onmicrosoft.com", NAMES_LEVEL),
+            ("user:corp\\ann smith", NAMES_LEVEL),
+            ("group:cn=r&d\\, #2,ou=groups", NAMES_LEVEL),
+            ("group:a:b", GUARDS_LEVEL),
+            ("group:r&d (eu)", RESOURCES_LEVEL),
+            ("user:jörg$", RESOURCES_LEVEL),
+            ("anonymous", RESOURCES_LEVEL),
+        ] {
+            assert_eq!(Subject::parse(text).unwrap().to_string(), text);
+            assert_eq!(Subject::feature_level(text), level, "{text}");
+        }
+        for text in ["user:{dn}", "user:a:b", "user:a=b", "group:*", "robot:o'b"] {
+            assert!(Subject::parse(text).is_err(), "{text}");
+        }
+        assert_eq!(Name::user("O'B #1").unwrap().quoted(), r"'o'\''b #1'");
+    }
 
     #[test]
     fn only_the_two_cases_of_a_letter_give_one_name() {

@@ -96,7 +96,7 @@ impl Admin {
                 let user = pb::User { password_hash };
                 match resource::get::<Users>(view, name.as_str())? {
                     None if resource::get::<Locks>(view, name.as_str())?.is_some() => plan.warnings.push(format!(
-                        "user {name} was removed and is not imported; to let them in again, first run `clusterctl user unlock {name}`"
+                        "user {name} was removed and is not imported; to let them in again, first run `clusterctl user unlock {}`", name.quoted()
                     )),
                     None => plan.commands.push(resource::put::<Users>(
                         name.as_str(),

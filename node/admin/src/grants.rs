@@ -206,7 +206,7 @@ impl Admin {
                 }
                 Subject::User(_) if self.access.options().sources().is_empty() => Some(format!("{subject} does not exist yet")),
                 Subject::User(name) if resource::get::<Locks>(view, name.as_str())?.is_some() => {
-                    Some(format!("{subject} was removed, and is locked out until `clusterctl user unlock {name}`"))
+                    Some(format!("{subject} was removed, and is locked out until `clusterctl user unlock {}`", name.quoted()))
                 }
                 _ => None,
             });

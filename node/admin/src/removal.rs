@@ -147,8 +147,9 @@ impl Admin {
                 None,
             )?);
             plan.warnings.push(format!(
-                "{user} is now locked out of {}, until `clusterctl user unlock {name}`",
-                by_name.join(" and ")
+                "{user} is now locked out of {}, until `clusterctl user unlock {}`",
+                by_name.join(" and "),
+                name.quoted()
             ));
         }
         if is_bound || (has_sso && !is_local) {
@@ -163,7 +164,7 @@ impl Admin {
 
 /// Frees a single sign-on name. Its account's sessions and tokens end in the same entry: they would get the next owner's grants.
 pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Result<Command> {
-    let owner = Subject::User(Name::account(&binding.name)?).to_string();
+    let owner = Subject::User(Name::user(&binding.name)?).to_string();
     let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?.into_iter();
     let tokens =
         tokens.filter(|token| token.body.owner == owner && token.body.owner_created == ABSENT.0);

@@ -40,6 +40,9 @@ pub const SURVIVAL_LEVEL: u32 = 5;
 /// From this level on an image is deleted in one entry that checks its plan, and a new password ends the tokens of logins.
 pub const PLANS_LEVEL: u32 = 5;
 
+/// From this level on every node can parse the names of users and groups that directories allow.
+pub const NAMES_LEVEL: u32 = 5;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

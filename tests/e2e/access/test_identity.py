@@ -11,7 +11,7 @@ from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.governance import refused
 from harness.logins import PASSWORD, add_robot, add_user, basic, bearer, caller, ping
-from harness.probes import admin
+from harness.probes import admin, wait_for_level
 from harness.provider import cookies, provider
 from harness.rest import Api
 from harness.shell import run
@@ -184,3 +184,18 @@ def test_a_period_in_capital_m_is_refused():
             ["upstream", "add", "hub", "http://127.0.0.1:1", "--max-idle"],
         ):
             assert "months or minutes" in refused(node, *command, "6M")
+
+
+def test_the_names_of_a_directory_sign_on_and_get_grants():
+    user, group = "A.O'Test_example.com#EXT#@example.onmicrosoft.com", "CORP\\Ops, #2"
+    with provider() as idp, Cluster(1, idp.settings) as cluster:
+        (node,) = cluster.nodes
+        wait_for_level(node, 5)
+        admin(node, "grant", "add", f"user:{user}", "admin", "*")
+        admin(node, "grant", "add", f"group:{group}", "admin", "*")
+        sessions = [cookies(idp.sign_on(node, *one)) for one in [("1", user), ("2", "ann b", group), ("3", "o'b")]]
+        assert [page(node, session, "/ui/access/users") for session in sessions] == [200, 200, 403]
+        token = own_token(node, sessions[0], user)
+        assert ping(basic(user, token), node) == 200
+        admin(node, "user", "unbind", user)
+        assert ping(basic(user, token), node) == 401
