@@ -90,12 +90,13 @@ impl Keeper {
             failed_looks: 0,
             reminded: None,
         };
-        let stop = work.token();
+        let (stop, mut hangup) = (work.token(), crate::hangup::subscribe());
         drop(work.spawn("tend the certificates", async move {
             loop {
                 tended.remind();
                 tokio::select! {
                     () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                    _ = hangup.changed() => {}
                     () = stop.cancelled() => return,
                 }
                 let looked = tokio::task::spawn_blocking(move || {

@@ -20,6 +20,7 @@ mod floors;
 mod fronts;
 pub mod fsck;
 pub mod grpc;
+pub mod hangup;
 pub mod http;
 mod journal;
 pub mod kubernetes;

@@ -148,7 +148,7 @@ impl Watched {
     }
 
     /// Reloads when the files have changed and then stayed the same for one interval: writers truncate first, and
-    /// replace a pair one by one.
+    /// replace a pair one by one. After SIGHUP it reloads in any case.
     fn on_change<E: ToString>(
         mut self,
         work: &Shutdown,
@@ -160,6 +160,7 @@ impl Watched {
         let (name, action) = self.job;
         let mut job =
             Job::new(work, name, action, WATCH_INTERVAL).retrying(WATCH_INTERVAL, WATCH_INTERVAL);
+        let mut hangup = crate::hangup::subscribe();
         work.background("watch files", async move {
             let (mut seen, mut outcome) = (self.loaded.clone(), Ok(()));
             loop {
@@ -168,7 +169,8 @@ impl Watched {
                     let now = spawn_blocking(move || stamps(&paths))
                         .await
                         .map_err(|error| error.to_string())?;
-                    if now == seen && now != self.loaded {
+                    let is_asked = hangup.borrow_and_update().has_changed();
+                    if is_asked || (now == seen && now != self.loaded) {
                         self.loaded.clone_from(&now);
                         let reloading =
                             spawn_blocking(move || reload().map_err(|error| error.to_string()));

@@ -113,6 +113,7 @@ fn fail(error: &StartupError, config: &Config) -> ExitCode {
 }
 
 async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
+    node::hangup::listen().map_err(StartupError::Signals)?;
     let listen = |kind| signal(kind).map_err(StartupError::Signals);
     let mut signals = Signals(
         listen(SignalKind::terminate())?,

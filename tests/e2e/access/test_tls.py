@@ -2,8 +2,11 @@
 
 import contextlib
 import json
+import signal
 import socket
 import ssl
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -54,6 +57,8 @@ def test_a_certificate_is_replaced_without_a_restart(tmp_path):
             server.key_file.write_text(renewed.key_file.read_text())
             wait_for(lambda: served(node) == renewed.file.read_text(), "the new certificate", 10)
             assert stalled.recv(1) == b""
+        node.process.send_signal(signal.SIGHUP)
+        wait_for(lambda: node.log.read_text().count("reloaded the TLS files") == 2, "a reload after SIGHUP", 10)
         page = run("curl", "-sk", f"https://{node.host}/metrics")
         assert f"expiry_timestamp_seconds {int(renewed.certificate.not_valid_after_utc.timestamp())}" in page
 
@@ -154,3 +159,60 @@ def test_the_next_leader_renews(tmp_path):
         first = served(cluster.nodes[0])
         admin(cluster.nodes[0], "leader", "transfer")
         wait_for(lambda: all(served(node) != first for node in cluster.nodes), "a renewal", 60)
+
+
+@contextlib.contextmanager
+def serving(handler, identity=None):
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        if identity:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(identity.file, identity.key_file)
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.full
+def test_acme_uses_the_proxy_follows_renewal_information_and_registers_again(tmp_path):
+    """Debian's pebble has no renewal information, so a server in front of its directory adds that."""
+    ca, (port,), tunnels = pki.issue(tmp_path, "ca"), free_ports(1), []
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_CONNECT(self):
+            def copy(source, sink):
+                with contextlib.suppress(OSError):
+                    while data := source.recv(65536):
+                        sink.sendall(data)
+
+            tunnels.append(int(self.path.rpartition(":")[2]))
+            with socket.create_connection(("127.0.0.1", tunnels[-1])) as far:
+                self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+                threading.Thread(target=copy, args=(far, self.connection), daemon=True).start()
+                copy(self.connection, far)
+
+    class Directory(BaseHTTPRequestHandler):
+        def do_GET(self):
+            page = {"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}}
+            if self.path == "/dir":
+                page = json.loads(run("curl", "-s", "--cacert", ca.file, f"https://localhost:{port}/dir"))
+                page["renewalInfo"] = f"https://{self.headers['Host']}/renewal"
+            body = json.dumps(page)
+            self.wfile.write(
+                f"HTTP/1.0 200 OK\r\nRetry-After: 60\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+            )
+
+    with serving(Proxy) as proxy, serving(Directory, pki.issue(tmp_path, "front", ca, ("localhost",))) as front:
+        settings = f'[acme]\ndomains = "{NAME}"\naccept_terms = true\nca_file = "{ca.file}"\n'
+        with Cluster(1, f'{settings}directory_url = "https://localhost:{front}/dir"\n', start=False) as cluster:
+            (node,) = cluster.nodes
+            node.environment = {"HTTPS_PROXY": f"http://127.0.0.1:{proxy}", "NO_PROXY": "", "no_proxy": ""}
+            # The second CA knows no account, and the first certificate is due only by the renewal information.
+            for _ in range(2):
+                with pebble(tmp_path, ca, port, port_of(node), 86400) as root:
+                    cluster.start()
+                    wait_for(lambda: curl(node, root, "/v2/") == "2 200", "a certificate of this CA", 60)
+                    node.stop()
+    assert set(tunnels) == {front, port}
