@@ -27,7 +27,7 @@ fn is_passed(section: &str, key: &str, value: &Value) -> bool {
     let is_any_address = (section, key) == ("http", "listen")
         && value
             .as_str()
-            .is_some_and(|address| address.starts_with("0.0.0.0:"));
+            .is_some_and(|address| address.starts_with("0.0.0.0:") || address.starts_with("[::]:"));
     matches!(section, "tls" | "acme")
         || is_any_address
         || PASSED.contains(&&*format!("{section}.{key}"))

@@ -58,15 +58,20 @@ impl Translator {
         }
     }
 
-    pub(super) fn http(&mut self) -> Outcome {
-        if let Some(address) = self.take("http.addr") {
+    /// Go listens on IPv6 too if an address has no host.
+    fn copy_address(&mut self, theirs: &str, ours: &'static str) {
+        if let Some(address) = self.take(theirs) {
             let host = if address.text.starts_with(':') {
                 "[::]"
             } else {
                 ""
             };
-            self.set("http.listen", format!("{host}{}", address.text), &address);
+            self.set(ours, format!("{host}{}", address.text), &address);
         }
+    }
+
+    pub(super) fn http(&mut self) -> Outcome {
+        self.copy_address("http.addr", "http.listen");
         self.copy(&[
             ("http.prefix", "http.prefix"),
             ("http.draintimeout", "limits.drain_ms"),
@@ -95,7 +100,7 @@ impl Translator {
             self.set("http.cors_origins", texts(&origins), first);
         }
         if let Some((true, _)) = self.flag("http.debug.prometheus.enabled")? {
-            self.copy(&[("http.debug.addr", "telemetry.metrics_listen")]);
+            self.copy_address("http.debug.addr", "telemetry.metrics_listen");
             self.accept("http.debug.prometheus.path", &["/metrics"]);
         }
         Ok(())

@@ -33,6 +33,17 @@ fn variables_override_the_file_and_argosys_own_settings_override_both() {
 }
 
 #[test]
+fn an_address_without_a_host_takes_ipv6_too() {
+    let yaml =
+        "version: 0.1\nhttp: {addr: ':5000', debug: {addr: ':5001', prometheus: {enabled: true}}}";
+    let raw = load(Some(yaml), &[]).unwrap().config.raw;
+    assert_eq!(
+        [raw.http.listen, raw.telemetry.metrics_listen],
+        ["[::]:5000", "[::]:5001"]
+    );
+}
+
+#[test]
 fn variables_are_yaml() {
     for (written, root) in [
         ("\"/srv/r\"", "/srv/r"),
