@@ -125,6 +125,14 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
+serviceAccount:
+  # An existing ServiceAccount for the nodes. Empty: the chart creates one.
+  name: ""
+  # For the one that the chart creates, such as eks.amazonaws.com/role-arn.
+  annotations: {}
+
+# Leave runAsUser, runAsGroup and fsGroup to OpenShift, which assigns them.
+openshift: false
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -138,6 +146,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
+# For the nodes, and for the Job that creates the Secrets.
 podLabels: {}
 podAnnotations: {}
 extraEnv: []

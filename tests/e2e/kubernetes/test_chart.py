@@ -4,6 +4,7 @@ import json
 import tomllib
 
 import pytest
+import yaml
 
 from e2e.kubernetes.release import CHART, IMAGE
 from harness.cluster import wait_for
@@ -31,6 +32,7 @@ EVERYTHING = {
     "nodeSelector": {"disk": "ssd"},
     "tolerations": [{"key": "storage", "operator": "Exists"}],
     "priorityClassName": "system-cluster-critical",
+    "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "role"}},
     "podLabels": {"team": "platform"},
     "podAnnotations": {"a": "b"},
     "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/roots/ca.crt"}],
@@ -59,6 +61,27 @@ def test_lint(values):
     run("helm", "lint", "--strict", CHART, IMAGE, "--values=-", stdin=json.dumps(values))
 
 
+def rendered(setting):
+    documents = yaml.safe_load_all(run("helm", "template", "argosy", CHART, IMAGE, "--set", setting))
+    return {(one["kind"], "secrets" in one["metadata"]["name"]): one for one in documents if one}
+
+
+def test_a_cloud_identity_labels_and_assigned_user_ids():
+    found = rendered("serviceAccount.annotations.role=r,podLabels.team=a,openshift=true")
+    assert found["ServiceAccount", False]["metadata"]["annotations"] == {"role": "r"}
+    assert "annotations" not in found["ServiceAccount", True]["metadata"]
+    assert found["Job", True]["spec"]["template"]["metadata"]["labels"] == {"team": "a"}
+    for workload in (found["Job", True], found["StatefulSet", False]):
+        context = workload["spec"]["template"]["spec"]["securityContext"]
+        assert context["runAsNonRoot"]
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(context)
+
+    found = rendered("serviceAccount.name=own")
+    assert ("ServiceAccount", False) not in found
+    assert found["StatefulSet", False]["spec"]["template"]["spec"]["serviceAccountName"] == "own"
+    assert [found[kind, False]["subjects"][0]["name"] for kind in ("RoleBinding", "ClusterRoleBinding")] == ["own"] * 2
+
+
 def test_the_chart_names_this_version():
     version = tomllib.loads((CHART.parents[2] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert f"appVersion: {version}" in run("helm", "show", "chart", CHART).splitlines()
@@ -80,6 +103,7 @@ def test_the_chart_names_this_version():
         ("nodeIds.argosy-1=3", "argosy-1"),
         ("nodeIds.other-1=102", "not a pod of this release"),
         ("nodeIds.argosy-0=100,nodeIds.argosy-1=100", "the same ID"),
+        ("serviceAccount.name=a,serviceAccount.annotations.b=c", "set only one"),
         ("ingress.enabled=true", "ingress.host is required"),
     ],
 )

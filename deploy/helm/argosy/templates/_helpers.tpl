@@ -37,7 +37,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{/* The fields that all pods share, as YAML. */}}
 {{- define "argosy.pod" -}}
 enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- $context := .Values.podSecurityContext }}
+{{- if .Values.openshift }}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
+{{- end }}
+securityContext: {{- toYaml $context | nindent 2 }}
 {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}
@@ -45,25 +49,33 @@ securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* A ServiceAccount with a Role. Takes the root context, a name and rules. */}}
+{{/* The nodes' ServiceAccount. An upgrade with --reuse-values has no `serviceAccount`. */}}
+{{- define "argosy.serviceAccount" -}}
+{{ (.Values.serviceAccount | default dict).name | default (include "argosy.name" .) }}
+{{- end }}
+
+{{/* A Role for a ServiceAccount, which it creates unless that is named. Takes the root context, a name, the account's values and rules. */}}
 {{- define "argosy.account" -}}
 {{- $root := index . 0 }}
+{{- $account := index . 2 | default dict }}
 {{- $metadata := dict "name" (index . 1) "namespace" $root.Release.Namespace }}
 {{- $labelled := merge (dict "labels" (include "argosy.labels" $root | fromYaml)) $metadata | toJson -}}
+{{- if not $account.name -}}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{ $labelled }}
+metadata: {{ if $account.annotations }}{{ merge (pick $account "annotations") (fromJson $labelled) | toJson }}{{ else }}{{ $labelled }}{{ end }}
 ---
+{{ end -}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{ $labelled }}
-rules: {{ slice . 2 | toJson }}
+rules: {{ slice . 3 | toJson }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {{ $labelled }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $metadata.name }}}
-subjects: [{{ merge (dict "kind" "ServiceAccount") $metadata | toJson }}]
+subjects: [{{ merge (dict "kind" "ServiceAccount" "name" ($account.name | default $metadata.name)) $metadata | toJson }}]
 {{- end }}
 
 {{- define "argosy.scheme" -}}

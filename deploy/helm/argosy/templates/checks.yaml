@@ -19,6 +19,11 @@
   {{- fail "nodeIds gives two pods the same ID" }}
 {{- end }}
 
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if and $account.name $account.annotations }}
+  {{- fail "serviceAccount.name names an existing account, which the chart does not annotate; set only one of name and annotations" }}
+{{- end }}
+
 {{- if not (has (int .Values.scaleDownTo) (list 0 $replicas)) }}
   {{- fail "scaleDownTo differs from replicas; reset it to 0" }}
 {{- end }}
@@ -28,7 +33,7 @@
   {{- if not (has $replicas (list $before (int $.Values.scaleDownTo))) }}
     {{- range $ordinal := until $before }}
       {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) }}
-      {{- if ne (dig "spec" "serviceAccountName" $name $pod) $name }}
+      {{- if not (has (dig "spec" "serviceAccountName" $name $pod) (list $name (include "argosy.serviceAccount" $))) }}
         {{- fail "pods of chart 0.2.0 are running; upgrade first, and change replicas after the rollout" }}
       {{- end }}
       {{- $isReady := false }}

@@ -1,7 +1,7 @@
 {{- /* The leader and stopping pods read `replicas`, to tell a scale-down from a restart. */ -}}
 {{- $name := include "argosy.name" . }}
 {{- $rule := dict "apiGroups" (list "apps") "resources" (list "statefulsets/scale") "resourceNames" (list $name) "verbs" (list "get") }}
-{{ include "argosy.account" (list . $name $rule) }}
+{{ include "argosy.account" (list . $name .Values.serviceAccount $rule) }}
 {{- if .Values.zoneFromNode }}
 {{- $global := printf "%s:%s" .Release.Namespace $name | quote }}
 ---
@@ -20,5 +20,5 @@ metadata:
   labels: {{- include "argosy.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $global }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ include "argosy.serviceAccount" . | quote }}, namespace: {{ .Release.Namespace | quote }}}
 {{- end }}

@@ -37,17 +37,19 @@ data: {{- toYaml $found.data | nindent 2 }}
 {{- $pod := dict "restartPolicy" "OnFailure" "serviceAccountName" (printf "%s-secrets" $name) "affinity" (pick .Values "nodeAffinity") }}
 {{- $_ := set $pod "containers" (list (merge $container (pick .Values "resources" "securityContext"))) }}
 {{- $pod = merge $pod (include "argosy.pod" . | fromYaml) }}
+{{- /* With the selector's labels, the Services would send clients to the Job. */}}
+{{- $metadata := dict "labels" (omit (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance") "annotations" (.Values.podAnnotations | default dict) }}
+{{- $template := dict "spec" $pod "metadata" $metadata }}
 ---
-{{ include "argosy.account" (list . $pod.serviceAccountName $create $get) }}
+{{ include "argosy.account" (list . $pod.serviceAccountName dict $create $get) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job's pod cannot change.
-  name: {{ $name }}-secrets-{{ toJson $pod | sha256sum | trunc 7 }}
+  name: {{ $name }}-secrets-{{ toJson $template | sha256sum | trunc 7 }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "argosy.labels" . | nindent 4 }}
 spec:
-  template:
-    spec: {{- toYaml $pod | nindent 6 }}
+  template: {{- toYaml $template | nindent 4 }}
 {{- end }}

@@ -25,7 +25,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ include "argosy.serviceAccount" . | quote }}
       terminationGracePeriodSeconds: {{ add $stopSeconds (.Values.shutdown.handoverSeconds | default 3600) }}
       {{- include "argosy.pod" . | nindent 6 }}
       affinity:
