@@ -111,7 +111,7 @@ impl Arguments {
             let kinds = Kind::value_variants().iter().copied();
             kinds
                 .filter(|kind| self.nodes >= 3 || *kind != Kind::Members)
-                .filter(|kind| self.wide || !matches!(kind, Kind::BucketDown | Kind::BucketSlow))
+                .filter(|kind| self.wide || !kind.needs_bucket())
                 .collect()
         } else {
             self.nemesis.clone()

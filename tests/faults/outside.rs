@@ -40,6 +40,10 @@ pub(crate) struct Outside {
     pub(crate) registry: SocketAddr,
     /// That registry's root directory.
     pub(crate) storage: PathBuf,
+    /// Without the faulty link.
+    pub(crate) minio: SocketAddr,
+    /// The bucket on MinIO's disk.
+    pub(crate) objects: PathBuf,
     /// The nodes' `[bucket]`.
     pub(crate) settings: String,
     link: Network,
@@ -108,6 +112,8 @@ impl Outside {
         Ok(Outside {
             registry,
             storage,
+            minio,
+            objects: directory.join("minio/images"),
             settings,
             link,
             _running: (runtime, processes),

@@ -23,6 +23,7 @@ use crate::cluster::Cluster;
 use crate::outside::Outside;
 use crate::report::{Check, Report};
 use crate::rng::Rng;
+use crate::wide::damage;
 use turns::Turns;
 
 /// A node that was killed replays its log; the machine may be busy.
@@ -71,6 +72,12 @@ pub(crate) enum Kind {
     BucketDown,
     /// The bucket is far, narrow and lossy (--wide).
     BucketSlow,
+    /// A bit flips in a layer and in an object of the metadata, on MinIO's disk (--wide).
+    ObjectRot,
+    /// Two such objects are deleted (--wide).
+    ObjectLoss,
+    /// The bucket's owner object and metadata go back in time (--wide).
+    BucketRollback,
 }
 
 impl Kind {
@@ -83,6 +90,17 @@ impl Kind {
     /// Whether the nodes need file systems of their own.
     pub(crate) fn needs_disks(self) -> bool {
         matches!(self, Kind::Disk | Kind::Power | Kind::Crash)
+    }
+
+    pub(crate) fn needs_bucket(self) -> bool {
+        matches!(
+            self,
+            Kind::BucketDown
+                | Kind::BucketSlow
+                | Kind::ObjectRot
+                | Kind::ObjectLoss
+                | Kind::BucketRollback
+        )
     }
 
     /// Whether it may be made while another fault is.
@@ -194,6 +212,9 @@ impl<'a> Stage<'a> {
             Kind::Members => members::replace(self, rng),
             Kind::BucketDown => bucket::fail(self, rng),
             Kind::BucketSlow => bucket::slow(self, rng),
+            Kind::ObjectRot => damage::damage(self, rng, true),
+            Kind::ObjectLoss => damage::damage(self, rng, false),
+            Kind::BucketRollback => damage::roll_back(self),
         };
         let at = self.world.started.elapsed().as_secs();
         match result {

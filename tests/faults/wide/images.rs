@@ -34,6 +34,11 @@ impl Image {
             manifest: manifest.to_string().into_bytes(),
         }
     }
+
+    /// The one that no neighbour has.
+    pub(super) fn layer(&self) -> &[u8] {
+        &self.blobs[1]
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -48,7 +53,7 @@ impl Registry {
         Registry(address, None)
     }
 
-    fn send(self, method: &str, path: &str, body: &[u8]) -> Result<Answer> {
+    pub(super) fn send(self, method: &str, path: &str, body: &[u8]) -> Result<Answer> {
         let kind = if path.contains("/manifests/") {
             MANIFEST
         } else {

@@ -1,5 +1,6 @@
 //! The rest of the product under chaos: the cache, sync, imports, retention, releases, `health` and the journal.
 
+pub(crate) mod damage;
 mod images;
 
 use std::net::SocketAddr;
