@@ -292,6 +292,9 @@ fn print(format: Format, status: BucketStatus) {
                 (false, false) => "not in use until every node has reached it",
             }
         );
+        if !status.owner_error.is_empty() {
+            println!("FAILING: {}", output::printable(&status.owner_error));
+        }
         if status.is_fenced {
             println!(
                 "FENCED: the prefix belongs to the original or to another cluster; delete nothing there"

@@ -48,7 +48,8 @@ pub(crate) enum Condition {
     Intact,
     Missing,
     Corrupt,
-    Unreadable,
+    /// From this offset on.
+    Unreadable(u64),
 }
 
 /// A blob's object, as the state has it.
@@ -70,8 +71,9 @@ impl Recorded {
         let condition = match mark.filter(|mark| mark.ticket == object.ticket.as_u64()) {
             None => Condition::Intact,
             Some(mark) if mark.is_corrupt => Condition::Corrupt,
-            Some(mark) if mark.is_unreadable => Condition::Unreadable,
-            Some(_) => Condition::Missing,
+            Some(mark) => mark
+                .unreadable_at_bytes
+                .map_or(Condition::Missing, Condition::Unreadable),
         };
         Ok(Some(Recorded {
             digest,
@@ -85,18 +87,23 @@ impl Bucket {
     /// Reads all of the object. A failure of the store is an error, never a condition.
     pub(crate) async fn examine(&self, recorded: &Recorded, pace: &Pacer) -> Result<Condition> {
         let Recorded { digest, object, .. } = recorded;
+        let (client, path, mut offset_bytes) =
+            (&self.store.client, self.store.path(&object.key), 0);
         let matches = async {
-            let mut stored = self
-                .store
-                .client
-                .read(&self.store.path(&object.key), 0)
-                .await?;
+            // Otherwise each try would download all that comes before the damage.
+            if let Condition::Unreadable(at @ 1..) = recorded.condition {
+                offset_bytes = at;
+                drop(client.read(&path, at).await?);
+                offset_bytes = 0;
+            }
+            let mut stored = client.read(&path, 0).await?;
             if stored.meta.size != object.size_bytes {
                 return Ok(false);
             }
             let mut hasher = Hasher::new(digest.algorithm());
             while let Some(chunk) = stored.bytes.try_next().await? {
                 hasher.update(&chunk);
+                offset_bytes += chunk.len() as u64;
                 pace.take(chunk.len() as u64).await;
             }
             Ok(hasher.finish() == *digest)
@@ -111,7 +118,7 @@ impl Bucket {
                         error = objects::describe(&error),
                         "failed to read an object"
                     );
-                    Ok(Condition::Unreadable)
+                    Ok(Condition::Unreadable(offset_bytes))
                 }
                 _ => Err(error.into()),
             },
@@ -145,7 +152,10 @@ impl Bucket {
             let mark = DamagedObject {
                 ticket: object.ticket.as_u64(),
                 is_corrupt: condition == Condition::Corrupt,
-                is_unreadable: condition == Condition::Unreadable,
+                unreadable_at_bytes: match condition {
+                    Condition::Unreadable(offset_bytes) => Some(offset_bytes),
+                    _ => None,
+                },
             };
             let put = resource::put_command::<Damaged>(&digest.to_string(), mark, None)?;
             change.puts.push(put);
@@ -239,7 +249,9 @@ impl Bucket {
                 self.look(|view| resource::list::<Damaged>(view, "", after.as_deref(), PAGE))?;
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
-            let unreadable = page.into_iter().filter(|mark| mark.body.is_unreadable);
+            let unreadable = page
+                .into_iter()
+                .filter(|mark| mark.body.unreadable_at_bytes.is_some());
             for digest in Vec::from_iter(unreadable.flat_map(|mark| Digest::parse(&mark.name))) {
                 self.check_object(digest, &Pacer::new(0)).await?;
                 count += 1;

@@ -32,17 +32,17 @@ pub(crate) struct Facts {
     pub(crate) revision: LogIndex,
 }
 
-impl Facts {
-    fn relation(&self, owner: &Owner) -> Relation {
-        owner.relation(
-            &self.cluster_id,
-            self.used.as_ref().map(|used| &*used.owner),
-            &self.history,
-        )
-    }
-}
-
 impl Bucket {
+    fn relation(&self, facts: &Facts, owner: &Owner) -> Relation {
+        // After a load, the owner may be a cluster that the state does not know: one that ended before it saved any metadata.
+        let predecessor = if owner.is_held_by(&self.session) {
+            Some(&*owner.cluster_id)
+        } else {
+            facts.used.as_ref().map(|used| &*used.owner)
+        };
+        owner.relation(&facts.cluster_id, predecessor, &facts.history)
+    }
+
     pub(crate) fn facts(&self) -> Result<Facts> {
         let (cluster, used, history) = self.look(|view| {
             Ok((
@@ -70,7 +70,11 @@ impl Bucket {
 
     /// Reads the owner object, creates it for a new cluster, and fails unless it is this history's or its predecessor's.
     pub(crate) async fn own(&self) -> Result<(Read, Facts)> {
-        let mut read = self.store.owner().await?;
+        let mut read = self.store.owner().await.inspect_err(|error| {
+            if matches!(error, BucketError::OwnerDamaged) {
+                *self.verified() = None;
+            }
+        })?;
         if read.is_none() {
             let Facts {
                 cluster_id, used, ..
@@ -86,12 +90,12 @@ impl Bucket {
         let read = read.ok_or(BucketError::Contested)?;
         self.first_contact.get_or_init(Instant::now);
         let mut facts = self.facts()?;
-        if facts.relation(&read.owner) != Relation::Own {
+        if self.relation(&facts, &read.owner) != Relation::Own {
             // This node may only be lagging.
             self.barrier().await?;
             facts = self.facts()?;
         }
-        let refusal = match facts.relation(&read.owner) {
+        let refusal = match self.relation(&facts, &read.owner) {
             Relation::Own | Relation::Predecessor => {
                 self.ownership.send_modify(|seen| {
                     if *seen == Ownership::Fenced {
@@ -116,7 +120,7 @@ impl Bucket {
             };
             self.barrier().await?;
             Ok(matches!(
-                self.facts()?.relation(&read.owner),
+                self.relation(&self.facts()?, &read.owner),
                 Relation::Diverged | Relation::Foreign
             ))
         };
@@ -182,14 +186,21 @@ impl Bucket {
 
     /// A bucket that was restored, or failed over to a replica, lacks what came after the heartbeat that it has.
     fn note_heartbeat(&self, found: &Head, history: &mut BucketHistory) {
-        if found.beat < history.seen_beat {
+        // What this process wrote is one heartbeat ahead of what it has read back.
+        let written = self.last_beat.fetch_min(found.beat, Ordering::Relaxed);
+        let expected = history.seen_beat.max(if found.session == self.session {
+            written
+        } else {
+            0
+        });
+        if found.beat < expected {
             tracing::error!(
                 found = found.beat,
-                expected = history.seen_beat,
+                expected,
                 "the bucket has gone back in time; checking its objects and writing the metadata again"
             );
             history.rolled_back_unix_ms = self.clock.unix_ms();
-            self.journal.is_broken.store(true, Ordering::Relaxed);
+            self.journal.note_break();
             self.wants_walk.store(true, Ordering::Relaxed);
         }
         history.seen_beat = found.beat;

@@ -8,7 +8,7 @@ use metadata::resource::Invalid;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use objects::{Client, Failure, Outcome, Retries};
+use objects::{Client, Ended, Failure, Observer, Profile};
 use runtime::RequestScope;
 use runtime::metrics::{Counter, Latency};
 use runtime::trace::{Span, SpanKind};
@@ -28,7 +28,7 @@ static REQUESTS: LazyLock<Latency<2>> = LazyLock::new(|| {
 static BYTES: LazyLock<Counter<1>> = LazyLock::new(|| {
     Counter::new(
         "argosy_bucket_transferred_bytes_total",
-        "Bytes in the bodies of successful requests to the bucket, and of their responses.",
+        "Bytes of objects and listings that went to and came from the bucket.",
         ["direction"],
     )
 });
@@ -54,20 +54,15 @@ pub struct Store {
     prefix: String,
 }
 
-fn observe(operation: &'static str, path: &str) -> Box<dyn FnOnce(Outcome) + Send> {
+fn observe(operation: &'static str, path: &str) -> Ended {
     let (started, parent) = (Instant::now(), RequestScope::current_trace());
     let mut span = Span::child(format!("bucket.{operation}"), SpanKind::Client, parent);
     span.set("url.path", || path.to_owned());
-    Box::new(move |outcome| {
-        let name = outcome.failure.map_or("ok", Failure::name);
+    Box::new(move |failure| {
+        let name = failure.map_or("ok", Failure::name);
         REQUESTS.observe([operation, name], started.elapsed());
-        match outcome.failure {
-            None => {
-                BYTES.add(["sent"], outcome.sent_bytes);
-                BYTES.add(["received"], outcome.received_bytes);
-            }
-            Some(Failure::Absent) => {}
-            Some(_) => span.fail(name),
+        if failure.is_some_and(|failure| failure != Failure::Absent) {
+            span.fail(name);
         }
         drop(span);
     })
@@ -80,8 +75,12 @@ impl Store {
             url: options.url.clone(),
             settings: options.settings.clone(),
             ca_file: options.ca_file.clone(),
-            retries: Retries::Few,
-            observer: Some(observe),
+            profile: Profile::Node,
+            observer: Some(Observer {
+                started: observe,
+                sent: |bytes| BYTES.add(["sent"], bytes),
+                received: |bytes| BYTES.add(["received"], bytes),
+            }),
         });
         let client = client.map_err(|error| Invalid(objects::describe(&error)))?;
         Ok(Store::of(client, options))

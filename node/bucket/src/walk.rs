@@ -105,7 +105,7 @@ impl Bucket {
                 }
             }
             (Condition::Missing, true) => self.examine(&recorded, &unpaced).await?,
-            (Condition::Corrupt | Condition::Unreadable, true) if walk == Walk::Request => {
+            (Condition::Corrupt | Condition::Unreadable(_), true) if walk == Walk::Request => {
                 self.examine(&recorded, &unpaced).await?
             }
             (unchanged, _) => unchanged,

@@ -24,24 +24,25 @@ use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, Result, Ret
 pub use failure::{Failure, Refusal, describe};
 pub use read::Object;
 pub use settings::overridden_variables;
-pub use transport::{Observer, Outcome};
+pub use transport::{Ended, Observer};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client keeps trying.
+/// Who uses a client, which decides how long it keeps trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retries {
-    /// For a node, whose own client gets 503 and retries by itself.
-    Few,
-    /// For a command: it rides out `503 SlowDown` for some minutes, and at least for twelve seconds.
-    Many,
+pub enum Profile {
+    /// It gives up soon, since its own client gets 503 and retries. It ignores variables that configure HTTP, such as
+    /// `AWS_ALLOW_INVALID_CERTIFICATES`, which may be meant for backups.
+    Node,
+    /// It rides out `503 SlowDown` for some minutes, and at least for twelve seconds.
+    Command,
 }
 
-impl Retries {
-    fn config(self) -> RetryConfig {
+impl Profile {
+    fn retries(self) -> RetryConfig {
         let (first_ms, longest_ms, base, max_retries) = match self {
-            Retries::Few => (100, 1000, 2.0, 3),
-            Retries::Many => (1000, 20_000, 3.0, 12),
+            Profile::Node => (100, 1000, 2.0, 3),
+            Profile::Command => (1000, 20_000, 3.0, 12),
         };
         RetryConfig {
             backoff: BackoffConfig {
@@ -57,8 +58,8 @@ impl Retries {
 
     fn read_timeout(self) -> Duration {
         Duration::from_secs(match self {
-            Retries::Few => 60,
-            Retries::Many => 30,
+            Profile::Node => 60,
+            Profile::Command => 30,
         })
     }
 }
@@ -71,8 +72,8 @@ pub struct Options {
     pub settings: Vec<(String, String)>,
     /// CAs besides the public ones; by default those of `AWS_CA_BUNDLE`, for S3.
     pub ca_file: Option<PathBuf>,
-    /// Also selects the read timeout.
-    pub retries: Retries,
+    /// Selects retries and timeouts.
+    pub profile: Profile,
     /// Sees every request.
     pub observer: Option<Observer>,
 }
@@ -105,7 +106,7 @@ impl Client {
         let variables = input::cloud::variables(scheme);
         let connector = transport::Connector {
             certificates: settings::certificates(options.ca_file.as_deref(), &variables)?,
-            retries: options.retries,
+            profile: options.profile,
             observer: options.observer,
         };
         // Whoever writes http:// as the endpoint means it.
@@ -113,16 +114,16 @@ impl Client {
             .with_allow_http(true)
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_TIMEOUT)
-            .with_read_timeout(options.retries.read_timeout());
+            .with_read_timeout(options.profile.read_timeout());
         // The three builders have the same methods and no common trait.
         macro_rules! build {
             ($builder:ty) => {{
                 let builder = <$builder>::new()
                     .with_url(format!("{scheme}://{bucket}"))
                     .with_client_options(client)
-                    .with_retry(options.retries.config())
+                    .with_retry(options.profile.retries())
                     .with_http_connector(connector);
-                let chosen = settings::choose(scheme, &options.settings, variables)?.into_iter();
+                let chosen = settings::choose(scheme, options, variables)?.into_iter();
                 let builder = chosen.fold(builder, |all, (key, value)| all.with_config(key, value));
                 let store = Arc::new(builder.build()?);
                 Ok(Client {

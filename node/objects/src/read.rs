@@ -15,8 +15,9 @@ use crate::Client;
 use crate::failure::{Failure, Unreadable};
 use crate::transport::SingleAttempt;
 
-/// A store that fails requests at random makes an intact object look unreadable in at most 1 of 6,000 reads.
-const ROUNDS: usize = 6;
+/// Attempts between two reads of the other object. They vary, or a balancer's round robin could send them all to its one bad
+/// backend. A store that fails at random makes an intact object look unreadable in at most 1 of 10,000 reads.
+const ROUNDS: [usize; 5] = [1, 2, 3, 1, 2];
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// Other objects may be unreadable too.
 const CONTROLS_MAX: usize = 8;
@@ -149,13 +150,15 @@ impl Client {
         if controls.is_empty() && (!is_alone || failure == Failure::Denied) {
             return Ok(None);
         }
-        for _ in 0..ROUNDS {
+        for attempts in ROUNDS {
             tokio::time::sleep(ROUND_PAUSE).await;
-            error = match self.attempt(path, range.clone(), false).await {
-                Ok(object) => return Ok(Some(object)),
-                Err(error) if Failure::of(&error) != failure => return Ok(None),
-                Err(error) => error,
-            };
+            for _ in 0..attempts {
+                error = match self.attempt(path, range.clone(), false).await {
+                    Ok(object) => return Ok(Some(object)),
+                    Err(error) if Failure::of(&error) != failure => return Ok(None),
+                    Err(error) => error,
+                };
+            }
             if let Some(control) = controls.last()
                 && !self.is_readable(control).await
             {

@@ -9,7 +9,7 @@ use object_store::gcp::GoogleConfigKey;
 use object_store::{ClientConfigKey, Result};
 use trust::web::CertificateDer;
 
-use crate::invalid;
+use crate::{Options, Profile, invalid};
 
 const CA_BUNDLE: &str = "aws_ca_bundle";
 const CHECKSUM: &str = "aws_checksum_algorithm";
@@ -90,13 +90,17 @@ fn is_overridden(name: &str, explicit: &Settings, variables: &Settings) -> bool 
         || (is_other_account && OF_ACCOUNT.contains(&name))
 }
 
-fn merge(scheme: &str, explicit: &[(String, String)], variables: Settings) -> Settings {
+fn merge(
+    scheme: &str,
+    profile: Profile,
+    explicit: &[(String, String)],
+    variables: Settings,
+) -> Settings {
     let (explicit, variables) = (known(scheme, explicit.to_vec()), known(scheme, variables));
     let mut merged = variables.clone();
     merged.retain(|(name, _)| match name.parse() {
         Ok(ClientConfigKey::AllowHttp) => false,
-        // They may be meant for another store, and can turn the check of certificates off.
-        Ok(_) => explicit.is_empty(),
+        Ok(_) => profile == Profile::Command,
         Err(_) => !is_overridden(name, &explicit, &variables),
     });
     merged.extend(explicit);
@@ -113,13 +117,14 @@ fn merge(scheme: &str, explicit: &[(String, String)], variables: Settings) -> Se
 
 pub(crate) fn choose<K: FromStr + AsRef<str>>(
     scheme: &str,
-    explicit: &[(String, String)],
+    options: &Options,
     variables: Settings,
 ) -> Result<Vec<(K, String)>> {
-    for (name, _) in explicit {
+    for (name, _) in &options.settings {
         canonical(scheme, name)?;
     }
-    input::cloud::settings(merge(scheme, explicit, variables)).map_err(invalid)
+    input::cloud::settings(merge(scheme, options.profile, &options.settings, variables))
+        .map_err(invalid)
 }
 
 /// The names of the `inherited` variables that a child process must not see beside the `given` ones. The given ones say where
@@ -209,7 +214,12 @@ mod tests {
                 "google_service_account=own",
             ),
         ] {
-            let merged = merge(scheme, &pairs(explicit), pairs(variables));
+            let profile = if explicit.is_empty() {
+                Profile::Command
+            } else {
+                Profile::Node
+            };
+            let merged = merge(scheme, profile, &pairs(explicit), pairs(variables));
             assert_eq!(merged, pairs(expected), "{explicit}");
         }
     }

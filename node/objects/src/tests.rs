@@ -79,9 +79,13 @@ async fn client(
         url: "s3://images/p".to_owned(),
         settings: settings.collect(),
         ca_file: None,
-        retries: Retries::Few,
-        observer: Some(|operation, _| {
-            Box::new(move |outcome| SEEN.lock().unwrap().push((operation, outcome.failure)))
+        profile: Profile::Node,
+        observer: Some(Observer {
+            started: |operation, _| {
+                Box::new(move |failure| SEEN.lock().unwrap().push((operation, failure)))
+            },
+            sent: drop,
+            received: drop,
         }),
     })
     .unwrap()
@@ -145,6 +149,19 @@ async fn an_outage_of_any_length_never_looks_like_damage() {
             matches!(found.as_deref(), Ok(CONTENT) | Err(Failure::Down)),
             "{outage:?}: {found:?}"
         );
+    });
+    futures::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn bad_backends_behind_a_round_robin_never_look_like_damage() {
+    let balancers = (2..5).flat_map(|backends| (0..backends).map(move |good| (backends, good)));
+    let checks = balancers.map(|(backends, good)| async move {
+        let mut count = 0..;
+        let fault =
+            move |_: &str| refusal(503, "").filter(|_| count.next().unwrap() % backends != good);
+        let found = read(&client(&[], fault).await, "p/a").await;
+        assert_ne!(found, Err(Failure::Unreadable), "{good} of {backends}");
     });
     futures::future::join_all(checks).await;
 }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use trust::web::CertificateDer;
 
 use crate::failure::{Failure, Refusal};
-use crate::{Retries, http_client};
+use crate::{Profile, http_client};
 
 /// The progress of an upload is seen in pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
@@ -32,19 +32,19 @@ const ERROR_MAX_BYTES: usize = 4 << 10;
 /// The library falls back to IMDSv1 by the status of this request.
 const IMDS_TOKEN_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 
-/// How a request ended. A download counts from its headers on.
-#[derive(Clone, Copy, Debug)]
-pub struct Outcome {
-    /// `None` for a success, and for a condition that did not hold.
-    pub failure: Option<Failure>,
-    /// The length of the request's body.
-    pub sent_bytes: u64,
-    /// The length that the response announced.
-    pub received_bytes: u64,
-}
+/// Gets a request's failure when its response starts. A condition that did not hold is none.
+pub type Ended = Box<dyn FnOnce(Option<Failure>) + Send>;
 
-/// Gets the operation (`get`, `head`, `list`, `put`, `post` or `delete`) and the path as a request starts.
-pub type Observer = fn(&'static str, &str) -> Box<dyn FnOnce(Outcome) + Send>;
+/// For spans and metrics.
+#[derive(Clone, Copy, Debug)]
+pub struct Observer {
+    /// Gets the operation (`get`, `head`, `list`, `put`, `post` or `delete`) and the path.
+    pub started: fn(&'static str, &str) -> Ended,
+    /// Gets the length of each body that the store has accepted.
+    pub sent: fn(u64),
+    /// Gets the length of each piece of a response.
+    pub received: fn(u64),
+}
 
 /// An extension of a request that must be neither retried nor resumed.
 #[derive(Clone, Default)]
@@ -53,7 +53,7 @@ pub(crate) struct SingleAttempt(Arc<AtomicBool>);
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) retries: Retries,
+    pub(crate) profile: Profile,
     pub(crate) observer: Option<Observer>,
 }
 
@@ -62,8 +62,8 @@ impl HttpConnector for Connector {
         let read_timeout = http_client::duration(options, ClientConfigKey::ReadTimeout)?;
         Ok(HttpClient::new(Transport {
             client: http_client::build(options, &self.certificates)?,
-            read_timeout: read_timeout.unwrap_or(self.retries.read_timeout()),
-            retries: self.retries,
+            read_timeout: read_timeout.unwrap_or(self.profile.read_timeout()),
+            profile: self.profile,
             observer: self.observer,
             was_reached: AtomicBool::new(false),
             is_slow: AtomicBool::new(false),
@@ -75,7 +75,7 @@ impl HttpConnector for Connector {
 struct Transport {
     client: reqwest::Client,
     read_timeout: Duration,
-    retries: Retries,
+    profile: Profile,
     observer: Option<Observer>,
     was_reached: AtomicBool,
     /// An upload has timed out, so buffers may be hiding its progress.
@@ -158,7 +158,7 @@ impl Transport {
         let (parts, body) = request.into_parts();
         let buffered = (body.content_length() as u64).min(BUFFERED_MAX_BYTES);
         let mut limit = self.read_timeout;
-        if self.retries == Retries::Many || self.is_slow.load(Ordering::Relaxed) {
+        if self.profile == Profile::Command || self.is_slow.load(Ordering::Relaxed) {
             limit += Duration::from_secs(buffered / SLOWEST_BYTES_PER_SECOND);
         }
         let (started, (note, moved)) = (Instant::now(), watch::channel(Instant::now()));
@@ -173,7 +173,7 @@ impl Transport {
             // Most likely a wrong address, which minutes of retries would not cure.
             Err(error)
                 if error.is_connect()
-                    && self.retries == Retries::Many
+                    && self.profile == Profile::Command
                     && !self.was_reached.load(Ordering::Relaxed) =>
             {
                 Err(HttpError::new(HttpErrorKind::Unknown, error.without_url()))
@@ -198,14 +198,17 @@ impl Transport {
     async fn exchange(
         &self,
         request: HttpRequest,
-        outcome: &mut Outcome,
+        failure: &mut Option<Failure>,
     ) -> Result<HttpResponse, HttpError> {
         let has = |prefix: &str| {
             let mut names = request.headers().keys();
             names.any(|name| name.as_str().starts_with(prefix))
         };
         let lacks_checksum = request.method() == Method::PUT && !has("x-amz-checksum-");
-        let (is_head, is_imds) = (request.method() == Method::HEAD, has(IMDS_TOKEN_HEADER));
+        let (sent_bytes, is_imds) = (
+            request.body().content_length() as u64,
+            has(IMDS_TOKEN_HEADER),
+        );
         let mut response = self.send(request).await?;
         let status = response.status();
         // The library acts on these itself.
@@ -213,17 +216,23 @@ impl Transport {
         if !is_expected {
             let mut refusal = self.refusal(response).await;
             refusal.lacks_checksum = lacks_checksum;
-            let kind = match *outcome.failure.insert(refusal.failure()) {
+            let kind = match *failure.insert(refusal.failure()) {
                 Failure::Denied => HttpErrorKind::Unknown,
                 _ => HttpErrorKind::Request,
             };
             return Err(HttpError::new(kind, refusal));
         }
-        outcome.failure = (status == StatusCode::NOT_FOUND).then_some(Failure::Absent);
-        outcome.received_bytes = response.content_length().filter(|_| !is_head).unwrap_or(0);
+        *failure = (status == StatusCode::NOT_FOUND).then_some(Failure::Absent);
+        let observer = self.observer;
+        if let Some(observer) = observer {
+            (observer.sent)(sent_bytes);
+        }
         let (headers, limit) = (std::mem::take(response.headers_mut()), self.read_timeout);
         let pieces = stream::try_unfold(response, move |mut response| async move {
             let piece = next_piece(&mut response, limit).await?;
+            if let Some((observer, piece)) = observer.zip(piece.as_ref()) {
+                (observer.received)(piece.len() as u64);
+            }
             Ok(piece.map(|piece| (http_body::Frame::data(piece), response)))
         });
         let mut response = HttpResponse::new(HttpResponseBody::new(StreamBody::new(pieces)));
@@ -243,15 +252,11 @@ impl HttpService for Transport {
         }
         let ended = self
             .observer
-            .map(|observe| observe(operation(&request), request.uri().path()));
-        let mut outcome = Outcome {
-            failure: Some(Failure::Down),
-            sent_bytes: request.body().content_length() as u64,
-            received_bytes: 0,
-        };
-        let response = self.exchange(request, &mut outcome).await;
+            .map(|observer| (observer.started)(operation(&request), request.uri().path()));
+        let mut failure = Some(Failure::Down);
+        let response = self.exchange(request, &mut failure).await;
         if let Some(ended) = ended {
-            ended(outcome);
+            ended(failure);
         }
         match response {
             Err(error) if is_single => Err(HttpError::new(HttpErrorKind::Unknown, error)),

@@ -110,7 +110,7 @@ impl Bucket for BucketService {
             .map_err(|error| match error {
                 LoadError::Bucket(error @ BucketError::Damaged(_)) if load == Load::Complete => {
                     Status::failed_precondition(format!(
-                        "{error}; --allow-missing restores the state before it"
+                        "{error}; --allow-missing restores the last intact state, if there is one"
                     ))
                 }
                 LoadError::Bucket(error) => failed(error),

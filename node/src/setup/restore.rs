@@ -123,6 +123,17 @@ impl Source {
             Ok(report) if self.allow_missing && report["lost_blobs"].as_u64() > Some(0) => {
                 Ok(report)
             }
+            Ok(report) if report["lost_blobs"].as_u64() > Some(0) => {
+                let images = report["missing"].as_array().into_iter().flatten();
+                let lines = String::from_iter(
+                    images
+                        .filter_map(Value::as_str)
+                        .map(|line| format!("\n  {line}")),
+                );
+                Err(failed(format!(
+                    "nothing was restored, because the bucket lacks blobs; --allow-missing restores the rest{lines}"
+                )))
+            }
             _ => Err(failed("the restore failed, and this machine is as it was")),
         }
     }
@@ -257,8 +268,15 @@ async fn run(
         outcome = Box::pin(restore) => outcome,
         Err(error) = Box::pin(node.run()) => Err(error.into()),
     };
+    let has_bucket = matches!(log::read(&*node.raft, bucket::in_use), Ok(Some(_)));
     Box::pin(node.stop()).await;
-    outcome
+    match outcome {
+        Err(error) if has_bucket => Err(failed(format!(
+            "{error}\nThe bucket has all its content, and this command can be repeated. If the old cluster is started again \
+             instead, it needs `clusterctl bucket claim`."
+        ))),
+        outcome => outcome,
+    }
 }
 
 async fn complete(

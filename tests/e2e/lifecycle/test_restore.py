@@ -80,7 +80,13 @@ def test_one_command_restores_from_the_bucket(fleet, tmp_path):
         keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
         keys |= {"AWS_ENDPOINT_URL": store.url, "AWS_REGION": "us-east-1"}
         assert "would be lost" in restore(new, f"s3://{BUCKET}/prod", **keys).stderr
-        done = restore(new, f"s3://{BUCKET}/prod", "--old-secret-file", secret, **keys)
+        again, key = (f"s3://{BUCKET}/prod", "--old-secret-file", secret), store.names("prod/argosy/blobs/")[0]
+        blob = store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read()
+        store.api.delete_object(Bucket=BUCKET, Key=key)
+        refusal = restore(new, *again, **keys).stderr
+        assert all(text in refusal for text in ("needs lost blobs", "--allow-missing", "bucket claim")), refusal
+        store.api.put_object(Bucket=BUCKET, Key=key, Body=blob)
+        done = restore(new, *again, **keys)
         assert done.returncode == 0, done.stderr
         assert new.config.stat().st_mode & 0o077 == 0
         assert fleet.push(started(new))

@@ -69,6 +69,7 @@ def test_a_restore_passes_a_corrupt_checkpoint_and_names_the_images_that_lack_bl
         assert (done.returncode, "LOST" in done.stdout) == (1, False)
         assert "image app:broken needs lost blobs" in done.stdout
         assert "app:whole" not in done.stdout
+        node.wait_ready()
         assert digest_of(node.registry(), "app", "whole") == whole.digest
 
         store.api.put_object(Bucket=BUCKET, Key=OWNER, Body=b"id\n{")
@@ -87,6 +88,10 @@ def test_rot_holds_up_no_scrub_push_or_restore(store, tmp_path):
             rot(tmp_path, key_of(store, layer))
         admin(node, "scrub", "start")
         wait_for(lambda: admin(node, "status")["lost_blobs"] == 3, "the scrub finds all three", 30)
+        received = 'argosy_bucket_transferred_bytes_total{direction="received"}'
+        before, tries = samples(node)[received], node.log.read_text().count("failed to read an object")
+        wait_for(lambda: node.log.read_text().count("failed to read an object") >= tries + 3, "another try", 60)
+        assert samples(node)[received] - before < 1 << 20
         for number, layer in enumerate(layers):
             expect(node.registry().blob("app", sha256(layer), "HEAD"), 404)
             node.registry().image("app", f"v{number}", [layer])
@@ -123,6 +128,17 @@ def test_a_backup_is_restored_past_a_rotten_blob(store, tmp_path, monkeypatch):
         node.wait_answers()
         assert "is unreadable" in refused(node, "backup", "restore", "latest", "--from", url)
         assert len(admin(node, "backup", "restore", "latest", "--from", url, "--allow-missing")["missing"]) == 1
+
+
+@on_minio
+def test_a_deleted_backup_leaves_the_list_of_a_versioned_bucket(store, monkeypatch):
+    use(monkeypatch, store.url)
+    store.api.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+    with Cluster(1) as cluster:
+        (node,), url = cluster.nodes, f"s3://{BUCKET}/b"
+        admin(node, "backup", "delete", admin(node, "backup", "create", "--to", url)["id"], "--from", url)
+        assert admin(node, "backup", "list", "--from", url) == []
+        assert "no complete backup" in refused(node, "backup", "verify", "--from", url)
 
 
 @pytest.mark.full

@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::CreateArguments;
 use super::claim::Claim;
-use super::layout::{self, Ancestor, BACKUPS, Entry, MISSING_MAX, Summary};
+use super::layout::{self, Ancestor, Entry, MISSING_MAX, Summary};
 use super::place::{Place, Writer};
 use super::source::{Entries, Measured};
 use crate::client::{self, CommandError, Endpoints};
@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let place = Place::create(&arguments.to).await?;
     // A place that cannot be used should be known before the cluster is asked for anything.
-    place.folders(BACKUPS).await?;
+    place.backups().await?;
     let client = client::backup(endpoints).await?;
     let made = holding(endpoints, async |hold| {
         create(endpoints, client, hold, &place, &arguments).await
@@ -267,7 +267,7 @@ async fn save_state(
 ) -> Result<Summary, CommandError> {
     // Before the state is read, so that a backup which is made meanwhile is not among them.
     let mut earlier = Vec::new();
-    for id in place.folders(BACKUPS).await? {
+    for id in place.backups().await? {
         earlier.extend(Summary::load(place, &id).await.ok().flatten());
     }
     let mut replies = client

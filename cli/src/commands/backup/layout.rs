@@ -113,7 +113,7 @@ impl Summary {
     /// All complete backups. It never guesses past an unreadable one.
     pub(super) async fn load_all(place: &Place) -> Result<Vec<Summary>, CommandError> {
         let mut complete = Vec::new();
-        for id in place.folders(BACKUPS).await? {
+        for id in place.backups().await? {
             complete.extend(Summary::load(place, &id).await?);
         }
         Ok(complete)

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::descent;
-use super::layout::{BACKUPS, Summary};
+use super::layout::Summary;
 use super::place::Place;
 use crate::client::CommandError;
 use crate::output::{self, Format};
@@ -14,7 +14,7 @@ use crate::output::{self, Format};
 pub(super) async fn run(format: Format, from: &str) -> Result<(), CommandError> {
     let place = Place::open(from)?;
     let mut found = Vec::new();
-    for id in place.folders(BACKUPS).await? {
+    for id in place.backups().await? {
         found.push((Summary::load(&place, &id).await, id));
     }
     sort(&mut found);
@@ -81,7 +81,10 @@ fn row(id: &str, summary: &Loaded) -> Vec<String> {
             output::moment(summary.created_at_unix_ms),
             summary.cluster_id.clone(),
             summary.log_index.to_string(),
-            summary.blobs.to_string(),
+            match summary.missing.len() {
+                0 => summary.blobs.to_string(),
+                missing => format!("{} ({missing} missing)", summary.blobs),
+            },
             output::size(summary.blob_bytes),
         ],
         Ok(None) => vec![id.to_owned(), "incomplete".to_owned()],

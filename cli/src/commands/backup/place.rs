@@ -1,6 +1,6 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -9,9 +9,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt as _};
-use objects::{Client, Failure, Retries, describe};
+use objects::{Client, Failure, Profile, describe};
 use tokio_util::io::ReaderStream;
 
+use super::layout::BACKUPS;
 use super::owner::Owner;
 use crate::client::CommandError;
 
@@ -200,6 +201,23 @@ impl Place {
         Ok(sizes)
     }
 
+    /// The IDs of all backups, ascending. With versioning, MinIO still lists a folder whose objects are all deleted.
+    pub(super) async fn backups(&self) -> Result<Vec<String>, CommandError> {
+        if self.client.is_none() {
+            return self.folders(BACKUPS).await;
+        }
+        let root = self.path(BACKUPS);
+        let ids = self.store.list(Some(&root)).try_filter_map(|object| {
+            let parts = Vec::from_iter(object.location.prefix_match(&root).into_iter().flatten());
+            let id = (parts.len() > 1).then(|| parts[0].as_ref().to_owned());
+            futures::future::ok(id)
+        });
+        let ids = ids.try_collect::<BTreeSet<_>>().await;
+        Ok(Vec::from_iter(
+            ids.map_err(|error| self.failed("list", &error))?,
+        ))
+    }
+
     /// The folders right below a folder, ascending.
     pub(super) async fn folders(&self, folder: &str) -> Result<Vec<String>, CommandError> {
         let folder = self.path(folder);
@@ -347,7 +365,7 @@ fn options(url: &str) -> Result<objects::Options, CommandError> {
         url: url.to_owned(),
         settings: Vec::new(),
         ca_file: None,
-        retries: Retries::Many,
+        profile: Profile::Command,
         observer: None,
     })
 }

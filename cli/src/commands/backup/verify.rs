@@ -1,10 +1,12 @@
 //! `clusterctl backup verify`.
 
+use std::collections::BTreeSet;
+
 use futures::StreamExt as _;
 use serde_json::json;
 
 use super::VerifyArguments;
-use super::layout::{self, BACKUPS, Entry, Summary};
+use super::layout::{self, Entry, Summary};
 use super::place::Place;
 use super::source::{self, Entries};
 use crate::client::{self, CommandError, Endpoints};
@@ -43,6 +45,10 @@ pub(super) async fn run(
     let read = blobs(&place, &whole, arguments.parallel, &mut findings).await?;
     report(format, &chosen, &read, &findings);
     match findings.count {
+        0 if chosen.is_empty() => Err(CommandError::Refused(format!(
+            "{} has no complete backup",
+            arguments.from
+        ))),
         0 => Ok(()),
         count => Err(CommandError::Refused(format!(
             "{count} problems, such as {}",
@@ -74,11 +80,7 @@ pub(super) async fn complete(place: &Place, id: &str) -> Result<Summary, Command
     if let Some(summary) = Summary::load(place, id).await? {
         return Ok(summary);
     }
-    let is_begun = place
-        .folders(BACKUPS)
-        .await?
-        .iter()
-        .any(|found| found == id);
+    let is_begun = place.backups().await?.iter().any(|found| found == id);
     Err(CommandError::Refused(match is_begun {
         true => format!("backup {id} is incomplete: it has no backup.json"),
         false => format!("there is no backup {id}"),
@@ -88,7 +90,7 @@ pub(super) async fn complete(place: &Place, id: &str) -> Result<Summary, Command
 /// All backups that can be looked at.
 async fn all(place: &Place, findings: &mut Findings) -> Result<Vec<Summary>, CommandError> {
     let mut summaries = Vec::new();
-    for id in place.folders(BACKUPS).await? {
+    for id in place.backups().await? {
         match Summary::load(place, &id).await {
             Ok(Some(summary)) => summaries.push(summary),
             Ok(None) => findings.incomplete.push(id),
@@ -215,7 +217,7 @@ impl<'a> Merged<'a> {
 }
 
 fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) {
-    let missing: usize = chosen.iter().map(|summary| summary.missing.len()).sum();
+    let missing = BTreeSet::from_iter(chosen.iter().flat_map(|summary| &summary.missing)).len();
     match format {
         Format::Json => {
             let ids: Vec<&str> = chosen.iter().map(|summary| summary.id.as_str()).collect();

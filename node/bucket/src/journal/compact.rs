@@ -43,6 +43,7 @@ impl Bucket {
     /// Starts the journal anew, and returns at which index.
     pub(super) async fn checkpoint(&self, replica: &dyn Replica) -> Result<u64> {
         let _turn = self.journal.checkpointing.lock().await;
+        let breaks = self.journal.breaks.load(Ordering::Relaxed);
         let (index, mut chunks) = replica.export_state().await?;
         let key = layout::checkpoint_key(&self.session, index.0);
         let mut writer = BufWriter::new(self.store.client.objects.clone(), self.store.path(&key))
@@ -75,12 +76,14 @@ impl Bucket {
             head.journal = Some(journal);
         };
         self.beat(replace).await?;
-        self.journal.is_broken.store(false, Ordering::Relaxed);
+        self.journal
+            .repaired_breaks
+            .store(breaks, Ordering::Relaxed);
         Ok(index.0)
     }
 
     /// The log is written up to the checkpoint too, so that the one before leads to the same state.
-    async fn checkpoint_with_log(&self, replica: &dyn Replica) -> Result<()> {
+    pub(super) async fn checkpoint_with_log(&self, replica: &dyn Replica) -> Result<()> {
         self.checkpoint(replica).await?;
         self.flush().await
     }
@@ -107,7 +110,14 @@ impl Bucket {
         .on_leader(log::leading(&self.log))
         .delayed();
         loop {
-            job.run(self.compact_once()).await;
+            // Other jobs report a prefix that is not this cluster's, and stop doing so sooner.
+            let step = async {
+                if self.verified().is_none() {
+                    return Ok(());
+                }
+                self.compact_once().await
+            };
+            job.run(step).await;
         }
     }
 

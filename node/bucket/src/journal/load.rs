@@ -99,7 +99,17 @@ impl Bucket {
             found.end_index = journal.end_index.max(journal.checkpoint_index);
             return Box::pin(self.read_journal(&found, load, loader)).await;
         }
-        self.hold(&read).await?;
+        self.hold_and_read(&read, &journal, load, loader).await
+    }
+
+    async fn hold_and_read(
+        &self,
+        read: &Read,
+        journal: &Journal,
+        load: Load,
+        loader: &mut dyn Loader,
+    ) -> Result<bool> {
+        self.hold(read).await?;
         let done = CancellationToken::new();
         let renew = async {
             while done
@@ -119,12 +129,20 @@ impl Bucket {
             }
             Ok(())
         };
-        let read = async {
-            self.read_journal(&journal, load, loader)
-                .await
-                .inspect(|_| done.cancel())
+        let loading = async {
+            let outcome = self.read_journal(journal, load, loader).await;
+            done.cancel();
+            Ok(outcome)
         };
-        Ok(tokio::try_join!(Box::pin(read), renew)?.0)
+        let outcome = tokio::try_join!(Box::pin(loading), renew).and_then(|(outcome, ())| outcome);
+        if outcome.is_err()
+            && let Ok(Some(held)) = self.store.owner().await
+            && held.owner.is_held_by(&self.session)
+        {
+            // The owner may come back, and nothing else has changed.
+            drop(self.store.replace_owner(Some(&held), &read.owner).await);
+        }
+        outcome
     }
 
     /// A heartbeat that no state knows.

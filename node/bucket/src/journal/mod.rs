@@ -6,7 +6,7 @@ mod load;
 mod ship;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,7 +31,21 @@ pub(crate) struct State {
     cursor: Mutex<Option<u64>>,
     /// The last index that this process knows to be in the bucket.
     shipped: AtomicU64,
-    /// A part of it is known to be lost, so it continues with a checkpoint.
-    pub(crate) is_broken: AtomicBool,
+    /// How often a part of it was found lost, and how many of those times a later checkpoint has made up for.
+    breaks: AtomicU64,
+    repaired_breaks: AtomicU64,
+    /// Its log does not lead from the checkpoint before to the newest, so it needs another.
+    lacks_fallback: AtomicBool,
     checkpointing: Mutex<()>,
+}
+
+impl State {
+    /// The journal then continues with a checkpoint.
+    pub(crate) fn note_break(&self) {
+        self.breaks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn is_broken(&self) -> bool {
+        self.breaks.load(Ordering::Relaxed) > self.repaired_breaks.load(Ordering::Relaxed)
+    }
 }

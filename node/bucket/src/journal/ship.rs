@@ -71,7 +71,7 @@ impl Bucket {
         };
         let segment = match self.store.segment(&last).await {
             Err(BucketError::Damaged(_)) => {
-                self.journal.is_broken.store(true, Ordering::Relaxed);
+                self.journal.note_break();
                 return Ok(false);
             }
             segment => segment?,
@@ -88,10 +88,6 @@ impl Bucket {
         Ok(own.is_some_and(|own| own.first() != segment.entries.get(at)))
     }
 
-    pub(super) fn is_broken(&self) -> bool {
-        self.journal.is_broken.load(Ordering::Relaxed)
-    }
-
     /// Returns once the bucket has all that this node has applied.
     pub(crate) async fn flush(&self) -> Result<()> {
         self.flush_through(self.look(|view| Ok(view.applied()))?)
@@ -103,8 +99,8 @@ impl Bucket {
             return Ok(());
         };
         let mut cursor = self.journal.cursor.lock().await;
-        while cursor.is_none_or(|at| at < index.0) || self.is_broken() {
-            let end = match cursor.take().filter(|_| !self.is_broken()) {
+        while cursor.is_none_or(|at| at < index.0) || self.journal.is_broken() {
+            let end = match cursor.take().filter(|_| !self.journal.is_broken()) {
                 Some(at) => self.append(replica, at).await?,
                 None => self.resume(replica).await?,
             };
@@ -123,16 +119,22 @@ impl Bucket {
         }
         if let Some(journal) = self.own_journal(&head)? {
             let chain = Chain::of(&journal, &self.store.list_metadata().await?);
-            if chain.is_complete && !self.is_broken() {
+            if chain.is_complete && !self.journal.is_broken() {
                 return Ok(chain.end);
             }
         }
-        self.checkpoint(replica).await
+        self.start_anew(replica).await
+    }
+
+    async fn start_anew(&self, replica: &dyn Replica) -> Result<u64> {
+        let index = self.checkpoint(replica).await?;
+        self.journal.lacks_fallback.store(true, Ordering::Relaxed);
+        Ok(index)
     }
 
     async fn append(&self, replica: &dyn Replica, after: u64) -> Result<u64> {
         let Some(entries) = replica.entries_after(LogIndex(after)).await? else {
-            return self.checkpoint(replica).await;
+            return self.start_anew(replica).await;
         };
         let end = after + entries.len() as u64;
         if end == after {
@@ -181,9 +183,15 @@ impl Bucket {
                         view.applied().0 / IDLE_ENTRIES,
                     ))
                 })?;
-                if self.is_leased() && (saved != Some(now) || self.is_broken()) {
+                if self.is_leased() && (saved != Some(now) || self.journal.is_broken()) {
                     self.flush().await?;
                     saved = Some(now);
+                }
+                // Here no push waits for it. After a failure, compaction makes up for it.
+                if self.journal.lacks_fallback.swap(false, Ordering::Relaxed)
+                    && let Some(replica) = self.replica()
+                {
+                    self.checkpoint_with_log(replica).await?;
                 }
                 Ok::<_, BucketError>(())
             };

@@ -4,7 +4,7 @@ use super::*;
 
 /// A node with two checkpoints, and two segments after the newer one.
 async fn settled(fixture: &Fixture) -> Node {
-    let node = Node::start(fixture, fixture.log()).await;
+    let node = Node::spawn(fixture, fixture.log(), Upkeep::default());
     fixture.pass(5).await;
     for tag in ["a", "b"] {
         fixture.push(tag);
@@ -55,10 +55,16 @@ async fn a_load_passes_a_damaged_segment_only_on_request() {
         damage
             .inflict(&fixture, &newest(&fixture, "/log-").await)
             .await;
+        let owner = read(&fixture, "argosy/owner").await;
         let refused = load(&fixture, Load::Complete).await;
         assert!(
             matches!(refused, Err(BucketError::Damaged(_))),
             "{refused:?}"
+        );
+        assert_eq!(
+            read(&fixture, "argosy/owner").await,
+            owner,
+            "the owner can come back"
         );
         assert!(!load(&fixture, Load::Partial).await.unwrap().0);
     }
@@ -124,6 +130,9 @@ async fn a_bucket_that_goes_back_in_time_is_noticed_and_written_again() {
     fixture.pass(10).await;
     assert!(node.0.facts().unwrap().history.rolled_back_unix_ms > 0);
     assert_eq!(node.damaged(), 1);
+    Damage::Corrupt
+        .inflict(&fixture, &newest(&fixture, "/state-").await)
+        .await;
     node.stop_and_load(&fixture).await;
 }
 
@@ -143,4 +152,38 @@ async fn a_load_notices_an_owner_object_that_is_older_than_the_metadata() {
         "{refused:?}"
     );
     assert!(load(&fixture, Load::Partial).await.unwrap().1 >= index);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_of_one_heartbeat_is_noticed_also_by_a_checkpoint() {
+    let fixture = Fixture::default();
+    let node = settled(&fixture).await;
+    node.1.close_and_wait(Duration::from_secs(1)).await.unwrap();
+    let owner = read(&fixture, "argosy/owner").await;
+    node.0.beat(|_| {}).await.unwrap();
+    write(&fixture, "argosy/owner", owner).await;
+    node.0.rewrite_journal().await.unwrap();
+    assert!(node.0.facts().unwrap().history.rolled_back_unix_ms > 0);
+    // The checkpoint that was under way may have gone back too, so it does not count.
+    assert_eq!(fixture.objects.keys("/state-").await.len(), 2 + 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_takes_the_prefix_from_a_cluster_that_saved_nothing() {
+    let fixture = Fixture::default();
+    settled(&fixture).await.stop().await;
+    let text = String::from_utf8(read(&fixture, "argosy/owner").await.to_vec()).unwrap();
+    let discarded = format!("discarded\n{}", text.lines().last().unwrap());
+    write(&fixture, "argosy/owner", discarded.into()).await;
+    let next = bucket(&fixture, fixture.log(), Upkeep::default());
+    assert!(matches!(next.claim().await, Err(BucketError::Foreign(_))));
+    Box::pin(next.load(Load::Complete, &mut Loaded(0)))
+        .await
+        .unwrap();
+    next.claim().await.unwrap();
+    assert!(
+        !read(&fixture, "argosy/owner")
+            .await
+            .starts_with(b"discarded")
+    );
 }
