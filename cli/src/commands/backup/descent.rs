@@ -67,7 +67,9 @@ pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>)
     for tip in tips(all) {
         let line = line(all, tip);
         let (newest, older) = line.split_at(count.min(line.len()));
-        kept.extend(newest.iter().map(|one| &*one.id));
+        // Backups that lack blobs must not displace those that lack none.
+        let whole = line.iter().filter(|one| one.missing.is_empty()).take(count);
+        kept.extend(newest.iter().chain(whole).map(|one| &*one.id));
         let has_successor = all
             .iter()
             .any(|other| other.fork_from(&tip.cluster_id).is_some());
@@ -125,6 +127,15 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn backups_that_lack_blobs_displace_only_each_other() {
+        let mut all = store("a1 a2 a3 a4");
+        all[2..]
+            .iter_mut()
+            .for_each(|one| one.missing.push("sha256:a".to_owned()));
+        assert_eq!(Vec::from_iter(prune(&all, 1, None).deleted), ["a1", "a3"]);
     }
 
     #[test]

@@ -62,8 +62,24 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<BackupScheduleStatus> {
     })
 }
 
-fn fresh(schedule: &BackupSchedule, now_ms: u64) -> BackupProgress {
+fn has_backups(progress: &BackupProgress) -> bool {
+    progress.has_earlier_backups || !progress.last_id.is_empty()
+}
+
+fn fresh(
+    schedule: &BackupSchedule,
+    before: Option<&BackupProgress>,
+    now_ms: u64,
+) -> BackupProgress {
+    let before = before.filter(|before| {
+        before
+            .schedule
+            .iter()
+            .any(|old| old.store == schedule.store)
+    });
     BackupProgress {
+        has_earlier_backups: before.is_some_and(has_backups),
+        good_unix_ms: before.map_or(0, last_good_ms),
         schedule: Some(schedule.clone()),
         since_unix_ms: now_ms,
         ..BackupProgress::default()
@@ -147,7 +163,7 @@ impl Admin {
                         resource::put_command::<Schedule>(SINGLETON, schedule.clone(), None)?,
                         resource::put_command::<Progress>(
                             SINGLETON,
-                            fresh(schedule, self.now_ms()),
+                            fresh(schedule, status(view)?.progress.as_ref(), self.now_ms()),
                             None,
                         )?,
                     ];

@@ -12,12 +12,13 @@ use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
 use runtime::Job;
 
-use super::{Progress, SECRET, Schedule, fresh, last_good_ms};
+use super::{Progress, SECRET, Schedule, fresh, has_backups, last_good_ms};
 use crate::{Admin, AdminError, Result, deadline};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Each attempt leaves a copy of the state in the store until a later one is pruned.
 const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+const REPEAT_FIRST_MS: u64 = 300_000;
 const VERIFY_INTERVAL_MS: u64 = 7 * 86_400_000;
 
 /// Runs `clusterctl backup` against this node (decision 43).
@@ -45,7 +46,15 @@ fn due(
     has_all_blobs: bool,
     now_ms: u64,
 ) -> Option<Step> {
-    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= schedule.interval_ms
+    let mut pause_ms = schedule.interval_ms;
+    if progress.missing_blobs > 0 {
+        // A node or the bucket may only have been down, so the pauses double.
+        let since_ms = progress
+            .last_unix_ms
+            .abs_diff(progress.incomplete_since_unix_ms);
+        pause_ms = pause_ms.min(since_ms.max(REPEAT_FIRST_MS));
+    }
+    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= pause_ms
         || (progress.awaits_blobs && has_all_blobs);
     if progress.last_id.is_empty() || (is_old && (progress.is_pruned || !progress.error.is_empty()))
     {
@@ -74,6 +83,11 @@ fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: 
     progress.good_unix_ms = last_good_ms(progress);
     (progress.last_id, progress.last_unix_ms, progress.is_pruned) = (id.to_owned(), now_ms, false);
     progress.missing_blobs = made["missing"].as_array().map_or(0, Vec::len) as u64;
+    if progress.missing_blobs == 0 {
+        progress.incomplete_since_unix_ms = 0;
+    } else if progress.incomplete_since_unix_ms == 0 {
+        progress.incomplete_since_unix_ms = now_ms;
+    }
     progress.missing_example = made["missing"][0].as_str().unwrap_or_default().to_owned();
     Ok(())
 }
@@ -155,7 +169,7 @@ impl Admin {
                 (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
             let has_all_blobs = progress.awaits_blobs && self.has_all_blobs()?;
             if progress.schedule.as_ref() != Some(schedule) {
-                progress = fresh(schedule, self.now_ms());
+                progress = fresh(schedule, Some(&progress), self.now_ms());
             } else if let Some(step) = due(schedule, &progress, has_all_blobs, self.now_ms()) {
                 outcome = self.take_step(runner, step, schedule, &mut progress).await;
                 progress.error = outcome
@@ -189,7 +203,7 @@ impl Admin {
     ) -> Result<()> {
         let (variables, store, now_ms) = (self.store_variables()?, &*schedule.store, self.now_ms());
         let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
-        if !progress.is_copy && !progress.last_id.is_empty() {
+        if !progress.is_copy && has_backups(progress) {
             match runner.run(&["list", "--from", store], &variables).await {
                 listed if has_vanished(store, &listed) => {
                     let cause = listed.err().map(|error| format!(" ({error})"));

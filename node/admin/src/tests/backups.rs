@@ -135,6 +135,21 @@ async fn a_directory_that_has_vanished_is_not_made_anew() {
     *daily.runner.failing.lock().unwrap() = "mount";
     assert_eq!(daily.after(2 * DAY).await, "");
     assert!(daily.is_overdue().await);
+    let changed = SetScheduleRequest {
+        schedule: daily
+            .admin
+            .backup_schedule(OPERATOR)
+            .await
+            .unwrap()
+            .schedule,
+        ..SetScheduleRequest::default()
+    };
+    daily
+        .admin
+        .set_backup_schedule(OPERATOR, &changed)
+        .await
+        .unwrap();
+    assert_eq!(daily.after(DAY).await, "");
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +157,12 @@ async fn a_backup_without_some_blob_fails_health_until_a_later_one_has_it() {
     let daily = Daily::start("blob").await;
     assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
     assert!(daily.has_problem("lacks 1 blobs").await);
+    let minutes = |count: u64| Duration::from_secs(60 * count);
+    for (pause, commands) in [(5, "create delete"), (6, "create delete"), (6, "")] {
+        assert_eq!(daily.after(minutes(pause)).await, commands);
+    }
     *daily.runner.failing.lock().unwrap() = "";
-    assert_eq!(daily.after(DAY).await, "create delete");
+    assert_eq!(daily.after(minutes(10)).await, "create delete");
     assert!(!daily.has_problem("lacks").await);
+    assert_eq!(daily.after(minutes(600)).await, "");
 }
