@@ -27,6 +27,12 @@ impl Name {
 
     /// The name of a user of any source.
     pub fn user(text: &str) -> Result<Name, Invalid> {
+        // A directory takes a run of spaces for one, which would give an account many names.
+        if text.contains("  ") {
+            return Err(Invalid(
+                "invalid name: it has two spaces in a row".to_owned(),
+            ));
+        }
         Name::parse(text, USER)
     }
 
@@ -189,7 +195,14 @@ mod tests {
             assert_eq!(Subject::parse(text).unwrap().to_string(), text);
             assert_eq!(Subject::feature_level(text), level, "{text}");
         }
-        for text in ["user:{dn}", "user:a:b", "user:a=b", "group:*", "robot:o'b"] {
+        for text in [
+            "user:{dn}",
+            "user:a  b",
+            "user:a:b",
+            "user:a=b",
+            "group:*",
+            "robot:o'b",
+        ] {
             assert!(Subject::parse(text).is_err(), "{text}");
         }
         assert_eq!(Name::user("O'B #1").unwrap().quoted(), r"'o'\''b #1'");

@@ -1,7 +1,9 @@
 """Removed users, names at a provider, and the last administrator."""
 
+import html
 import json
 import re
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
@@ -28,6 +30,7 @@ def own_token(node, session, name):
     fields = urlencode({"action": "add", "subject": f"user:{name}", "days": 1}).encode()
     created = node.registry().request("POST", "/ui/account", form, fields)
     assert created.status == 200, created.body
+    assert shlex.split(re.search(r"docker login [^<\"]*", html.unescape(created.body.decode()))[0])[-1] == name
     return re.search(r'id="secret".*?<code[^>]*>([^<]+)', created.body.decode(), re.S)[1]
 
 
@@ -186,7 +189,12 @@ def test_a_period_in_capital_m_is_refused():
             assert "months or minutes" in refused(node, *command, "6M")
 
 
-def test_the_names_of_a_directory_sign_on_and_get_grants():
+def write_rule(directory, group):
+    (directory / "rule.json").write_text(json.dumps({"scan": [{"repositories": "*", "exempt": [f"group:{group}"]}]}))
+    return directory / "rule.json"
+
+
+def test_the_names_of_a_directory_sign_on_and_get_grants(tmp_path):
     user, group = "A.O'Test_example.com#EXT#@example.onmicrosoft.com", "CORP\\Ops, #2"
     with provider() as idp, Cluster(1, idp.settings) as cluster:
         (node,) = cluster.nodes
@@ -195,6 +203,7 @@ def test_the_names_of_a_directory_sign_on_and_get_grants():
         admin(node, "grant", "add", f"group:{group}", "admin", "*")
         sessions = [cookies(idp.sign_on(node, *one)) for one in [("1", user), ("2", "ann b", group), ("3", "o'b")]]
         assert [page(node, session, "/ui/access/users") for session in sessions] == [200, 200, 403]
+        assert "comma" in refused(node, "apply", "-f", write_rule(tmp_path, group))
         token = own_token(node, sessions[0], user)
         assert ping(basic(user, token), node) == 200
         admin(node, "user", "unbind", user)

@@ -323,6 +323,10 @@ fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
         Ok(Subject::Anonymous) => Err(Invalid(
             "exempt: anonymous would exempt everybody".to_owned(),
         )),
+        // The UI and `--exempt` would take it for two subjects.
+        Ok(_) if text.contains(',') => Err(Invalid(
+            "exempt: a name with a comma cannot be exempt".to_owned(),
+        )),
         Ok(subject) => Ok(subject.to_string()),
         Err(error) => Err(Invalid(format!("exempt: {error}"))),
     };

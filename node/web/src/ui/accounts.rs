@@ -358,11 +358,14 @@ pub(super) fn show_token(
         Ok(created) => created.token,
         Err(error) => return redirect(call, back, Err(error)),
     };
-    // A valid name has no quote.
     let command = format!(
         "docker login {} --username '{}'",
         call.host(),
-        owner.rsplit(':').next().unwrap_or(owner)
+        owner
+            .rsplit(':')
+            .next()
+            .unwrap_or(owner)
+            .replace('\'', r"'\''")
     );
     page(
         "New token",
