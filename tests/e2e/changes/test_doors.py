@@ -150,7 +150,13 @@ def observed(before, after):
     return {key: "delete" if key not in after else "update" if key in before else "create" for key in changed}
 
 
-@pytest.mark.parametrize("operation", OPERATIONS, ids=lambda one: one.command.replace(" ", "-"))
+def tiered(operations):
+    """The gate takes the first operation of each top-level command, and `--full` all."""
+    first = {one.cli.split()[0]: one for one in reversed(operations)}
+    return [pytest.param(one, marks=() if one in first.values() else pytest.mark.full) for one in operations]
+
+
+@pytest.mark.parametrize("operation", tiered(OPERATIONS), ids=lambda one: one.command.replace(" ", "-"))
 def test_the_doors_agree_and_the_plan_is_what_happens(node, root, key, operation):
     wanted = {"login": operation.is_open, "rest": operation.rest, "ui": operation.ui, "apply": operation.document}
     doors, results = (["operator", *(door for door, has_it in wanted.items() if has_it)], {})

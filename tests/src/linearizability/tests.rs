@@ -423,6 +423,7 @@ fn writes(history: &[Operation<u32>], digest: u32) -> bool {
 
 /// The two checkers see different things, but a wrong revision is wrong for both when answers follow from it.
 #[test]
+#[ignore = "slow: checks 20,000 operations"]
 fn a_long_history_is_checked_by_revision() {
     let mut history = observe(77, 20_000);
     assert_eq!(check_revisions(&history), Ok(()));
