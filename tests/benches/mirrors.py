@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import http.client
 import os
+import re
 import statistics
 import tempfile
 import time
@@ -92,4 +93,37 @@ def bucket(bench: Any) -> None:
         say("peak memory, also with that blob", f"{ours.memory_mib('VmHWM'):.0f} MiB")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket}
+def stores(bench: Any) -> None:
+    """Pushes against the last release, and the check that `bucket restore` and `bucket claim` make."""
+    if not bench.options.previous:
+        raise SystemExit("stores needs --previous")
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
+        store, servers = stack.enter_context(object_store(home, "minio")), []
+        for name, program in [("old", bench.options.previous), ("new", f"{bench.options.binaries}/argosy")]:
+            servers.append(start_argosy(f"{home}/{name}", program, 1, store.settings(prefix=name)))
+            stack.callback(servers[-1].stop)
+        for title, scenario, figure, keys in [
+            ("push 256 MiB, MB/s", "push", "mbs", {"count": 1, "size": 256 * MIB}),
+            ("push images of 5 x 64 KiB, 1/s", "images", "ops", {"clients": 8, "count": 100}),
+        ]:
+            rounds = [[bench.load(server, scenario, **keys)[figure] for server in servers] for _ in range(ROUNDS)]
+            old, new = (statistics.median(column) for column in zip(*rounds, strict=True))
+            say(title, f"last release {old:,.1f}, now {new:,.1f} ({new / old:.2f}x)")
+        ours = servers[1]
+        bench.load(ours, "push", clients=16, count=int(os.environ.get("BENCH_BLOBS", "100000")), size=64)
+
+        def requests(operation: str) -> int:
+            page = client(f"http://{ours.endpoints[0]}").request("GET", "/metrics").body.decode()
+            pattern = rf'^argosy_bucket_request_duration_seconds_count{{operation="{operation}".* (\d+)$'
+            return sum(map(int, re.findall(pattern, page, re.M)))
+
+        operations = ("list", "(?:get|head)")
+        before, started = [requests(one) for one in operations], time.monotonic()
+        blobs = ask(bench, ours, "bucket", "claim", "--yes")["blobs"]
+        listings, reads = (requests(one) - count for one, count in zip(operations, before, strict=True))
+        say(f"check of {blobs:,} blobs", f"{listings} listings and {reads} reads in {time.monotonic() - started:.1f} s")
+        say("peak memory", f"{ours.memory_mib('VmHWM'):.0f} MiB")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket, "stores": stores}
