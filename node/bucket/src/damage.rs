@@ -1,6 +1,7 @@
 //! Missing, corrupt and unreadable objects: how they are confirmed, recorded, and written again from any copy on a disk.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -222,6 +223,8 @@ impl Bucket {
             self.replace_damaged(&digest).await?;
             if self.log.is_leader() && !self.look(|view| bucket::is_damaged(view, &digest))? {
                 self.clear_damage(&digest).await?;
+                // A restore that did not know the new object would take it for garbage.
+                self.journal.is_urgent.store(true, Ordering::Relaxed);
             }
         }
         Ok(())

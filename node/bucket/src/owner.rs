@@ -16,6 +16,7 @@ use crate::{BucketError, Result, Store, promptly};
 
 pub(crate) const OWNER: &str = "argosy/owner";
 const OWNER_MAX_BYTES: u64 = 64 << 10;
+const CLUSTER_ID_BYTES: usize = 32;
 const SESSIONS_MAX: usize = 32;
 /// An owner that has missed this many heartbeats has stopped.
 const LEASE_BEATS: u32 = 3;
@@ -209,8 +210,12 @@ impl Store {
             }
             read => read?.ok_or(BucketError::OwnerDamaged)?,
         };
+        let owner = Owner::parse(&bytes)?;
+        if owner.head.is_none() && owner.cluster_id.len() != CLUSTER_ID_BYTES {
+            return Err(BucketError::OwnerDamaged);
+        }
         Ok(Some(Read {
-            owner: Owner::parse(&bytes)?,
+            owner,
             version: UpdateVersion {
                 e_tag: meta.e_tag,
                 version: meta.version,

@@ -124,7 +124,7 @@ impl Bucket {
     }
 
     /// False while other nodes are missing: they could not read what went to the bucket.
-    async fn register(&self) -> Result<bool> {
+    pub(crate) async fn register(&self) -> Result<bool> {
         let (bucket, me) = (self.claim().await?, self.log.node_id().to_string());
         if self
             .look(|view| resource::get::<Reached>(view, &me))?

@@ -1,16 +1,22 @@
 //! `clusterctl bucket claim`.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use metadata::bucket::History;
 use metadata::command::{ChangeResources, Command};
 use metadata::entry::OPERATOR;
 use metadata::resource::{self, SINGLETON};
+use tokio::time::{Instant, sleep};
 
 use crate::lease::Facts;
 use crate::owner::{Owner, Read};
 use crate::status::InUse;
 use crate::{Bucket, BucketError, Result};
+
+/// Longer than the longest lease.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(240);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Bucket {
     /// An operator's word that this history is the one to keep. It is refused while the owner is running.
@@ -41,7 +47,7 @@ impl Bucket {
         let mut read = self.store.owner().await;
         if matches!(read, Err(BucketError::OwnerDamaged)) {
             // The store may only have failed for a moment, and then a running owner shows.
-            tokio::time::sleep(head.lease()).await;
+            sleep(head.lease()).await;
             read = self.store.owner().await;
         }
         let is_damaged = matches!(read, Err(BucketError::OwnerDamaged));
@@ -78,6 +84,19 @@ impl Bucket {
         }
         // The bucket may lack objects that this state needs.
         self.wants_walk.store(true, Ordering::Relaxed);
-        self.own().await.map(drop)
+        self.await_lease().await
+    }
+
+    /// The leader takes a predecessor's lease over only once it has run out.
+    async fn await_lease(&self) -> Result<()> {
+        let deadline = Instant::now() + TAKE_OVER_TIMEOUT;
+        loop {
+            match self.register().await {
+                Err(BucketError::Live(_)) if Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await
+                }
+                outcome => return outcome.map(drop),
+            }
+        }
     }
 }

@@ -272,7 +272,7 @@ async fn run(
     Box::pin(node.stop()).await;
     match outcome {
         Err(error) if has_bucket => Err(failed(format!(
-            "{error}\nThe bucket has all its content, and this command can be repeated. If the old cluster is started again \
+            "{error}\nNothing was deleted from the bucket, and this command can be repeated. If the old cluster is started again \
              instead, it needs `clusterctl bucket claim`."
         ))),
         outcome => outcome,

@@ -31,9 +31,7 @@ fn is_due(journal: &Journal, listed: &[Listed], now_ms: u64) -> bool {
         .map(|one| one.size_bytes.max(SEGMENT_MIN_BYTES))
         .sum();
     !chain.is_complete
-        || journal
-            .fallback()
-            .is_none_or(|fallback| !Chain::of(&fallback, listed).is_complete)
+        || !layout::has_fallback(journal, listed)
         || log_bytes > LOG_MIN_BYTES.max(chain.checkpoint_bytes.unwrap_or(0))
         || journal.writers.len() > WRITERS_MAX
         || now_ms.abs_diff(journal.checkpoint_unix_ms) > AGE_MAX_MS
@@ -156,6 +154,9 @@ impl Bucket {
                 .filter(|one| !kept.iter().any(|journal| one.is_part_of(journal)));
             self.delete_all(unneeded.map(|one| one.key.clone()).collect())
                 .await?;
+        } else {
+            // Whatever took them may have taken blobs too.
+            self.wants_walk.store(true, Ordering::Relaxed);
         }
         drop(turn);
         let (journal, now_ms) = (self.own_journal(&before)?, self.clock.unix_ms());

@@ -129,6 +129,11 @@ impl Chain {
     }
 }
 
+pub(super) fn has_fallback(journal: &Journal, listed: &[Listed]) -> bool {
+    let fallback = journal.fallback();
+    fallback.is_some_and(|fallback| Chain::of(&fallback, listed).is_complete)
+}
+
 fn checksum(body: &[u8]) -> String {
     Digest::of(Algorithm::Sha256, body).hex().to_string()
 }

@@ -34,6 +34,8 @@ pub(crate) struct State {
     /// How often a part of it was found lost, and how many of those times a later checkpoint has made up for.
     breaks: AtomicU64,
     repaired_breaks: AtomicU64,
+    /// The log has a change that must be saved, although it made no event.
+    pub(crate) is_urgent: AtomicBool,
     /// Its log does not lead from the checkpoint before to the newest, so it needs another.
     lacks_fallback: AtomicBool,
     checkpointing: Mutex<()>,

@@ -118,8 +118,13 @@ impl Bucket {
             return self.fence().await;
         }
         if let Some(journal) = self.own_journal(&head)? {
-            let chain = Chain::of(&journal, &self.store.list_metadata().await?);
+            let listed = self.store.list_metadata().await?;
+            let chain = Chain::of(&journal, &listed);
             if chain.is_complete && !self.journal.is_broken() {
+                let lacks_fallback = !layout::has_fallback(&journal, &listed);
+                self.journal
+                    .lacks_fallback
+                    .store(lacks_fallback, Ordering::Relaxed);
                 return Ok(chain.end);
             }
         }
@@ -183,6 +188,9 @@ impl Bucket {
                         view.applied().0 / IDLE_ENTRIES,
                     ))
                 })?;
+                if self.journal.is_urgent.swap(false, Ordering::Relaxed) {
+                    saved = None;
+                }
                 if self.is_leased() && (saved != Some(now) || self.journal.is_broken()) {
                     self.flush().await?;
                     saved = Some(now);

@@ -69,3 +69,29 @@ async fn a_damaged_owner_object_is_not_absent_and_a_claim_replaces_it() {
         node.stop_and_load(&fixture).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_has_taken_effect_when_it_returns() {
+    let fixture = Fixture::default();
+    let node = Node::start(&fixture, fixture.log()).await;
+    let text = String::from_utf8(read(&fixture, "argosy/owner").await.to_vec()).unwrap();
+    let foreign =
+        format!("other\n{}", text.lines().last().unwrap()).replace(&node.0.session, "gone");
+    for (owner, refusal) in [
+        (&*foreign, "another cluster"),
+        ("junk", "corrupt"),
+        ("", "corrupt"),
+    ] {
+        write(&fixture, "argosy/owner", owner.to_owned().into()).await;
+        assert!(
+            node.0
+                .claim()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains(refusal)
+        );
+        node.0.take_over().await.unwrap();
+        assert!(node.holds_lease().await && node.status().waiting_nodes.is_empty());
+    }
+}

@@ -187,3 +187,40 @@ async fn a_load_takes_the_prefix_from_a_cluster_that_saved_nothing() {
             .starts_with(b"discarded")
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_object_is_in_the_journal_at_once() {
+    let fixture = Fixture::default();
+    let node = settled(&fixture).await;
+    remove(&fixture, &push(&fixture, "blob").await).await;
+    node.0.check_sizes(None).await.unwrap();
+    fixture.pass(2).await;
+    push(&fixture, "blob").await;
+    let index = Numbers(fixture.log()).applied().0;
+    fixture.pass(2).await;
+    node.1.close_and_wait(Duration::from_secs(1)).await.unwrap();
+    assert!(load(&fixture, Load::Complete).await.unwrap().1 >= index);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_makes_up_for_a_missing_fallback_and_a_missing_segment_has_the_blobs_checked() {
+    let fixture = Fixture::default();
+    settled(&fixture).await.stop().await;
+    remove(&fixture, &fixture.objects.keys("/state-").await[0]).await;
+    let node = Node::spawn(&fixture, fixture.log(), Upkeep::default());
+    fixture.pass(20).await;
+    assert_eq!(fixture.objects.keys("/state-").await.len(), 2);
+    let key = push(&fixture, "blob").await;
+    fixture.pass(2).await;
+    for key in fixture
+        .objects
+        .keys(&format!("{}/log-", node.0.session))
+        .await
+        .iter()
+        .chain([&key])
+    {
+        remove(&fixture, key).await;
+    }
+    fixture.pass(SETTLE_SECONDS).await;
+    assert_eq!(node.damaged(), 1);
+}
