@@ -92,9 +92,27 @@ impl fmt::Display for Check {
 #[derive(Default)]
 pub(crate) struct Report {
     found: Mutex<BTreeMap<Check, Vec<String>>>,
+    expected_errors: Mutex<Vec<String>>,
 }
 
 impl Report {
+    /// A fault makes the nodes log an error with this text.
+    pub(crate) fn expect_error(&self, text: &str) {
+        let mut expected = self
+            .expected_errors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        expected.push(text.to_owned());
+    }
+
+    pub(crate) fn is_expected(&self, line: &str) -> bool {
+        let expected = self
+            .expected_errors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        expected.iter().any(|text| line.contains(text))
+    }
+
     /// Counts `check` as made.
     pub(crate) fn made(&self, check: Check) {
         self.found

@@ -48,7 +48,7 @@ pub(crate) fn check(cluster: &Cluster, had_disk_faults: bool, report: &Report) -
         let text = fs::read(node.log())?;
         let was_removed = cluster.number(node.id) != node.id;
         for line in unexpected(&String::from_utf8_lossy(&text), had_disk_faults) {
-            if !(was_removed && line.contains(REMOVED)) {
+            if !(report.is_expected(line) || was_removed && line.contains(REMOVED)) {
                 report.found(Check::Logs, format!("node {}: {line}", node.id));
             }
         }

@@ -78,6 +78,10 @@ pub(crate) fn damage(stage: &Stage<'_>, rng: &mut Rng, rots: bool) -> Result<Str
         !keys.is_empty() && !metadata.is_empty(),
         "nothing to damage"
     );
+    // Of this blob only: any other would be an outage that was taken for loss.
+    stage
+        .report
+        .expect_error(&format!("is damaged digest={}", digest_of(image.layer())));
     let other = rng.pick(&metadata).clone();
     for key in keys.iter().chain([&other]) {
         let done = if rots {
@@ -98,8 +102,11 @@ pub(crate) fn damage(stage: &Stage<'_>, rng: &mut Rng, rots: bool) -> Result<Str
         {
             return Ok(());
         }
-        must(cluster, "scrub start")?;
-        std::thread::sleep(SCRUB_TIME);
+        // A request starts the pass anew, so one that runs must be left to end.
+        if !must(cluster, "bucket status")?.contains("scrub: running") {
+            must(cluster, "scrub start")?;
+            std::thread::sleep(SCRUB_TIME);
+        }
         anyhow::bail!("{keys:?} is neither replaced nor reported")
     });
     note(stage, noticed);
@@ -134,6 +141,9 @@ pub(crate) fn roll_back(stage: &Stage<'_>) -> Result<String> {
             .into_iter()
             .filter(|key| !kept.contains(key)),
     );
+    stage
+        .report
+        .expect_error("the bucket has gone back in time");
     outside.request("PUT", OWNER, &owner)?;
     for key in &lost {
         outside.request("DELETE", key, &[])?;
