@@ -111,7 +111,7 @@ def stores(bench: Any) -> None:
             old, new = (statistics.median(column) for column in zip(*rounds, strict=True))
             say(title, f"last release {old:,.1f}, now {new:,.1f} ({new / old:.2f}x)")
         ours = servers[1]
-        bench.load(ours, "push", clients=16, count=int(os.environ.get("BENCH_BLOBS", "100000")), size=64)
+        bench.load(ours, "push", clients=16, count=5 * (bench.options.images or 20_000), size=64)
 
         def requests(operation: str) -> int:
             page = client(f"http://{ours.endpoints[0]}").request("GET", "/metrics").body.decode()

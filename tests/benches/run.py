@@ -180,7 +180,7 @@ def main():
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000), "
-                        "`join-large` (1,000,000) and `growth` (100,000 and 1,000,000), each of five blobs")
+                        "`stores` (20,000), `join-large` (1,000,000) and `growth` (100,000 and 1,000,000), each of five blobs")
     parser.add_argument("--tags", type=int, default=10_000)
     parser.add_argument("--repositories", type=int, default=2_000)
     parser.add_argument("--gets", type=int, default=100_000)

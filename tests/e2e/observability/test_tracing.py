@@ -8,6 +8,7 @@ import random
 import socket
 from pathlib import Path
 
+import pytest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
@@ -17,6 +18,7 @@ from harness.logins import caller
 from harness.ports import free_ports
 from harness.probes import leader_of
 from harness.receiver import receiver
+from harness.remotes import object_store
 
 ROTEL = Path(importlib.util.find_spec("rotel").origin).with_name("rotel-agent")
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -119,3 +121,21 @@ def test_a_collector_that_never_responds_costs_no_request():
         image = registry.image("app", "v1")
         assert all(registry.manifest("app", "v1").body == image.body for _ in range(100))
         assert cluster.nodes[0].stop() == 0
+
+
+@pytest.mark.full
+def test_requests_to_the_bucket_are_spans_of_their_push(tmp_path):
+    def traces():
+        return {span.trace_id.hex() for _, span in received(sink, "traces") if span.name == "bucket.put"}
+
+    with (
+        collector(tmp_path) as (sink, _, http),
+        object_store(tmp_path, "moto") as store,
+        Cluster(1, store.settings(), start=False) as cluster,
+    ):
+        cluster.nodes[0].environment = {**QUICK, "ARGOSY__TELEMETRY__OTLP_ENDPOINT": http}
+        cluster.start()
+        registry = caller(None, cluster.nodes[0])
+        registry.client.extra = [("traceparent", f"00-{TRACE}-{PARENT}-01")]
+        registry.push_blob("app")
+        wait_for(lambda: traces() == {TRACE}, "the span of the upload", 30)
