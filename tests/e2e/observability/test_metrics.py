@@ -88,6 +88,7 @@ class Monitored:
             node.wait_ready()
         clusterctl("member", "add", f"{self.edge.id}={self.edge.grpc}")
         clusterctl("webhook", "add", "ci", f"http://{self.closed}/")
+        clusterctl("backup", "schedule", "set", "--to", self.home / "backups")
         self.edge.wait_ready()
         self.traffic()
 
