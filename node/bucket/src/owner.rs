@@ -257,7 +257,7 @@ impl Store {
         }
     }
 
-    /// Only for an operator's claim: an object that cannot be read has no version to compare.
+    /// Unconditional, for an object that cannot be read or a store that refuses the conditional write.
     pub(crate) async fn overwrite_owner(&self, new: &Owner) -> Result<()> {
         let (path, text) = (self.path(OWNER), new.text()?);
         promptly(self.client.objects.put(&path, text.into()))

@@ -192,11 +192,12 @@ fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table
         .filter(|(key, _)| !(is_temporary && key.contains("access_key")))
     {
         if let Some(value) = names.iter().find_map(|name| variable(name)) {
-            // The service runs in another directory.
-            let path = std::path::absolute(value.trim())
-                .ok()
-                .filter(|_| *key == "ca_file");
-            let value = path.map_or(value, |path| path.display().to_string());
+            let value = match *key {
+                // The service runs in another directory.
+                "ca_file" => std::path::absolute(value.trim())
+                    .map_or(value, |path| path.display().to_string()),
+                _ => value,
+            };
             set(&mut settings, "bucket", key, value.trim());
         }
     }
@@ -369,5 +370,16 @@ mod tests {
         };
         assert!(section(false).contains(r#"secret_access_key = "AWS_SECRET_ACCESS_KEY""#));
         assert!(!section(true).contains("access_key") && section(true).contains("region"));
+    }
+
+    #[test]
+    fn only_the_ca_file_becomes_an_absolute_path() {
+        let variable = |name: &str| {
+            matches!(name, "AWS_CA_BUNDLE" | "AWS_REGION").then(|| "value\r\n".to_owned())
+        };
+        let settings = bucket_section("s3://images/prod", variable);
+        let expected = std::env::current_dir().unwrap().join("value");
+        assert_eq!(settings["bucket"]["ca_file"].as_str(), expected.to_str());
+        assert_eq!(settings["bucket"]["region"].as_str(), Some("value"));
     }
 }

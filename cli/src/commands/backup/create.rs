@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let place = Place::create(&arguments.to).await?;
     // A place that cannot be used should be known before the cluster is asked for anything.
-    place.backups().await?;
+    layout::backup_ids(&place).await?;
     let client = client::backup(endpoints).await?;
     let made = holding(endpoints, async |hold| {
         create(endpoints, client, hold, &place, &arguments).await
@@ -267,7 +267,7 @@ async fn save_state(
 ) -> Result<Summary, CommandError> {
     // Before the state is read, so that a backup which is made meanwhile is not among them.
     let mut earlier = Vec::new();
-    for id in place.backups().await? {
+    for id in layout::backup_ids(place).await? {
         earlier.extend(Summary::load(place, &id).await.ok().flatten());
     }
     let mut replies = client

@@ -79,7 +79,7 @@ async fn delete(
     arguments: &DeleteArguments,
     lock: Option<&Lock>,
 ) -> Result<Deleted, CommandError> {
-    let all = place.backups().await?;
+    let all = layout::backup_ids(place).await?;
     let mut backups = match arguments.keep {
         Some(count) => older(place, &all, count, arguments.cluster.as_deref()).await?,
         None => named(&all, &arguments.ids)?,
@@ -327,7 +327,7 @@ mod tests {
                 }
             }
             delete(&place, &keeping, Some(&lock)).await.unwrap();
-            assert_eq!(place.backups().await.unwrap(), ["2"], "{steps}");
+            assert_eq!(layout::backup_ids(&place).await.unwrap(), ["2"], "{steps}");
             assert_eq!(blobs(&place, &["a", "b", "c"]).await, "bc", "{steps}");
             if let Some(done) = done {
                 assert_eq!(done.unwrap().blobs, 1);
@@ -366,7 +366,7 @@ mod tests {
             claim.end().await;
         }
         assert_eq!(run(&keeping).await.unwrap(), "12");
-        assert_eq!(place.backups().await.unwrap(), ["3"]);
+        assert_eq!(layout::backup_ids(&place).await.unwrap(), ["3"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -391,7 +391,7 @@ mod tests {
         let lock = Lock::take(&place).await.unwrap();
         let deleted = delete(&place, &keeping, Some(&lock)).await.unwrap();
         assert_eq!(deleted.backups, ["1", "2"]);
-        assert_eq!(place.backups().await.unwrap(), ["3", "4", "5"]);
+        assert_eq!(layout::backup_ids(&place).await.unwrap(), ["3", "4", "5"]);
         assert_eq!(blobs(&place, &all).await, "cde", "one is being made");
         assert!(
             place

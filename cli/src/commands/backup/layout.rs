@@ -113,7 +113,7 @@ impl Summary {
     /// All complete backups. It never guesses past an unreadable one.
     pub(super) async fn load_all(place: &Place) -> Result<Vec<Summary>, CommandError> {
         let mut complete = Vec::new();
-        for id in place.backups().await? {
+        for id in backup_ids(place).await? {
             complete.extend(Summary::load(place, &id).await?);
         }
         Ok(complete)
@@ -158,6 +158,11 @@ fn check_id(id: &str) -> Result<(), CommandError> {
             "{id:?} is not a valid backup ID"
         ))),
     }
+}
+
+/// The IDs of all backups, complete or not, ascending.
+pub(super) async fn backup_ids(place: &Place) -> Result<Vec<String>, CommandError> {
+    place.live_folders(BACKUPS).await
 }
 
 fn summary_path(id: &str) -> String {

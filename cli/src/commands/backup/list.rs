@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::descent;
-use super::layout::Summary;
+use super::layout::{self, Summary};
 use super::place::Place;
 use crate::client::CommandError;
 use crate::output::{self, Format};
@@ -14,7 +14,7 @@ use crate::output::{self, Format};
 pub(super) async fn run(format: Format, from: &str) -> Result<(), CommandError> {
     let place = Place::open(from)?;
     let mut found = Vec::new();
-    for id in place.backups().await? {
+    for id in layout::backup_ids(&place).await? {
         found.push((Summary::load(&place, &id).await, id));
     }
     sort(&mut found);

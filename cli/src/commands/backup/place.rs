@@ -12,7 +12,6 @@ use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, Object
 use objects::{Client, Failure, Profile, describe};
 use tokio_util::io::ReaderStream;
 
-use super::layout::BACKUPS;
 use super::owner::Owner;
 use crate::client::CommandError;
 
@@ -201,12 +200,13 @@ impl Place {
         Ok(sizes)
     }
 
-    /// The IDs of all backups, ascending. With versioning, MinIO still lists a folder whose objects are all deleted.
-    pub(super) async fn backups(&self) -> Result<Vec<String>, CommandError> {
+    /// Like [`Self::folders`], but in a bucket only those with objects.
+    /// With versioning, MinIO still lists a folder whose objects are all deleted.
+    pub(super) async fn live_folders(&self, folder: &str) -> Result<Vec<String>, CommandError> {
         if self.client.is_none() {
-            return self.folders(BACKUPS).await;
+            return self.folders(folder).await;
         }
-        let root = self.path(BACKUPS);
+        let root = self.path(folder);
         let ids = self.store.list(Some(&root)).try_filter_map(|object| {
             let parts = Vec::from_iter(object.location.prefix_match(&root).into_iter().flatten());
             let id = (parts.len() > 1).then(|| parts[0].as_ref().to_owned());

@@ -80,7 +80,10 @@ pub(super) async fn complete(place: &Place, id: &str) -> Result<Summary, Command
     if let Some(summary) = Summary::load(place, id).await? {
         return Ok(summary);
     }
-    let is_begun = place.backups().await?.iter().any(|found| found == id);
+    let is_begun = layout::backup_ids(place)
+        .await?
+        .iter()
+        .any(|found| found == id);
     Err(CommandError::Refused(match is_begun {
         true => format!("backup {id} is incomplete: it has no backup.json"),
         false => format!("there is no backup {id}"),
@@ -90,7 +93,7 @@ pub(super) async fn complete(place: &Place, id: &str) -> Result<Summary, Command
 /// All backups that can be looked at.
 async fn all(place: &Place, findings: &mut Findings) -> Result<Vec<Summary>, CommandError> {
     let mut summaries = Vec::new();
-    for id in place.backups().await? {
+    for id in layout::backup_ids(place).await? {
         match Summary::load(place, &id).await {
             Ok(Some(summary)) => summaries.push(summary),
             Ok(None) => findings.incomplete.push(id),
