@@ -153,6 +153,7 @@ impl Draft<'_> {
                 .for_each(|blob| prepared.keep(foreign, blob.size_bytes));
         }
         prepared.put.allows_missing_manifests = record.allows_missing_manifests;
+        prepared.put.left_out.clone_from(&record.left_out);
         let is_new = query::manifest(self.view, to, &digest)?.is_none();
         self.publish
             .manifests
@@ -180,7 +181,17 @@ impl Draft<'_> {
             MANIFESTS_MAX + 1,
         )?;
         // Such as a platform that nobody pulled through the cache.
-        if let Some(digest) = closure.absent.first() {
+        let left_out = BTreeSet::from_iter(
+            closure
+                .manifests
+                .iter()
+                .flat_map(|(_, record, _)| &record.left_out),
+        );
+        if let Some(digest) = closure
+            .absent
+            .iter()
+            .find(|digest| !left_out.contains(digest))
+        {
             return Err(AdminError::Precondition(format!(
                 "{from} lacks {digest}, which {root} lists"
             )));

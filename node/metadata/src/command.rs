@@ -345,6 +345,8 @@ pub struct PutManifest {
     /// Whether child manifests may be missing. Carried by the command, because every node has to decide alike
     /// whatever its own configuration says.
     pub allows_missing_manifests: bool,
+    /// Of a filtered index: the children of platforms that were not wanted, which may be missing. Needs feature level 5.
+    pub left_out: Vec<Digest>,
     /// The registry's host as the client named it, for notifications; empty below feature level 4.
     pub host: String,
     /// When the tags were set where they are copied from; zero: unknown. From feature level 4.

@@ -31,6 +31,9 @@ pub(crate) const TAG_EVENTS_MAX: usize = 1000;
 /// Precedes the name of a sync rule in the principal of its events.
 pub const SYNC_SUBJECT_PREFIX: &str = "sync:";
 
+/// Precedes the name of the trusted key in the subject of an import.
+pub const SNAPSHOT_SUBJECT_PREFIX: &str = "snapshot:";
+
 impl Kind for EventRetention {
     type Body = EventRetention;
     const NAME: &'static str = "audit-retention";

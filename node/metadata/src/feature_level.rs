@@ -43,6 +43,10 @@ pub const PLANS_LEVEL: u32 = 5;
 /// From this level on every node can parse the names of users and groups that directories allow.
 pub const NAMES_LEVEL: u32 = 5;
 
+/// From this level on an index records the platforms that were left out, imported referrers have events, and `apply` keeps
+/// what image sets name.
+pub const SITES_LEVEL: u32 = 5;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",
@@ -71,7 +75,9 @@ pub fn is_active(view: &dyn MetadataView, level: u32) -> Result<bool, ViewError>
 }
 
 fn level_of_manifest(put: &PutManifest) -> u32 {
-    if !put.host.is_empty() || put.source_time.is_some() {
+    if !put.left_out.is_empty() {
+        SITES_LEVEL
+    } else if !put.host.is_empty() || put.source_time.is_some() {
         GUARDS_LEVEL
     } else if put.facts.artifact_type.iter().any(|kind| !kind.is_bare()) {
         IRREGULAR_MANIFESTS_LEVEL
@@ -94,6 +100,11 @@ impl Command {
                 BUCKET_LEVEL
             }
             Command::Publish(publish) if publish.removes_tags => PLANS_LEVEL,
+            Command::Publish(publish)
+                if publish.manifests.iter().any(|put| !put.left_out.is_empty()) =>
+            {
+                SITES_LEVEL
+            }
             Command::Publish(publish) if publish.needs_guards() => GUARDS_LEVEL,
             Command::ExpireTags(expire)
                 if expire.overrides_owners || !expire.untagged.is_empty() =>

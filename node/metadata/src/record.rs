@@ -122,6 +122,8 @@ pub struct ManifestRecord {
     pub unneeded_since: Option<LogTime>,
     /// Whether it was pushed as one whose child manifests need not be there; they need not be when it is restored.
     pub allows_missing_manifests: bool,
+    /// Of a filtered index: the children of platforms that were not wanted, which may be missing. Needs feature level 5.
+    pub left_out: Vec<Digest>,
     /// Whether its subject was there once and can no longer be restored. One that never came is not lost: some keep
     /// signatures apart from what they sign.
     pub lost_subject: bool,

@@ -178,6 +178,7 @@ pub(crate) fn manifest(name: &str, body: &str, blobs: &[&str], tags: &[&str]) ->
         tags: tags.iter().map(|name| tag(name)).collect(),
         precondition: Precondition::None,
         allows_missing_manifests: false,
+        left_out: Vec::new(),
         host: String::new(),
         source_time: None,
     }

@@ -38,6 +38,24 @@ fn architecture(name: &str) -> &str {
     }
 }
 
+fn variant_of(platform: &Platform) -> &str {
+    platform
+        .variant
+        .as_deref()
+        .unwrap_or(match architecture(&platform.architecture) {
+            "arm64" => "v8",
+            "arm" => "v7",
+            _ => "v1",
+        })
+}
+
+/// Of a variant such as `v7` or `v8.2`.
+fn version(variant: &str) -> Option<(u32, u32)> {
+    let number = variant.strip_prefix('v')?;
+    let (major, minor) = number.split_once('.').unwrap_or((number, "0"));
+    major.parse().ok().zip(minor.parse().ok())
+}
+
 fn normalized(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let mut parts = Vec::from_iter(text.splitn(3, '/'));
@@ -81,42 +99,67 @@ impl Platforms {
         self.0.iter().cloned().collect()
     }
 
-    fn includes(&self, platform: &Platform) -> bool {
-        let architecture = architecture(&platform.architecture);
-        let implied = match architecture {
-            "arm64" => "v8",
-            "arm" => "v7",
-            _ => "v1",
-        };
-        let (name, variant) = (
-            format!("{}/{architecture}", platform.os),
-            platform.variant.as_deref().unwrap_or(implied),
-        );
-        self.0.contains(&name) || self.0.contains(&format!("{name}/{variant}"))
+    /// The images that machines of the wanted platforms run. Without one of its own variant, a machine takes the next lower.
+    fn wanted<'m>(&self, index: &'m Manifest) -> Vec<&'m Descriptor> {
+        let mut wanted = Vec::new();
+        for name in &self.0 {
+            let mut parts = name.split('/');
+            let (system, variant) = (parts.next().zip(parts.next()), parts.next());
+            let offered = index.manifests().filter_map(|child| {
+                let platform = child.platform.as_ref()?;
+                (system == Some((&platform.os, architecture(&platform.architecture))))
+                    .then(|| (child, variant_of(platform)))
+            });
+            let offered = Vec::from_iter(offered);
+            let best = variant.map(|variant| {
+                let runs = |other: &&str| {
+                    *other == variant
+                        || version(other).is_some_and(|other| Some(other) <= version(variant))
+                };
+                offered
+                    .iter()
+                    .map(|(_, other)| *other)
+                    .filter(runs)
+                    .max_by_key(|other| version(other))
+            });
+            wanted.extend(
+                offered
+                    .iter()
+                    .filter(|(_, other)| best.is_none_or(|best| best == Some(other)))
+                    .map(|(child, _)| child),
+            );
+        }
+        wanted
+    }
+
+    /// The first wanted platform whose image is listed and not present.
+    pub fn missing(
+        &self,
+        index: &Manifest,
+        is_present: impl Fn(&Digest) -> bool,
+    ) -> Option<Platform> {
+        self.wanted(index)
+            .into_iter()
+            .find(|child| !is_present(&child.digest))?
+            .platform
+            .clone()
     }
 
     /// The images of other platforms and their attestations. An index that has no wanted platform stays whole.
     pub fn left_out(&self, index: &Manifest) -> BTreeSet<Digest> {
-        let is_wanted = |child: &Descriptor| {
-            child
-                .platform
-                .as_ref()
-                .filter(|platform| !matches!(platform.os.as_str(), "" | "unknown"))
-                .map(|platform| self.includes(platform))
-        };
-        let those = |wanted| {
-            BTreeSet::from_iter(
-                index
-                    .manifests()
-                    .filter(|child| is_wanted(child) == Some(wanted))
-                    .map(|child| child.digest),
-            )
-        };
-        let wanted = those(true);
+        let wanted = BTreeSet::from_iter(self.wanted(index).into_iter().map(|child| child.digest));
         if wanted.is_empty() {
             return wanted;
         }
-        let mut others = &those(false) - &wanted;
+        let is_other = |child: &&Descriptor| {
+            let is_image = child
+                .platform
+                .as_ref()
+                .is_some_and(|platform| !matches!(platform.os.as_str(), "" | "unknown"));
+            is_image && !wanted.contains(&child.digest)
+        };
+        let mut others =
+            BTreeSet::from_iter(index.manifests().filter(is_other).map(|child| child.digest));
         for child in index
             .manifests()
             .filter(|child| !wanted.contains(&child.digest))
@@ -186,7 +229,8 @@ mod tests {
             (" Linux/x86_64", &[0, 3, 4][..]),
             ("linux/arm64/v8", &[1, 4]),
             ("linux/arm", &[2, 4]),
-            ("linux/arm/v7", &[0, 1, 2, 3, 4]),
+            ("linux/arm/v7", &[2, 4]),
+            ("linux/arm/v5", &[0, 1, 2, 3, 4]),
         ] {
             assert_eq!(
                 Platforms::parse(&[text.into()]).unwrap().children(&index),
@@ -212,6 +256,37 @@ mod tests {
             if let Ok(platforms) = Platforms::parse(&[text]) {
                 assert_eq!(Platforms::parse(&platforms.to_strings()), Ok(platforms));
             }
+        }
+    }
+
+    #[test]
+    fn a_machine_takes_the_highest_variant_that_it_runs() {
+        let offered = [
+            "amd64/v1", "amd64/v2", "amd64/v4", "arm/v5", "arm/v6", "arm64/v8", "s390x/v1",
+        ];
+        let digest = |name: &str| Digest::of(crate::Algorithm::Sha256, name.as_bytes());
+        let children = offered.map(|name| {
+        let (architecture, variant) = name.split_once('/').unwrap();
+        serde_json::json!({ "mediaType": crate::media_type::OCI_MANIFEST, "digest": digest(name), "size": 1, "platform": { "os": "linux", "architecture": architecture, "variant": variant } })
+    });
+        let body = serde_json::json!({ "schemaVersion": 2, "mediaType": crate::media_type::OCI_INDEX, "manifests": children });
+        let index = Manifest::parse(None, body.to_string().as_bytes()).unwrap();
+        for (wanted, taken) in [
+            ("arm/v7", "arm/v6"),
+            ("arm/v5", "arm/v5"),
+            ("amd64/v3", "amd64/v2"),
+            ("arm64/v8.2", "arm64/v8"),
+        ] {
+            let platforms = Platforms::parse(&[format!("linux/{wanted}")]).unwrap();
+            assert_eq!(platforms.children(&index), [digest(taken)], "{wanted}");
+            assert_eq!(
+                platforms.missing(&index, |_| false).unwrap().to_string(),
+                format!("linux/{taken}")
+            );
+            assert_eq!(
+                platforms.missing(&index, |child| *child == digest(taken)),
+                None
+            );
         }
     }
 }

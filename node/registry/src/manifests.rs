@@ -204,6 +204,7 @@ impl Registry {
                 tags,
                 precondition,
                 allows_missing_manifests: registry.options.sparse_indexes,
+                left_out: Vec::new(),
                 host,
                 source_time,
             };

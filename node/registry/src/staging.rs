@@ -146,6 +146,7 @@ impl Registry {
                 tags: Vec::new(),
                 precondition: Precondition::None,
                 allows_missing_manifests: false,
+                left_out: Vec::new(),
                 host: String::new(),
                 source_time: None,
             },

@@ -276,7 +276,7 @@ impl Front {
             head.caller.seen.note_pull();
             return Box::pin(self.token(head, body)).await;
         }
-        let route = route_of(&head.parts)?;
+        let route = self.to_imported(head, route_of(&head.parts)?)?;
         head.read_consistency()?;
         let (need, freshness) = Need::of(&route);
         if access::is_pull(&route) {

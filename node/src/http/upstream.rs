@@ -20,7 +20,29 @@ use super::lists::{json_response, with_link};
 use super::request::Head;
 use super::{Front, manifests, ranges};
 
+/// The registry that containerd means.
+fn namespace(head: &Head) -> Option<std::borrow::Cow<'_, str>> {
+    let mut query = form_urlencoded::parse(head.parts.uri.query()?.as_bytes());
+    query.find(|(key, _)| key == "ns").map(|(_, value)| value)
+}
+
 impl Front {
+    /// Turns a pull by an image's original name into one from the repository that it was imported to.
+    pub(super) fn to_imported(&self, head: &Head, mut route: Route) -> Result<Route, HttpError> {
+        if let Some(cache) = self.mirror.get()
+            && let Route::GetBlob { repository, .. }
+            | Route::HeadBlob { repository, .. }
+            | Route::GetManifest { repository, .. }
+            | Route::HeadManifest { repository, .. }
+            | Route::ListTags { repository, .. }
+            | Route::ListReferrers { repository, .. } = &mut route
+            && let Some(imported) = cache.imported(repository, namespace(head).as_deref())?
+        {
+            *repository = imported;
+        }
+        Ok(route)
+    }
+
     /// The upstream of a pull, if it has one, and what the pull then requires.
     pub(super) async fn upstream_of(
         &self,
@@ -32,9 +54,7 @@ impl Front {
         else {
             return Ok(None);
         };
-        let mut query =
-            form_urlencoded::parse(head.parts.uri.query().unwrap_or_default().as_bytes());
-        let namespace = query.find(|(key, _)| key == "ns").map(|(_, value)| value);
+        let namespace = namespace(head);
         let Some(target) = cache
             .resolve(&head.caller, freshness, &name, namespace.as_deref())
             .await?
@@ -77,9 +97,13 @@ impl Front {
     ) -> Result<Response, HttpError> {
         let cache = self.mirror.get().ok_or(oci::RouteError::NotFound)?;
         match route {
-            Route::GetManifest { reference, .. } | Route::HeadManifest { reference, .. } => {
+            Route::GetManifest { reference, .. } => {
                 manifest_through(self, head, cache, target, &reference).await
             }
+            Route::HeadManifest {
+                repository,
+                reference,
+            } => head_through(self, head, cache, target, (&repository, &reference)).await,
             Route::GetBlob { digest, .. } => self.blob_through(head, cache, target, &digest).await,
             Route::HeadBlob { digest, .. } => {
                 match self.head_blob(head, &target.local, &digest).await {
@@ -230,6 +254,31 @@ impl Head {
     fn renewed(&mut self, front: &Front) -> &Head {
         self.caller.deadline = Instant::now() + front.options.request_deadline;
         self
+    }
+}
+
+/// Helm, ORAS and crane ask this before the first push to a repository, which must not depend on the default upstream.
+async fn head_through(
+    front: &Front,
+    head: &mut Head,
+    cache: &std::sync::Arc<Cache>,
+    target: &Target,
+    (repository, reference): (&RepositoryName, &oci::Reference),
+) -> Result<Response, HttpError> {
+    let may_push = target.is_default
+        && front.registry.require_writable().is_ok()
+        && head.may(Some(repository), access::Role::Create);
+    match manifest_through(front, head, cache, target, reference).await {
+        Err(error)
+            if may_push
+                && (error.status().is_server_error()
+                    || error.status() == StatusCode::TOO_MANY_REQUESTS) =>
+        {
+            front
+                .head_manifest(head.renewed(front), repository, reference)
+                .await
+        }
+        outcome => outcome,
     }
 }
 

@@ -256,6 +256,7 @@ fn push(
         tags: vec![Tag::parse(&format!("image-{image}"))?],
         precondition: Precondition::None,
         allows_missing_manifests: false,
+        left_out: Vec::new(),
         host: String::new(),
         source_time: None,
     }));

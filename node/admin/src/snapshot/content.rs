@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Inventory, ManifestEntry, Selection};
 use metadata::command::{ManifestReference, PutManifest};
+use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::ids::RuleId;
 use metadata::placement::Topology;
 use metadata::query;
@@ -96,6 +97,13 @@ impl<'a> Content<'a> {
         }
         let mut put = prepared.put;
         put.allows_missing_manifests = entry.sparse;
+        if entry.sparse && feature_level::is_active(view, SITES_LEVEL)? {
+            // The source sends the wanted children with each sparse index.
+            let children = put.facts.manifests.iter().map(|child| child.digest);
+            put.left_out = children
+                .filter(|child| !self.seen.contains(child))
+                .collect();
+        }
         for blob in &put.facts.blobs {
             if self.checked.insert((blob.digest, blob.size_bytes)) {
                 self.check_blob(view, &put.repository, blob)?;

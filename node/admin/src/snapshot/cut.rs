@@ -6,7 +6,7 @@ use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, Ta
 use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
 use metadata::view::MetadataView;
-use oci::{Digest, Platforms, RepositoryName, Tag};
+use oci::{Digest, Platforms, RepositoryName, Tag, glob_matches};
 
 use super::removals;
 use super::select::{Selected, select};
@@ -22,11 +22,19 @@ pub(super) struct Notes {
     added: Vec<String>,
     lacking_platforms: Vec<String>,
     unsent_removals: Vec<String>,
+    cached: Vec<String>,
+    /// Patterns without an image, each with its flag.
+    unmatched: Vec<String>,
 }
 
 impl Notes {
     pub(super) fn warnings(&self) -> Vec<String> {
         let topics = [
+            (&self.unmatched, "no image is selected by"),
+            (
+                &self.cached,
+                "what a cache evicts counts as deleted, also for `import --prune`; an image set keeps its images. These repositories are cached",
+            ),
             (
                 &self.added,
                 "this delta adds repositories that its base did not have",
@@ -56,6 +64,8 @@ impl Notes {
 pub(super) struct Cut<'a> {
     view: &'a dyn MetadataView,
     selection: &'a Selection,
+    /// The patterns that have selected nothing so far.
+    unmatched: Selection,
     platforms: &'a Platforms,
     reads_format_2: bool,
     notes: Notes,
@@ -86,6 +96,7 @@ impl<'a> Cut<'a> {
         let mut cut = Cut {
             view,
             selection: &inventory.selection,
+            unmatched: inventory.selection.clone(),
             platforms,
             reads_format_2,
             notes: Notes::default(),
@@ -112,6 +123,19 @@ impl<'a> Cut<'a> {
                     .is_none_or(|held| held.manifests.is_empty())
         });
         cut.notes.added = added.map(|one| one.name.to_string()).collect();
+        let repositories = cut
+            .unmatched
+            .repositories
+            .iter()
+            .map(|pattern| format!("--repos {pattern}"));
+        cut.notes.unmatched = repositories
+            .chain(
+                cut.unmatched
+                    .tags
+                    .iter()
+                    .map(|pattern| format!("--tags {pattern}")),
+            )
+            .collect();
         inventory.repositories = cut.repositories;
         inventory.files = cut
             .files
@@ -141,14 +165,17 @@ impl<'a> Cut<'a> {
         let mut changes = Repository::new(name.clone());
         let kept = self.compare_tags(before, &selected, &mut changes)?;
         let untagged = removals::untagged(self.view, &changes, &selected)?;
+        let repeated = self.children_of_sparse(before, &selected, &changes);
         for digest in &selected.order {
             // In format 1 an image is pruned with its last tag, unless it is listed.
-            let is_known =
-                before.has(digest) && (self.reads_format_2 || !untagged.contains(digest));
+            let is_known = before.has(digest)
+                && !repeated.contains(digest)
+                && (self.reads_format_2 || !untagged.contains(digest));
             changes
                 .manifests
                 .extend(self.manifest(digest, is_known, &selected)?);
         }
+        self.note_selected(&name, &selected)?;
         if selected.absent > 0 && !self.platforms.is_all() {
             self.notes.lacking_platforms.push(name.to_string());
         }
@@ -179,6 +206,53 @@ impl<'a> Cut<'a> {
         self.repositories
             .extend(Some(changes).filter(|changes| !changes.is_empty()));
         Ok(())
+    }
+
+    fn note_selected(&mut self, name: &RepositoryName, selected: &Selected) -> Result<()> {
+        if selected.manifests.is_empty() {
+            return Ok(());
+        }
+        self.unmatched
+            .repositories
+            .retain(|pattern| !glob_matches(pattern, name.as_str()));
+        self.unmatched.tags.retain(|pattern| {
+            !selected
+                .tags
+                .keys()
+                .any(|tag| glob_matches(pattern, tag.as_str()))
+        });
+        if mirror::cache::is_cached(self.view, name)? {
+            self.notes.cached.push(name.to_string());
+        }
+        Ok(())
+    }
+
+    /// The far side cannot tell which children of a sparse index were wanted, so those travel with it, and with a tag on it.
+    fn children_of_sparse(
+        &self,
+        before: &Held,
+        selected: &Selected,
+        changes: &Repository,
+    ) -> BTreeSet<Digest> {
+        let (tagged, mut repeated) = (
+            BTreeSet::from_iter(changes.tags.iter().map(|tag| tag.digest)),
+            BTreeSet::new(),
+        );
+        for digest in selected.order.iter().rev() {
+            let children = &selected.manifests[digest].1.manifests;
+            let is_sent = !before.has(digest)
+                || tagged.contains(digest)
+                || repeated.contains(digest)
+                || self.missing.contains(digest);
+            if is_sent
+                && children
+                    .iter()
+                    .any(|child| !selected.manifests.contains_key(child))
+            {
+                repeated.extend(children);
+            }
+        }
+        repeated
     }
 
     /// With an image the far side has lost its children and attachments, which it cannot name.

@@ -6,6 +6,7 @@ use airgap::{FORMAT, Inventory, NEWEST_FORMAT, PrefixMap, Selection};
 
 use metadata::command::DeleteManifest;
 use metadata::entry::OPERATOR;
+use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::query;
@@ -61,9 +62,9 @@ pub(super) struct Verdict {
 impl Verdict {
     /// In the audit log and tag histories. Later imports recognise their own tags by it.
     pub(super) fn subject(&self) -> String {
-        self.signer
-            .as_ref()
-            .map_or(OPERATOR.to_owned(), |signer| format!("snapshot:{signer}"))
+        self.signer.as_ref().map_or(OPERATOR.to_owned(), |signer| {
+            format!("{SNAPSHOT_SUBJECT_PREFIX}{signer}")
+        })
     }
 }
 
@@ -316,10 +317,8 @@ impl Job {
                 .repositories
                 .iter()
                 .filter(|repository| map == self.map && covered.has_repository(&repository.name));
-            let removes = covered == inventory.selection
-                && listed
-                    .clone()
-                    .any(|repository| repository.removed.is_some());
+            // Whatever it holds: a referrer may have been withdrawn since, and even an empty one would count as a rollback.
+            let is_superseded = covered == inventory.selection && map == self.map;
             let mut listed = listed.flat_map(|repository| {
                 let deleted = repository.deleted.iter().map(|tag| &tag.name);
                 repository.tags.iter().map(|tag| &tag.name).chain(deleted)
@@ -329,7 +328,7 @@ impl Job {
                     .iter()
                     .any(|origin| covered.has_repository(origin))
             };
-            if removes
+            if is_superseded
                 || listed.any(has_tag)
                 || changes
                     .iter()

@@ -446,6 +446,7 @@ pub(super) fn put_manifest(name: &str, body: Bytes) -> Command {
         tags: vec![tag(name)],
         precondition: Precondition::None,
         allows_missing_manifests: false,
+        left_out: Vec::new(),
         host: String::new(),
         source_time: None,
     })

@@ -1,12 +1,14 @@
 //! Appends the events of an accepted command, and applies retention.
 
+use std::collections::BTreeSet;
+
 use oci::{Digest, RepositoryName, Tag};
 use proto::record::KeptEvent;
 
 use super::{ApplyError, Scope, resource};
 use crate::command::{Command, DeleteResource, ExpireTags, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept};
-use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL};
+use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL, SITES_LEVEL};
 use crate::ids::LogTime;
 use crate::key::{self, Table};
 use crate::record::RepositoryStateRecord;
@@ -21,7 +23,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     let events = match (command, response) {
         (_, Response::Rejected(_)) => return Ok(()),
         (_, Response::ManifestsCollected(manifests)) => collected(scope, manifests)?,
-        (Command::Publish(publish), _) => published(publish),
+        (Command::Publish(publish), _) => published(publish, scope.level()? >= SITES_LEVEL),
         (Command::ChangeResources(c), _) => {
             let puts = c
                 .puts
@@ -201,7 +203,7 @@ fn collected(
 }
 
 /// Beyond [`TAG_EVENTS_MAX`] tags, only their histories name them: one import must not push out the rest of the log.
-fn published(command: &Publish) -> Vec<Event> {
+fn published(command: &Publish, names_manifests: bool) -> Vec<Event> {
     let updates = command.repositories.iter().flat_map(|updates| {
         updates
             .tags
@@ -239,11 +241,42 @@ fn published(command: &Publish) -> Vec<Event> {
         .iter()
         .take(TAG_EVENTS_MAX)
         .map(|one| content("manifest.restore", &one.repository, Some(&one.digest), &[]));
+    let pushed = if names_manifests {
+        pushed(command)
+    } else {
+        Vec::new()
+    };
     restored
+        .chain(pushed)
         .chain(tags)
         .chain(removed)
         .chain((!command.removes_tags).then(|| about("content.publish", "", counts)))
         .chain(record)
+        .collect()
+}
+
+/// The manifests that no tag's event leads to: referrers, and untagged images that arrive with the tags.
+fn pushed(command: &Publish) -> Vec<Event> {
+    if command.manifests.is_empty() {
+        return Vec::new();
+    }
+    let tagged = command
+        .repositories
+        .iter()
+        .flat_map(|updates| &updates.tags)
+        .filter_map(|update| update.digest);
+    let listed = command
+        .manifests
+        .iter()
+        .flat_map(|put| &put.facts.manifests)
+        .map(|child| child.digest);
+    let named = BTreeSet::from_iter(tagged.chain(listed));
+    let others = command.manifests.iter().filter(|put| {
+        put.facts.subject.is_some() || (command.record.is_some() && !named.contains(&put.digest))
+    });
+    others
+        .take(TAG_EVENTS_MAX)
+        .map(|put| content("manifest.push", &put.repository, Some(&put.digest), &[]))
         .collect()
 }
 

@@ -1,6 +1,6 @@
 //! Manifests: put and delete, with their edges, referrers and tags.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oci::{Digest, Tag};
 
@@ -80,11 +80,23 @@ fn check_references(
         }
         too_few = too_few.or(copies.check().err());
     }
+    // Tagging a filtered index pushes it again.
+    let stored = child(
+        scope,
+        repository.filter(|_| facts.is_index),
+        &command.digest,
+    )?;
+    let left_out = BTreeSet::from_iter(
+        stored
+            .iter()
+            .flat_map(|stored| &stored.left_out)
+            .chain(&command.left_out),
+    );
     for reference in &facts.manifests {
         match child(scope, repository, &reference.digest)? {
             Some(child) => wrong_size = wrong_size.or(size_mismatch(reference, child.size_bytes)),
             // Its edge is stored all the same: it is there when the child comes, as after the child was deleted.
-            None if command.allows_missing_manifests => {}
+            None if command.allows_missing_manifests || left_out.contains(&reference.digest) => {}
             None => unknown.push(reference.digest),
         }
     }
@@ -198,7 +210,9 @@ fn describe(scope: &Scope<'_, '_>, command: &PutManifest) -> Stored {
             is_index: facts.is_index,
             pushed_at: scope.at,
             unneeded_since: None,
-            allows_missing_manifests: command.allows_missing_manifests,
+            allows_missing_manifests: command.allows_missing_manifests
+                || !command.left_out.is_empty(),
+            left_out: command.left_out.clone(),
             lost_subject: false,
         },
         references: ReferencesRecord {
@@ -252,6 +266,10 @@ fn store(
         stored.record.pushed_at = old.record.pushed_at;
         stored.record.unneeded_since = old.record.unneeded_since;
         stored.record.lost_subject = old.record.lost_subject;
+        if command.left_out.is_empty() && !old.record.left_out.is_empty() {
+            stored.record.left_out.clone_from(&old.record.left_out);
+            stored.record.allows_missing_manifests = true;
+        }
         if stored == old {
             return Ok(());
         }

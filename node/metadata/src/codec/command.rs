@@ -448,6 +448,11 @@ pub(super) fn encode_put_manifest(command: &PutManifest) -> pb::PutManifest {
         tags: tags_text(&command.tags),
         precondition: Some(encode_precondition(&command.precondition)),
         allows_missing_manifests: command.allows_missing_manifests,
+        left_out: command
+            .left_out
+            .iter()
+            .map(|digest| digest.to_key().into())
+            .collect(),
         host: command.host.clone(),
         source_unix_ms: command.source_time.map(|time| time.0),
     }
@@ -473,6 +478,11 @@ pub(super) fn decode_put_manifest(message: pb::PutManifest) -> Result<PutManifes
         tags: tags(&message.tags)?,
         precondition: decode_precondition(message.precondition)?,
         allows_missing_manifests: message.allows_missing_manifests,
+        left_out: message
+            .left_out
+            .iter()
+            .map(|key| super::digest("left_out", key))
+            .collect::<Result<_, _>>()?,
         host: message.host,
         source_time: message.source_unix_ms.map(crate::ids::Timestamp),
     })

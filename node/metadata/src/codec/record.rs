@@ -189,6 +189,11 @@ fn encode_manifest(record: &ManifestRecord) -> pb::Manifest {
         pushed_at: record.pushed_at.0,
         unneeded_since_ms: record.unneeded_since.map(|since| since.0),
         allows_missing_manifests: record.allows_missing_manifests,
+        left_out: record
+            .left_out
+            .iter()
+            .map(|digest| digest.to_key().into())
+            .collect(),
         lost_subject: record.lost_subject,
     }
 }
@@ -202,6 +207,11 @@ fn decode_manifest(m: &pb::Manifest) -> Result<ManifestRecord, CodecError> {
         pushed_at: LogIndex(m.pushed_at),
         unneeded_since: m.unneeded_since_ms.map(LogTime),
         allows_missing_manifests: m.allows_missing_manifests,
+        left_out: m
+            .left_out
+            .iter()
+            .map(|key| super::digest("left_out", key))
+            .collect::<Result<_, _>>()?,
         lost_subject: m.lost_subject,
     })
 }

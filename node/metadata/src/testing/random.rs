@@ -89,6 +89,7 @@ fn put_manifest(choice: [u8; 6]) -> PutManifest {
         tags: tags.into_iter().map(tag).collect(),
         precondition: precondition(choice[4], choice[5]),
         allows_missing_manifests: choice[5] & 0x80 != 0,
+        left_out: Vec::new(),
         host: String::new(),
         source_time: None,
     }

@@ -28,7 +28,7 @@ use runtime::Shutdown;
 use runtime::metrics::Counter;
 
 pub use blobs::Blob;
-pub use upstreams::{Target, Upstreams, secret_name};
+pub use upstreams::{Target, Upstreams, is_cached, secret_name};
 
 use self::upstreams::{Entry, Table};
 use crate::Result;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use metadata::event;
 use metadata::ids::LogIndex;
 use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind};
@@ -120,10 +121,35 @@ fn is_pushed(
     view: &dyn MetadataView,
     name: &RepositoryName,
 ) -> std::result::Result<bool, ViewError> {
-    Ok(
-        resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty()
-            && !browse::manifests(view, name, None, 1)?.is_empty(),
-    )
+    Ok(!is_cached(view, name)? && !browse::manifests(view, name, None, 1)?.is_empty())
+}
+
+/// Whether the cache has stored something in the repository.
+pub fn is_cached(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> std::result::Result<bool, ViewError> {
+    Ok(!resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty())
+}
+
+/// Whether a snapshot brought the repository, judging by one of its tags.
+fn is_imported(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> std::result::Result<bool, ViewError> {
+    let writer = match query::tags(view, name, None, 1)?.unwrap_or_default().pop() {
+        Some(tag) => query::tag_history(view, name, &tag, 1)?
+            .pop()
+            .map(|change| change.subject),
+        None => match browse::manifests(view, name, None, 1)?.pop() {
+            Some(digest) => query::manifest(view, name, &digest)?
+                .map(|record| event::principal_at(view, record.pushed_at))
+                .transpose()?
+                .flatten(),
+            None => None,
+        },
+    };
+    Ok(writer.is_some_and(|writer| writer.starts_with(event::SNAPSHOT_SUBJECT_PREFIX)))
 }
 
 impl Table {
@@ -230,6 +256,25 @@ impl Cache {
                 || is_pushed(view, &target.local)?)
         })?;
         Ok(Some(target).filter(|_| !is_local))
+    }
+
+    /// The repository in which a snapshot has stored what a client pulls by its original name.
+    pub fn imported(
+        &self,
+        name: &RepositoryName,
+        namespace: Option<&str>,
+    ) -> Result<Option<RepositoryName>> {
+        let target = self
+            .table()?
+            .choose(name, namespace)
+            .filter(|target| !target.is_default && target.local != *name);
+        let Some(Target { local, .. }) = target else {
+            return Ok(None);
+        };
+        let is_imported = self
+            .local
+            .look(|view| Ok(is_pushed(view, &local)? && is_imported(view, &local)?))?;
+        Ok(is_imported.then_some(local))
     }
 
     /// The other name under which a pull of `name` may be served, for a token's scopes.

@@ -139,6 +139,7 @@ fn manifest_commands() -> Vec<(&'static str, Command)> {
     };
     let sparse = PutManifest {
         allows_missing_manifests: true,
+        left_out: Vec::new(),
         host: String::new(),
         source_time: None,
         ..put_manifest()
@@ -375,6 +376,7 @@ fn repository_records() -> Vec<(&'static str, Vec<u8>)> {
         pushed_at: LogIndex(4),
         unneeded_since: Some(LogTime(77)),
         allows_missing_manifests: true,
+        left_out: Vec::new(),
         lost_subject: true,
     };
     let references = ReferencesRecord {

@@ -196,6 +196,7 @@ fn deletions(
             pushed_at: LogIndex(4),
             unneeded_since: None,
             allows_missing_manifests: false,
+            left_out: Vec::new(),
             lost_subject: false,
         },
         referrer: Some(Referrer {
