@@ -1,24 +1,29 @@
 //! Copies the closure of an image from one store to another, or finds what the other lacks of it.
 
+mod blob;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
-use oci::{Descriptor, Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
+use oci::{Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
 use runtime::Pacer;
 
 use crate::error::optional;
-use crate::remote::Throttle;
-use crate::store::{Destination, Document, Source, paced};
+use crate::store::{Destination, Document, Source};
+use crate::turns::Turns;
 use crate::{MirrorError, Result};
 
 const BLOBS_AT_ONCE: usize = 4;
 const MANIFESTS_MAX: usize = 10_000;
 const REMEMBERED_BLOBS: usize = 50_000;
 pub(crate) const WARNINGS_MAX: usize = 20;
+
+pub(crate) type Sibling<'a> =
+    Box<dyn Fn(&Pair, &Digest) -> Result<Option<RepositoryName>> + Send + Sync + 'a>;
 
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
@@ -27,6 +32,10 @@ pub(crate) struct Copier<'a> {
     pub(crate) only_compares: bool,
     /// Where a blob of this source is, so that another repository can mount it.
     placed: Cache<Digest, RepositoryName>,
+    /// Another such repository, for a blob that an earlier copier has stored.
+    pub(crate) sibling: Option<Sibling<'a>>,
+    /// Shared by copiers that work at the same time, so that a blob crosses once.
+    pub(crate) turns: Turns<Digest>,
     bytes: AtomicU64,
     pub(crate) pacer: Arc<Pacer>,
     pub(crate) platforms: Platforms,
@@ -71,6 +80,8 @@ impl<'a> Copier<'a> {
             destination,
             only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
+            sibling: None,
+            turns: Turns::default(),
             bytes: AtomicU64::new(0),
             pacer: Arc::new(Pacer::new(0)),
             platforms: Platforms::default(),
@@ -366,6 +377,12 @@ impl<'a> Copier<'a> {
             is_new,
         } = open;
         let left_out = self.platforms.left_out(manifest);
+        if let Some(platform) = self
+            .platforms
+            .missing(manifest, |child| stored.contains(child))
+        {
+            return Err(MirrorError::NotFound(format!("the image for {platform}")));
+        }
         match manifest.completeness(|child| stored.contains(child)) {
             Completeness::Whole => {}
             Completeness::Sparse(_)
@@ -401,7 +418,7 @@ impl<'a> Copier<'a> {
             .await?;
         if is_missing {
             self.destination
-                .put_manifest(&pair.to, document, None)
+                .put_filtered(&pair.to, document, Vec::from_iter(left_out))
                 .await?;
         }
         Ok(())
@@ -420,36 +437,5 @@ impl<'a> Copier<'a> {
             Err(MirrorError::Denied(_)) => Ok(false),
             listed => Ok(listed?.contains(&open.document.digest)),
         }
-    }
-
-    async fn blob(&self, pair: &Pair, blob: &Descriptor, is_required: bool) -> Result<()> {
-        let sibling = self
-            .placed
-            .get(&blob.digest)
-            .filter(|_| !self.only_compares);
-        let mut throttle = Throttle::default();
-        while !self
-            .destination
-            .claim_blob(&pair.to, &blob.digest, sibling.as_ref())
-            .await?
-        {
-            let bytes = match self.source.blob(&pair.from, &blob.digest).await {
-                Err(MirrorError::NotFound(_)) if !is_required => return Ok(()),
-                Ok(_) if self.only_compares => {
-                    return Err(lacking(format_args!("the blob {}", blob.digest)));
-                }
-                bytes => paced(bytes?, self.pacer.clone()),
-            };
-            // The remote registry cannot repeat an upload by itself, since its bytes are a stream.
-            match self.destination.put_blob(&pair.to, blob, bytes).await {
-                Ok(()) => {
-                    self.bytes.fetch_add(blob.size_bytes, Ordering::Relaxed);
-                    self.placed.insert(blob.digest, pair.to.clone());
-                    return Ok(());
-                }
-                Err(error) => throttle.wait(error).await?,
-            }
-        }
-        Ok(())
     }
 }

@@ -15,6 +15,7 @@ mod local;
 mod remote;
 mod store;
 pub mod sync;
+mod turns;
 
 pub use age::{TAG_TIME_HEADER, known_age, last_change};
 pub use error::{MirrorError, optional};

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::command::{Command, ManifestReference, MountBlob};
+use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::log::{self, MetadataLog};
 use metadata::query;
@@ -274,6 +275,29 @@ impl Destination for Local {
         document: &Document,
         tag: Option<&Tag>,
     ) -> Result<()> {
+        self.store_manifest(repository, document, tag, Vec::new())
+            .await
+    }
+
+    async fn put_filtered(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        left_out: Vec<Digest>,
+    ) -> Result<()> {
+        self.store_manifest(repository, document, None, left_out)
+            .await
+    }
+}
+
+impl Local {
+    async fn store_manifest(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        tag: Option<&Tag>,
+        left_out: Vec<Digest>,
+    ) -> Result<()> {
         let mut prepared = self.registry.prepare_manifest(
             repository,
             document.digest,
@@ -294,6 +318,9 @@ impl Destination for Local {
         prepared.put.tags = tag.into_iter().cloned().collect();
         // A cache holds only the platforms that were pulled, and so may any source.
         prepared.put.allows_missing_manifests = prepared.put.facts.is_index;
+        if !left_out.is_empty() && self.look(|view| feature_level::is_active(view, SITES_LEVEL))? {
+            prepared.put.left_out = left_out;
+        }
         match self.propose(Command::PutManifest(prepared.put)).await? {
             Ok(_) => Ok(()),
             Err(rejection @ (Rejection::TooFewCopies { .. } | Rejection::RequestTooOld)) => {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use oci::{Algorithm, Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
 use runtime::Pacer;
 
@@ -144,6 +144,16 @@ pub trait Destination: Source {
         digest: &Digest,
         sibling: Option<&RepositoryName>,
     ) -> Result<bool>;
+    /// Whether an upload of the blob was interrupted.
+    fn has_upload(&self, _repository: &RepositoryName, _digest: &Digest) -> bool {
+        false
+    }
+
+    /// How much it has of an interrupted upload. The next [`Destination::put_blob`] takes only the rest.
+    async fn uploaded_bytes(&self, _repository: &RepositoryName, _digest: &Digest) -> Result<u64> {
+        Ok(0)
+    }
+
     /// Stores a blob if it matches its descriptor.
     async fn put_blob(
         &self,
@@ -161,6 +171,16 @@ pub trait Destination: Source {
     ) -> Result<()> {
         self.put_manifest(repository, document, Some(tag)).await
     }
+    /// [`Destination::put_manifest`] for an index whose other platforms were left out on purpose.
+    async fn put_filtered(
+        &self,
+        repository: &RepositoryName,
+        document: &Document,
+        _left_out: Vec<Digest>,
+    ) -> Result<()> {
+        self.put_manifest(repository, document, None).await
+    }
+
     /// Stores a manifest whose blobs are there.
     async fn put_manifest(
         &self,
@@ -190,6 +210,18 @@ pub(crate) fn part(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
             .min(chunk.len())
     };
     chunk.slice(index(wanted.start)..index(wanted.end.max(wanted.start)))
+}
+
+pub(crate) fn skipping(bytes: ByteStream, start: u64) -> ByteStream {
+    let mut offset = 0;
+    let rest = move |chunk: Bytes| {
+        offset += chunk.len() as u64;
+        part(&chunk, offset - chunk.len() as u64, &(start..u64::MAX))
+    };
+    bytes
+        .map_ok(rest)
+        .try_filter(|part| std::future::ready(!part.is_empty()))
+        .boxed()
 }
 
 #[cfg(test)]

@@ -17,7 +17,10 @@ use crate::{MirrorError, Result};
 /// Without a new byte in between.
 const RESUMES_MAX: u32 = 3;
 /// The same for background copies, where no client waits and starting over may cost hours.
-const OUTAGE_MAX: Duration = Duration::from_secs(120);
+const FAILING_MAX: Duration = Duration::from_secs(120);
+/// While the whole registry is down. An upload into this cluster lasts no longer.
+const OUTAGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const RESUME_DELAY_MAX: Duration = Duration::from_secs(10);
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 fn length(response: &Response) -> Option<u64> {
@@ -40,6 +43,9 @@ struct Download {
     wanted: Range<u64>,
     /// With the offset of its next byte; `None` after a failure.
     response: Option<(Response, u64)>,
+    /// Attempts since the last byte.
+    resumes: u32,
+    moved_at: Instant,
 }
 
 impl Download {
@@ -87,31 +93,47 @@ impl Download {
         Ok(None)
     }
 
-    fn has_much_to_lose(&self) -> bool {
-        self.remote.waits_for_rate_limits && self.wanted.start >= 1 << 20
+    async fn is_worth_waiting(&self) -> bool {
+        let idle = self.moved_at.elapsed();
+        self.remote.waits_for_rate_limits
+            && self.wanted.start >= 1 << 20
+            && (idle < FAILING_MAX || (idle < OUTAGE_MAX && self.remote.is_down().await))
+    }
+
+    /// An empty chunk while it waits, which keeps the destination's upload alive.
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        loop {
+            let read = self.read().await;
+            let is_stalled = self.resumes >= RESUMES_MAX;
+            match &read {
+                Err(MirrorError::Unavailable(_)) if !is_stalled => {}
+                Err(MirrorError::Unavailable(error)) => {
+                    if !self.is_worth_waiting().await {
+                        return read;
+                    }
+                    self.remote.stall.send_if_modified(|stall| {
+                        stall.replace(error.clone()).as_ref() != Some(error)
+                    });
+                }
+                _ => {
+                    if self.resumes > RESUMES_MAX && read.is_ok() {
+                        self.remote.stall.send_replace(None);
+                    }
+                    (self.resumes, self.moved_at) = (0, Instant::now());
+                    return read;
+                }
+            }
+            self.resumes += 1;
+            tokio::time::sleep(RESUME_DELAY_MAX.min(RESUME_DELAY * self.resumes)).await;
+            if is_stalled {
+                return Ok(Some(Bytes::new()));
+            }
+        }
     }
 
     fn stream(self) -> ByteStream {
         let next = async |mut download: Download| {
-            let (mut resumes, started) = (0, Instant::now());
-            loop {
-                match download.read().await {
-                    Err(MirrorError::Unavailable(_)) if resumes < RESUMES_MAX => {}
-                    Err(error @ MirrorError::Unavailable(_))
-                        if download.has_much_to_lose() && started.elapsed() < OUTAGE_MAX =>
-                    {
-                        download.remote.stall.send_replace(Some(error.to_string()));
-                    }
-                    read => {
-                        if resumes > RESUMES_MAX && read.is_ok() {
-                            download.remote.stall.send_replace(None);
-                        }
-                        return Ok(read?.map(|chunk| (chunk, download)));
-                    }
-                }
-                resumes += 1;
-                tokio::time::sleep(RESUME_DELAY * resumes).await;
-            }
+            Ok(download.next().await?.map(|chunk| (chunk, download)))
         };
         futures::stream::try_unfold(self, next).boxed()
     }
@@ -179,6 +201,8 @@ impl Remote {
             digest: *digest,
             wanted,
             response: None,
+            resumes: 0,
+            moved_at: Instant::now(),
         }
     }
 

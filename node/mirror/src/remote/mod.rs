@@ -9,6 +9,7 @@ mod http;
 mod push;
 mod resolve;
 mod send;
+mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -40,6 +41,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Manifests and lists being read from one registry.
 const READS_AT_ONCE: usize = 16;
 const OTHER_ORIGINS_MAX: usize = 16;
+const UPLOADS_MAX: usize = 64;
 const PAGE_MAX_BYTES: usize = 16 << 20;
 const PAGES_MAX: usize = 10_000;
 const NAMES_MAX: usize = 1_000_000;
@@ -81,6 +83,9 @@ pub(crate) struct Remote {
     pub(crate) is_linearizable: bool,
     /// The error of a download that waits to resume.
     pub(crate) stall: tokio::sync::watch::Sender<Option<String>>,
+    uploads: Arc<Cache<(RepositoryName, Digest), upload::Upload>>,
+    /// Signals each piece that an upload takes.
+    moved: tokio::sync::watch::Sender<()>,
 }
 
 /// A page of tags or of the catalog.
@@ -108,6 +113,8 @@ impl Remote {
             waits_for_rate_limits: false,
             is_linearizable: false,
             stall: tokio::sync::watch::Sender::new(None),
+            uploads: Arc::new(Cache::new(UPLOADS_MAX)),
+            moved: tokio::sync::watch::Sender::new(()),
             client,
             base,
             manifest_max_bytes,
@@ -121,6 +128,16 @@ impl Remote {
             waits_for_rate_limits: true,
             ..self
         }
+    }
+
+    /// Tells an outage from one request that keeps failing.
+    async fn is_down(&self) -> bool {
+        let ping = async {
+            self.execute(self.small(Method::GET, self.url("")).build()?)
+                .await
+        };
+        ping.await
+            .map_or(true, |response| response.status().is_server_error())
     }
 
     fn url(&self, path: &str) -> Url {

@@ -1,35 +1,22 @@
 //! Pushing to another registry.
 
-use std::time::Duration;
-
 use async_trait::async_trait;
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
-use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
-use reqwest::{Body, Method, Response, StatusCode, Url};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use reqwest::{Method, Response, StatusCode};
 use serde_json::json;
 
-use super::{IDLE_TIMEOUT, Remote, http, pull_scope};
+use super::{Remote, http, pull_scope};
 use crate::error::optional;
 use crate::store::{ByteStream, Destination, Document, Source as _};
 use crate::{MirrorError, Result};
 
-/// An upload that averages less has stalled.
-const SLOWEST_BYTES_PER_SECOND: u64 = 32 << 10;
-
-fn push_scope(repository: &RepositoryName) -> String {
+pub(super) fn push_scope(repository: &RepositoryName) -> String {
     format!("repository:{repository}:pull,push")
 }
 
-fn location(response: &Response) -> Result<Url> {
-    let location = http::header(response, LOCATION);
-    http::follow(
-        response.url(),
-        location.ok_or_else(|| MirrorError::Invalid("the upload has no location".to_owned()))?,
-    )
-}
-
 impl Remote {
-    async fn start_upload(
+    pub(super) async fn start_upload(
         &self,
         repository: &RepositoryName,
         query: &[(&str, &str)],
@@ -200,21 +187,15 @@ impl Destination for Remote {
         blob: &Descriptor,
         bytes: ByteStream,
     ) -> Result<()> {
-        let scope = push_scope(repository);
-        let mut url = location(&self.start_upload(repository, &[], &scope).await?)?;
-        url.query_pairs_mut()
-            .append_pair("digest", &blob.digest.to_string());
-        let request = self
-            .client
-            .put(url)
-            .timeout(IDLE_TIMEOUT + Duration::from_secs(blob.size_bytes / SLOWEST_BYTES_PER_SECOND))
-            .header(CONTENT_TYPE, media_type::OCTET_STREAM)
-            .header(CONTENT_LENGTH, blob.size_bytes)
-            .body(Body::wrap_stream(bytes));
-        let response = self.send(request, &scope).await?;
-        http::success(response, &format!("a push of the blob {}", blob.digest))
-            .await
-            .map(drop)
+        self.upload(repository, blob, bytes).await
+    }
+
+    fn has_upload(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        self.uploads.peek(&(repository.clone(), *digest)).is_some()
+    }
+
+    async fn uploaded_bytes(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64> {
+        self.resume_upload(repository, digest).await
     }
 
     async fn put_manifest(

@@ -21,12 +21,18 @@ const ACTIONS: [&str; 4] = [
     "tag.restore",
 ];
 
+pub(super) enum Followed {
+    Events,
+    /// Some are missing, and a full run was requested.
+    Gap,
+}
+
 impl Worker {
     pub(super) async fn follow<'a>(
         &self,
         copier: impl Fn() -> Copier<'a>,
         cursor: u64,
-    ) -> Result<()> {
+    ) -> Result<Followed> {
         let is_wanted = |event: &Event| self.concerns(event, &ACTIONS);
         let (chain, batch) = self.local.look(|view| {
             Ok((
@@ -41,12 +47,13 @@ impl Worker {
                     (progress.requested, progress.event_cursor) =
                         (progress.requested + 1, chain.last)
                 })
-                .await;
-        } else if batch.cursor == cursor {
-            return Ok(());
+                .await
+                .map(|()| Followed::Gap);
+        } else if batch.cursor != cursor {
+            self.handle_all(&copier(), &batch.events, batch.cursor)
+                .await?;
         }
-        self.handle_all(&copier(), &batch.events, batch.cursor)
-            .await
+        Ok(Followed::Events)
     }
 
     fn concerns(&self, event: &Event, actions: &[&str]) -> bool {

@@ -6,7 +6,7 @@ use metadata::{query, resource};
 use proto::resource::SyncProgress;
 
 use super::Progress;
-use super::events::BATCH_EVENTS;
+use super::events::{BATCH_EVENTS, Followed};
 use super::worker::{Worker, is_due};
 use crate::remote::Remote;
 use crate::{MirrorError, Result};
@@ -16,11 +16,13 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 const RUN_POLL: Duration = Duration::from_millis(250);
 
 impl Worker {
+    /// `interrupted` ends the wait for events.
     pub(super) async fn follow_source(
         &self,
         remote: &Remote,
         progress: &SyncProgress,
-    ) -> Result<()> {
+        interrupted: impl Future<Output = Result<()>>,
+    ) -> Result<Followed> {
         // After a failure, the next success is to show at once.
         let wait = if progress.error.is_empty() {
             LONG_POLL
@@ -29,7 +31,7 @@ impl Worker {
         };
         let feed = tokio::select! {
             feed = remote.feed(progress.event_cursor, BATCH_EVENTS, wait) => feed?,
-            wanted = self.until_run_is_wanted() => return wanted,
+            outcome = interrupted => return outcome.map(|()| Followed::Events),
         };
         match feed.filter(|feed| {
             feed.cluster_id == progress.source_cluster_id
@@ -37,16 +39,22 @@ impl Worker {
                 && !feed.omits_tags
         }) {
             // A full run makes up for the missing events.
-            None => self.update(|progress| progress.requested += 1).await,
-            Some(feed) if feed.next == progress.event_cursor && progress.error.is_empty() => Ok(()),
+            None => {
+                return self
+                    .update(|progress| progress.requested += 1)
+                    .await
+                    .map(|()| Followed::Gap);
+            }
+            Some(feed) if feed.next == progress.event_cursor && progress.error.is_empty() => {}
             Some(mut feed) => {
                 self.handle_all(&self.copier(remote), &feed.take_events(), feed.next)
-                    .await
+                    .await?
             }
         }
+        Ok(Followed::Events)
     }
 
-    async fn until_run_is_wanted(&self) -> Result<()> {
+    pub(super) async fn until_run_is_wanted(&self) -> Result<()> {
         let is_idle = |progress: &SyncProgress| {
             progress.requested <= progress.finished
                 && !is_due(&self.rule, progress, self.cache.now_ms())

@@ -145,7 +145,7 @@ impl Worker {
     }
 
     /// The source's repositories that the rule copies to this one: with the stripped prefix, and without.
-    fn sources_of(&self, name: &RepositoryName) -> Vec<RepositoryName> {
+    pub(super) fn sources_of(&self, name: &RepositoryName) -> Vec<RepositoryName> {
         let rest = name
             .as_str()
             .strip_prefix(&format!("{}/", self.rule.add_prefix))

@@ -47,6 +47,8 @@ fn collect(copier: &Copier<'_>, run: &mut SyncRun) {
 
 impl Worker {
     pub(super) async fn run(&self, copier: &Copier<'_>, progress: SyncProgress) -> Result<()> {
+        // Those that events add meanwhile may concern tags that the run has passed.
+        let covered = progress.event_failures;
         let mut run = progress.current.unwrap_or(SyncRun {
             number: progress.requested,
             started_unix_ms: self.cache.now_ms(),
@@ -65,7 +67,9 @@ impl Worker {
             (progress.finished, progress.current, progress.last) =
                 (run.number, None, Some(run.clone()));
             progress.error.clear();
-            progress.event_failures.clear();
+            progress
+                .event_failures
+                .retain(|failure| !covered.contains(failure));
             progress.event_repository.clear();
             if run.failed_tags == 0 {
                 (progress.dismissed, progress.dismissed_unnamed) = (Vec::new(), 0);
@@ -111,6 +115,9 @@ impl Worker {
         names.sort();
         names.dedup();
         let mut saved = None;
+        // A resumed run has not seen every tag.
+        let is_whole = run.repository.is_empty();
+        let mut unmatched = Vec::from_iter(self.rule.tags.iter().filter(|_| is_whole));
         for name in names {
             if name != run.repository {
                 (run.repository, run.tag, run.tag_unix_ms) = (name.clone(), String::new(), 0);
@@ -120,8 +127,15 @@ impl Worker {
                 &name,
                 RepositoryName::parse(&name).map_err(MirrorError::from),
             )? {
-                self.repository(copier, &name, run, &mut saved).await?;
+                self.repository(copier, &name, run, &mut saved, &mut unmatched)
+                    .await?;
             }
+        }
+        for pattern in unmatched {
+            copier.warn(
+                format!("the tag {pattern}"),
+                "it is in none of the rule's repositories",
+            );
         }
         if self.rule.prune {
             self.prune(copier, run).await?;
@@ -167,6 +181,7 @@ impl Worker {
         name: &RepositoryName,
         run: &mut SyncRun,
         saved: &mut Option<Instant>,
+        unmatched: &mut Vec<&String>,
     ) -> Result<()> {
         let listed = match copier.source.names(Some(name)).await {
             // Docker's registry lists no tags of a repository that never had one.
@@ -182,6 +197,10 @@ impl Worker {
         };
         pair.attached = attached(&tags);
         tags.retain(|tag| self.wants_tag(tag));
+        unmatched.retain(|pattern| !tags.iter().any(|tag| glob_matches(pattern, tag)));
+        if tags.is_empty() && self.rule.repositories.contains(&name.to_string()) {
+            copier.warn(name.to_string(), "it has none of the rule's tags");
+        }
         for (unix_ms, text) in self.in_order(name, tags).await? {
             if (unix_ms, &text) <= (run.tag_unix_ms, &run.tag) {
                 continue;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use metadata::ids::LogIndex;
 use metadata::log;
 use metadata::resource::{self, Stored};
@@ -11,15 +12,18 @@ use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Job, JobProgress, Pacer, Shutdown};
 
+use super::events::Followed;
 use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
 use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
 use crate::remote::Remote;
+use crate::turns::Turns;
 use crate::{MirrorError, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
+const RETRY_DURING_RUN: Duration = Duration::from_secs(5);
 const RATE_LIMIT_LONGEST: Duration = Duration::from_secs(3600);
 /// For one tag while both registries respond.
 const ATTEMPTS: u32 = 3;
@@ -34,6 +38,9 @@ pub(super) struct Worker {
     pub(super) revision: LogIndex,
     job: JobProgress,
     pacer: Arc<Pacer>,
+    blobs: Turns<Digest>,
+    /// A run and the events take turns in a repository, or the slower would set a tag back.
+    repositories: Turns<RepositoryName>,
 }
 
 /// As runs and events list it.
@@ -67,6 +74,8 @@ impl Worker {
             rule: rule.body,
             revision: rule.revision,
             job: JobProgress::default(),
+            blobs: Turns::default(),
+            repositories: Turns::default(),
         }
     }
 
@@ -124,16 +133,76 @@ impl Worker {
             {
                 return Ok(());
             }
-            self.run(&copier(), progress).await
+            let (running, ended) = tokio::sync::watch::channel(());
+            let run = async {
+                let _running = running;
+                self.run(&copier(), progress).await
+            };
+            tokio::join!(
+                Box::pin(run),
+                Box::pin(self.follow_during_run(remote, ended))
+            )
+            .0
         } else if is_due(&self.rule, &progress, self.cache.now_ms()) {
             self.update(|progress| progress.requested += 1).await
         } else if follows_source(&self.rule) {
-            self.follow_source(remote, &progress).await
+            self.follow_source(remote, &progress, self.until_run_is_wanted())
+                .await
+                .map(drop)
         } else if self.rule.on_events {
-            self.follow(copier, progress.event_cursor).await
+            self.follow(copier, progress.event_cursor).await.map(drop)
         } else {
             Ok(())
         }
+    }
+
+    /// A full run may take hours, and new pushes must not wait for it. A copy that has begun is finished.
+    async fn follow_during_run(
+        &self,
+        remote: &Remote,
+        mut ended: tokio::sync::watch::Receiver<()>,
+    ) {
+        while self.rule.on_events
+            && ended.has_changed().is_ok()
+            && let Ok(Some(Stored { body: progress, .. })) = self.progress()
+        {
+            let followed = if self.rule.is_push {
+                self.follow(|| self.copier(remote), progress.event_cursor)
+                    .await
+            } else {
+                self.follow_source(remote, &progress, ended.changed().map(|_| Ok(())))
+                    .await
+            };
+            // The run meets an outage too, and reports it.
+            let pause = match followed {
+                Ok(Followed::Events) => IDLE_INTERVAL,
+                Ok(Followed::Gap) => return,
+                Err(_) => RETRY_DURING_RUN,
+            };
+            drop(tokio::time::timeout(pause, ended.changed()).await);
+        }
+    }
+
+    /// A repository of the destination to which this rule has copied the blob, as far as this side can tell.
+    fn sibling(&self, pair: &Pair, digest: &Digest) -> Result<Option<RepositoryName>> {
+        let found = std::cell::Cell::new(None);
+        let is_copied = |name: &RepositoryName| {
+            let there = if self.rule.is_push {
+                self.pair(name)
+                    .ok()
+                    .filter(|_| self.wants(name.as_str()))
+                    .map(|other| other.to)
+            } else {
+                (!self.sources_of(name).is_empty()).then(|| name.clone())
+            };
+            there
+                .filter(|there| *there != pair.to)
+                .map(|there| found.set(Some(there)))
+                .is_some()
+        };
+        self.local
+            .look(|view| metadata::query::is_linked_by(view, digest, is_copied))?;
+        Ok(found.take())
     }
 
     pub(super) fn connect(&self) -> Result<Remote> {
@@ -153,6 +222,8 @@ impl Worker {
             Copier::new(remote, &self.local)
         };
         copier.pacer = self.pacer.clone();
+        copier.turns = self.blobs.clone();
+        copier.sibling = Some(Box::new(|pair, digest| self.sibling(pair, digest)));
         // Validated when the rule was stored.
         copier.platforms = oci::Platforms::parse(&self.rule.platforms).unwrap_or_default();
         copier
@@ -235,6 +306,7 @@ impl Worker {
         reference: &Reference,
     ) -> Result<Result<Copied>> {
         let copy = || async {
+            let _turn = self.repositories.take(pair.to.clone()).await;
             match reference {
                 Reference::Tag(tag) => copier.tag(pair, tag).await,
                 Reference::Digest(digest) => {

@@ -1,0 +1,213 @@
+//! Uploading a blob to another registry. An interrupted upload continues where that registry stands.
+
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use oci::{Descriptor, Digest, RepositoryName, media_type};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION, RANGE};
+use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, Url};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::push::push_scope;
+use super::{Remote, http, timed_out};
+use crate::{ByteStream, MirrorError, Result};
+
+/// A smaller blob is sent in one request, and again in full if that breaks.
+const RESUMABLE_BYTES: u64 = 1 << 20;
+/// For a registry that hangs. TCP finds a dead link sooner, and a thin one takes minutes to drain a send buffer.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// In place of the timeout for a response, which would include the body.
+const UNLIMITED: Duration = Duration::from_secs(30 * 86_400);
+
+/// An upload that was begun.
+#[derive(Clone)]
+pub(super) struct Upload {
+    location: Url,
+    offset_bytes: u64,
+}
+
+fn location(response: &Response) -> Result<Url> {
+    let location = http::header(response, LOCATION);
+    http::follow(
+        response.url(),
+        location.ok_or_else(|| MirrorError::Invalid("the upload has no location".to_owned()))?,
+    )
+}
+
+/// The length of `0-LAST`. Registries also send `0-0` for nothing, so that counts as nothing.
+fn received_bytes(range: &str) -> Option<u64> {
+    let last: u64 = range
+        .trim_start_matches("bytes=")
+        .strip_prefix("0-")?
+        .parse()
+        .ok()?;
+    last.checked_add(1).filter(|_| last > 0)
+}
+
+impl Remote {
+    /// 0 if there is no upload, or if the registry does not say where it stands.
+    pub(super) async fn resume_upload(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<u64> {
+        let key = (repository.clone(), *digest);
+        let Some(upload) = self.uploads.get(&key) else {
+            return Ok(0);
+        };
+        let response = self
+            .send(
+                self.small(Method::GET, upload.location.clone()),
+                &push_scope(repository),
+            )
+            .await?;
+        let status = match http::success(response, "an upload").await {
+            Err(error) if error.is_retryable() && self.is_down().await => return Err(error),
+            status => status.ok(),
+        };
+        let resumed = status.and_then(|status| {
+            Some(Upload {
+                offset_bytes: received_bytes(http::header(&status, RANGE)?)?,
+                location: location(&status).unwrap_or(upload.location),
+            })
+        });
+        self.uploads.remove(&key);
+        Ok(resumed.map_or(0, |upload| {
+            self.uploads.insert(key, upload.clone());
+            upload.offset_bytes
+        }))
+    }
+
+    /// `bytes` start where [`Remote::resume_upload`] said.
+    pub(super) async fn upload(
+        &self,
+        repository: &RepositoryName,
+        blob: &Descriptor,
+        bytes: ByteStream,
+    ) -> Result<()> {
+        let (key, scope) = ((repository.clone(), blob.digest), push_scope(repository));
+        let upload = match self.uploads.get(&key) {
+            Some(upload) => upload,
+            None => Upload {
+                location: location(&self.start_upload(repository, &[], &scope).await?)?,
+                offset_bytes: 0,
+            },
+        };
+        if blob.size_bytes > RESUMABLE_BYTES {
+            self.uploads.insert(key.clone(), upload.clone());
+        }
+        let outcome = self.complete(upload, blob, bytes, &scope).await;
+        if !outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+            self.uploads.remove(&key);
+        }
+        outcome
+    }
+
+    /// One PATCH and a PUT, as Docker does: some registries take no second chunk.
+    async fn complete(
+        &self,
+        upload: Upload,
+        blob: &Descriptor,
+        bytes: ByteStream,
+        scope: &str,
+    ) -> Result<()> {
+        let Upload {
+            location: mut url,
+            offset_bytes,
+        } = upload;
+        let (what, rest) = (
+            format!("a push of the blob {}", blob.digest),
+            blob.size_bytes.saturating_sub(offset_bytes),
+        );
+        let closing = |mut url: Url| {
+            url.query_pairs_mut()
+                .append_pair("digest", &blob.digest.to_string());
+            self.client.put(url)
+        };
+        if blob.size_bytes <= RESUMABLE_BYTES {
+            let response = self.stream(closing(url), rest, bytes, scope).await?;
+            return http::success(response, &what).await.map(drop);
+        }
+        if rest > 0 {
+            let mut patch = self.client.patch(url);
+            if offset_bytes > 0 {
+                patch = patch.header(
+                    CONTENT_RANGE,
+                    format!("{offset_bytes}-{}", blob.size_bytes - 1),
+                );
+            }
+            let response = self.stream(patch, rest, bytes, scope).await?;
+            // The registry may still be reading the broken request.
+            if offset_bytes > 0
+                && matches!(
+                    response.status(),
+                    StatusCode::CONFLICT | StatusCode::RANGE_NOT_SATISFIABLE
+                )
+            {
+                return Err(MirrorError::Unavailable(format!(
+                    "{what} cannot be resumed yet"
+                )));
+            }
+            url = location(&http::success(response, &what).await?)?;
+        }
+        let response = self
+            .send(
+                closing(url)
+                    .timeout(STALL_TIMEOUT)
+                    .header(CONTENT_LENGTH, 0),
+                scope,
+            )
+            .await?;
+        http::success(response, &what).await.map(drop)
+    }
+
+    /// Times out when no upload to this registry makes progress.
+    async fn stream(
+        &self,
+        request: RequestBuilder,
+        length_bytes: u64,
+        bytes: ByteStream,
+        scope: &str,
+    ) -> Result<Response> {
+        let (moved, mut progress): (watch::Sender<()>, _) =
+            (self.moved.clone(), self.moved.subscribe());
+        let request = request
+            .timeout(UNLIMITED)
+            .header(CONTENT_TYPE, media_type::OCTET_STREAM)
+            .header(CONTENT_LENGTH, length_bytes)
+            .body(Body::wrap_stream(
+                bytes.inspect_ok(move |_| moved.send_replace(())),
+            ));
+        let stalled = async {
+            loop {
+                if let Err(elapsed) = timeout(STALL_TIMEOUT, progress.changed()).await {
+                    return timed_out(elapsed);
+                }
+            }
+        };
+        tokio::select! {
+            response = self.send(request, scope) => response,
+            error = stalled => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clear_range_is_resumed() {
+        for (range, bytes) in [
+            ("0-9", Some(10)),
+            ("bytes=0-9", Some(10)),
+            ("0-0", None),
+            ("0--1", None),
+            ("5-9", None),
+            ("0-18446744073709551615", None),
+        ] {
+            assert_eq!(received_bytes(range), bytes, "{range}");
+        }
+    }
+}
