@@ -7,6 +7,7 @@
 mod backfill;
 mod events;
 mod image;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +31,9 @@ const NOTE: &str = "prefetch";
 /// Names read at once.
 const PAGE: usize = 1_000;
 
-/// Starts to follow the log, unless nothing is chosen. Ends with `registry`.
+/// Starts the tasks of an edge. They end with `registry`.
 pub(crate) fn start(registry: &Arc<Registry>) {
+    usage::start(registry);
     if registry.options.prefetch.repositories.is_empty() {
         return;
     }

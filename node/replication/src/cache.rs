@@ -7,6 +7,7 @@
 //! Whether this node is an edge, the state says: one that is configured as an edge and still has copies that count goes on
 //! as before until it has given them away.
 
+mod hold;
 mod order;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::state;
 
+pub use self::hold::Hold;
 use self::order::Order;
+pub use self::order::Rank;
 
 /// The note that tells in which order blobs were used.
 const NOTE: &str = "cache";
@@ -134,6 +137,10 @@ impl Cache {
     pub(crate) async fn tend(&self, stop: CancellationToken) {
         let mut saved = tokio::time::Instant::now();
         while self.max_bytes > 0 && !stop.is_cancelled() {
+            if let Some(order) = self.order.get() {
+                let now_ms = self.log_time_ms();
+                lock(order).now_ms = now_ms;
+            }
             tokio::select! {
                 // It may have been given less room since it was filled.
                 room = self.make_room(0) => drop(room),
@@ -384,6 +391,10 @@ impl Cache {
         known.await.ok()
     }
 
+    fn log_time_ms(&self) -> u64 {
+        log::read(&*self.log, query::time).map_or(0, |(time, _)| time.0)
+    }
+
     fn has_other_regions(&self) -> Result<bool, ViewError> {
         Ok(log::read(&*self.log, Topology::load)?.regions().len() > 1)
     }
@@ -407,6 +418,7 @@ impl Cache {
                 None => break,
             }
         }
+        order.now_ms = self.log_time_ms();
         if let Some(note) = self.blobs.note(NOTE).await? {
             order.recall(&note);
         }

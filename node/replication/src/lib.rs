@@ -123,6 +123,12 @@ impl Replication {
             let leftovers = |name: &str| cleaner.fetches.is_leftover(name);
             discard_staged(cleaner.blobs.as_ref(), leftovers).await;
         });
+        let owner = replication.clone();
+        replication
+            .shutdown
+            .background("expire partial blobs", async move {
+                owner.expire_partials().await
+            });
         let tended = replication.clone();
         replication.shutdown.spawn("tend the cache", async move {
             tended.cache.tend(tended.shutdown.token()).await;

@@ -246,6 +246,11 @@ pub trait BlobPeers: Send + Sync + 'static {
     /// Smoothed round-trip time in microseconds; `None` while the node is unreachable or was never tried.
     fn round_trip_us(&self, node: NodeId) -> Option<u64>;
 
+    /// Bytes that fetches have received from a node. It changes while the link makes progress.
+    fn received_bytes(&self, _node: NodeId) -> u64 {
+        0
+    }
+
     /// Whether a node, this one or another, serves clients now, as far as is known.
     fn serves_clients(&self, node: NodeId) -> bool;
 

@@ -45,6 +45,7 @@ impl Front {
         (reference, digest): (&Reference, Digest),
         upstream: Option<&Target>,
     ) -> Result<(), HttpError> {
+        self.registry.note_pull(repository, digest);
         let Some(policies) = self.policies.get() else {
             return Ok(());
         };

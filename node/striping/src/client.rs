@@ -1,7 +1,7 @@
 //! The calling side, which decides on stripes and opens them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ const REFUSAL_PAUSE: u32 = 8;
 pub struct Striped {
     channel: Channel,
     link: Option<(Arc<Link>, Direction)>,
+    received: Option<Arc<AtomicU64>>,
 }
 
 impl Striped {
@@ -40,6 +41,7 @@ impl Striped {
         Striped {
             channel,
             link: Some((link, direction)),
+            received: None,
         }
     }
 
@@ -48,6 +50,16 @@ impl Striped {
         Striped {
             channel,
             link: None,
+            received: None,
+        }
+    }
+
+    /// Adds the bytes of responses to `received`, frame by frame.
+    #[must_use]
+    pub fn counting(self, received: Arc<AtomicU64>) -> Striped {
+        Striped {
+            received: Some(received),
+            ..self
         }
     }
 }
@@ -61,7 +73,25 @@ impl Service<http::Request<Body>> for Striped {
         self.channel.poll_ready(context).map_err(BoxError::from)
     }
 
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let response = self.send(request);
+        let Some(received) = self.received.clone() else {
+            return response;
+        };
+        let count = move |frame: http_body::Frame<bytes::Bytes>| {
+            let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
+            received.fetch_add(bytes, Ordering::Relaxed);
+            frame
+        };
+        Box::pin(async move { Ok(response.await?.map(|body| Body::new(body.map_frame(count)))) })
+    }
+}
+
+impl Striped {
+    fn send(
+        &mut self,
+        mut request: http::Request<Body>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, BoxError>> {
         let Some((link, direction)) = self
             .link
             .clone()

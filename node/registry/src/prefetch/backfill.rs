@@ -7,6 +7,7 @@ use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::query;
 use oci::RepositoryName;
+use replication::cache::Rank;
 
 use super::image::EdgeImage;
 use super::{PAGE, ROUND, WarmState};
@@ -58,7 +59,7 @@ impl Registry {
         }
         // They came newest first, which must not be the order of eviction.
         for image in fetched.iter().rev() {
-            self.touch_cached(&self.survey(image).await?);
+            self.raise_cached(&self.survey(image).await?, Rank::Prefetched);
         }
         Ok(())
     }

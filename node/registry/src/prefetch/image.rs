@@ -9,6 +9,7 @@ use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Platforms, RepositoryName};
+use replication::cache::Rank;
 use replication::error::ReplicationError;
 use runtime::Job;
 
@@ -87,6 +88,7 @@ pub(crate) struct Warming {
     pending: Mutex<BTreeMap<EdgeImage, Option<String>>>,
     turns: tokio::sync::Semaphore,
     pub(super) rescan: tokio::sync::Notify,
+    pub(super) pulls: super::usage::Pulls,
 }
 
 impl Default for Warming {
@@ -95,6 +97,7 @@ impl Default for Warming {
             pending: Mutex::default(),
             turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
             rescan: tokio::sync::Notify::new(),
+            pulls: super::usage::Pulls::default(),
         }
     }
 }
@@ -141,10 +144,10 @@ impl Registry {
     ) -> Result<WarmProgress> {
         self.catch_up(caller).await?;
         let survey = self.survey(image).await?;
-        self.touch_cached(&survey);
+        self.raise_cached(&survey, Rank::Used);
         let mut progress = survey.progress;
         if progress.state == WarmState::Fetching {
-            progress.error = self.keep_fetching(image.clone())?;
+            progress.error = self.keep_fetching(image.clone(), Rank::Used)?;
         }
         Ok(progress)
     }
@@ -166,15 +169,15 @@ impl Registry {
     }
 
     pub(super) async fn fetch_or_postpone(self: &Arc<Self>, image: EdgeImage) {
-        if let Err(error) = self.fetch_image(&image).await
-            && self.keep_fetching(image).is_err()
+        if let Err(error) = self.fetch_image(&image, Rank::Prefetched).await
+            && self.keep_fetching(image, Rank::Prefetched).is_err()
         {
             tracing::warn!(%error, "failed to prefetch an image; it will be fetched on demand");
         }
     }
 
     /// As a job, so that a lasting failure shows in the cluster's health. Returns its last error.
-    fn keep_fetching(self: &Arc<Self>, image: EdgeImage) -> Result<Option<String>> {
+    fn keep_fetching(self: &Arc<Self>, image: EdgeImage, rank: Rank) -> Result<Option<String>> {
         let mut pending = self.warming.pending();
         if let Some(error) = pending.get(&image) {
             return Ok(error.clone());
@@ -190,7 +193,7 @@ impl Registry {
         self.shutdown.background("warm an image", async move {
             let attempt = || async {
                 let _turn = registry.warming.turns.acquire().await;
-                registry.fetch_image(&image).await
+                registry.fetch_image(&image, rank).await
             };
             while let Some(Err(error)) = job.run(attempt()).await {
                 registry
@@ -203,9 +206,10 @@ impl Registry {
         Ok(None)
     }
 
-    async fn fetch_image(
+    pub(super) async fn fetch_image(
         self: &Arc<Self>,
         image: &EdgeImage,
+        rank: Rank,
     ) -> std::result::Result<(), FetchError> {
         let mut survey = self.survey(image).await?;
         while survey.is_verifying {
@@ -216,18 +220,27 @@ impl Registry {
         if progress.state == WarmState::TooLarge {
             tracing::info!(repository = %image.name, digest = %image.digest, progress.size_bytes, "an image is too large for the cache");
         }
+        self.raise_cached(&survey, rank);
         if !matches!(progress.state, WarmState::Fetching | WarmState::Incomplete) {
             return Ok(());
         }
         // Or its new layers could evict its old ones.
-        self.touch_cached(&survey);
+        let cache = self.replication.cache();
+        let _hold = cache.hold(
+            survey
+                .cached
+                .iter()
+                .chain(survey.missing.iter().map(|(digest, _)| digest))
+                .copied()
+                .collect(),
+        );
         let copies = stream::iter(survey.missing).map(|(digest, blob)| async move {
             // A client may have brought it since.
             if blob.holders.is_empty() || self.is_cached(digest, blob.size_bytes).await {
                 return Ok(());
             }
             self.replication
-                .copy_here(&digest, blob.size_bytes, blob.holders)
+                .cache_here(&digest, blob.size_bytes, blob.holders, rank)
                 .await
         });
         // One failing blob must not keep the others away.
@@ -254,11 +267,11 @@ impl Registry {
         false
     }
 
-    pub(super) fn touch_cached(&self, survey: &Survey) {
+    pub(super) fn raise_cached(&self, survey: &Survey, rank: Rank) {
         survey
             .cached
             .iter()
-            .for_each(|blob| self.replication.cache().touch(blob));
+            .for_each(|blob| self.replication.cache().raise(blob, rank));
     }
 
     pub(super) async fn survey(self: &Arc<Self>, image: &EdgeImage) -> Result<Survey> {

@@ -1,5 +1,6 @@
 //! One peer: its channels and its health.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(super) struct Connection {
     short: Channel,
     control: Channel,
     stripes: Arc<Link>,
+    /// Bytes of fetches, over all channels.
+    pub(super) received: Arc<AtomicU64>,
     health: Mutex<Health>,
     contact: Mutex<Contact>,
 }
@@ -61,6 +64,7 @@ impl Connection {
             control: client(Flow::Eager)?,
             stripes: Link::new(budget, move || link::connect_lazy(&endpoint)),
             address,
+            received: Arc::default(),
             health: Mutex::default(),
             contact: Mutex::new(Contact::new()),
         })
@@ -68,25 +72,26 @@ impl Connection {
 
     /// For streams of bytes.
     pub(super) fn bulk(&self, flow: Flow, direction: Direction) -> Client {
+        transport::client(self.striped(flow, direction))
+    }
+
+    fn striped(&self, flow: Flow, direction: Direction) -> Striped {
         let channel = match flow {
             Flow::Eager => &self.eager,
             Flow::Paced => &self.paced,
         };
-        transport::client(Striped::new(
-            channel.clone(),
-            self.stripes.clone(),
-            direction,
-        ))
+        Striped::new(channel.clone(), self.stripes.clone(), direction)
     }
 
     pub(super) fn for_part(&self, part: &BlobPart) -> Client {
-        if part.range.end.saturating_sub(part.range.start) <= SHORT_BYTES {
-            transport::client(Striped::never(self.short.clone()))
+        let channel = if part.range.end.saturating_sub(part.range.start) <= SHORT_BYTES {
+            Striped::never(self.short.clone())
         } else if part.may_stripe {
-            self.bulk(part.flow, Direction::Response)
+            self.striped(part.flow, Direction::Response)
         } else {
-            transport::client(Striped::never(self.paced.clone()))
-        }
+            Striped::never(self.paced.clone())
+        };
+        transport::client(channel.counting(self.received.clone()))
     }
 
     /// Saves the first pull two handshakes on each connection.

@@ -5,6 +5,7 @@ mod push;
 mod upload;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -367,6 +368,11 @@ impl BlobPeers for GrpcPeers {
 
     fn round_trip_us(&self, node: NodeId) -> Option<u64> {
         self.known(node)?.round_trip_us()
+    }
+
+    fn received_bytes(&self, node: NodeId) -> u64 {
+        self.known(node)
+            .map_or(0, |known| known.received.load(Ordering::Relaxed))
     }
 
     fn serves_clients(&self, node: NodeId) -> bool {

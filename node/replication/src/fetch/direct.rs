@@ -13,7 +13,6 @@ use futures::StreamExt;
 use metadata::ids::NodeId;
 use oci::{Digest, Hasher};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
 
 use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
@@ -276,10 +275,11 @@ impl Position {
         if left == 0 {
             return Ok(());
         }
-        let patience = wanted.replication.options.fetch_stall_timeout;
-        let piece = timeout(patience, bytes.next())
-            .await
-            .map_err(|_| PeerError::Timeout(node))?;
+        let period = wanted.replication.options.fetch_stall_timeout;
+        let piece = wanted
+            .replication
+            .while_link_moves(node, period, bytes.next())
+            .await?;
         let piece = piece.transpose()?.unwrap_or_default();
         if piece.is_empty() || piece.len() as u64 > left {
             return Err(PeerError::Refused {

@@ -13,6 +13,8 @@
 mod direct;
 mod neighbours;
 mod pace;
+mod partial;
+mod progress;
 mod reader;
 mod suspects;
 #[cfg(test)]
@@ -20,8 +22,9 @@ mod tests;
 mod transfer;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use metadata::ids::NodeId;
@@ -29,7 +32,6 @@ use metadata::profile::BlobDuty;
 use oci::Digest;
 use storage::blob::StagedReader;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
 
 use self::direct::Wanted;
 pub use self::reader::FetchReader;
@@ -50,6 +52,7 @@ pub(crate) struct Fetches {
     running: Mutex<HashMap<Digest, Arc<watch::Sender<State>>>>,
     turns: Arc<Semaphore>,
     suspects: Suspects,
+    partials: partial::Partials,
     /// Transfers begun.
     pub(crate) started: AtomicU64,
     ahead_memory: Arc<Semaphore>,
@@ -80,6 +83,8 @@ struct State {
     failure: Option<Failure>,
     /// Each reader for which a client waits holds a clone.
     clients: Arc<()>,
+    /// Whether there ever was such a reader.
+    was_read: Arc<AtomicBool>,
 }
 
 /// Why a transfer ended without the blob.
@@ -115,6 +120,7 @@ impl Fetches {
             running: Mutex::default(),
             turns: Arc::new(Semaphore::new(fetches_max)),
             suspects: Suspects::default(),
+            partials: partial::Partials::default(),
             started: AtomicU64::new(0),
             ahead_memory: Arc::new(Semaphore::new(AHEAD_MEMORY_BYTES)),
             near_bytes: Arc::default(),
@@ -212,6 +218,26 @@ impl Replication {
         reader.kept().await
     }
 
+    /// [`Replication::copy_here`] for the cache, where the blob gets `rank` unless a client has read it meanwhile.
+    ///
+    /// # Errors
+    /// As [`Replication::copy_here`].
+    pub async fn cache_here(
+        self: &Arc<Self>,
+        digest: &Digest,
+        size_bytes: u64,
+        holders: Vec<NodeId>,
+        rank: cache::Rank,
+    ) -> Result<(), ReplicationError> {
+        let reader = self.follow(*digest, size_bytes, holders, Purpose::Repair);
+        let was_read = reader.was_read();
+        reader.kept().await?;
+        if !was_read.load(Ordering::Relaxed) {
+            self.cache.set_rank(digest, rank);
+        }
+        Ok(())
+    }
+
     /// [`Replication::copy_here`] for a blob that has all its copies, so that another holder can drop its own.
     ///
     /// # Errors
@@ -307,10 +333,10 @@ impl Replication {
                 self.peers.fetch_part(node, part.clone()).await
             }
         };
-        let patience = self.options.fetch_answer_timeout;
-        let fetched = timeout(patience, fetched)
-            .await
-            .map_err(|_| PeerError::Timeout(node))??;
+        // A new connection takes three round trips before the call's own.
+        let handshakes = Duration::from_micros(self.peers.round_trip_us(node).unwrap_or(0)) * 4;
+        let period = self.options.fetch_answer_timeout + handshakes;
+        let fetched = self.while_link_moves(node, period, fetched).await??;
         if fetched.size_bytes == size_bytes {
             let counter = Arc::clone(if self.is_in_region(node) {
                 &self.fetches.near_bytes

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use oci::Digest;
@@ -42,10 +43,15 @@ impl FetchReader {
     /// Lifts the transfer's rate limits while this reader exists.
     pub(super) fn for_client(self) -> FetchReader {
         let client = self.state.borrow().clients.clone();
+        self.was_read().store(true, Ordering::Relaxed);
         FetchReader {
             _client: Some(client),
             ..self
         }
+    }
+
+    pub(super) fn was_read(&self) -> Arc<AtomicBool> {
+        self.state.borrow().was_read.clone()
     }
 
     /// Length of the blob.

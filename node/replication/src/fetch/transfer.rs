@@ -15,7 +15,7 @@ use storage::blob::{CHUNK_BYTES, StagedBlob};
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Failure, State};
 use crate::{Replication, state};
@@ -102,14 +102,31 @@ impl Transfer {
                 Some(keep) => self.keep(staged, keep).await,
                 None => self.serve_unkept(staged).await,
             },
-            Err(failure) => {
-                self.fail(failure);
-                self.discard(staged).await;
-            }
+            Err(failure) => self.abandon(staged, failure).await,
         }
     }
 
-    async fn stage(&self) -> Result<StagedBlob, Failure> {
+    async fn abandon(&self, staged: StagedBlob, failure: Failure) {
+        let is_cut_off =
+            failure == Failure::NoSource || (failure == Failure::NoSpace && !self.connected);
+        let is_resumable =
+            is_cut_off && !self.is_complete() && keep_of(&self.replication, &self.digest).is_some();
+        // Before the failure shows, so that a retry finds the bytes.
+        let surplus = if is_resumable {
+            self.replication.fetches.partials.keep(self.digest, staged)
+        } else {
+            Some(staged)
+        };
+        self.fail(failure);
+        if let Some(staged) = surplus {
+            self.discard(staged).await;
+        }
+        if failure == Failure::NoSpace && self.connected {
+            self.replication.discard_partials(Duration::ZERO).await;
+        }
+    }
+
+    async fn stage(&mut self) -> Result<StagedBlob, Failure> {
         match state::may_store(self.replication.log.as_ref(), &self.digest) {
             Ok(true) => {}
             Ok(false) => return Err(Failure::NoSpace),
@@ -118,8 +135,18 @@ impl Transfer {
                 return Err(Failure::Local);
             }
         }
-        let cache = &self.replication.cache;
-        cache.make_room_on_disk(self.size_bytes).await;
+        let partial = self.replication.fetches.partials.take(&self.digest);
+        self.received_bytes = partial.as_ref().map_or(0, StagedBlob::len_bytes);
+        self.replication
+            .cache
+            .make_room_on_disk(self.size_bytes - self.received_bytes)
+            .await;
+        if let Some(staged) = partial {
+            self.state
+                .send_modify(|state| state.staged = Some(staged.reader()));
+            self.release(self.received_bytes.saturating_sub(HELD_BACK_BYTES));
+            return Ok(staged);
+        }
         let name = self.replication.fetches.staged_name();
         let mut staged = self
             .replication
@@ -147,15 +174,14 @@ impl Transfer {
     async fn receive_all(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
         let options = self.replication.options.clone();
         let turn = self.replication.fetches.turns.clone().acquire_owned();
-        let _turn = match timeout(options.fetch_stall_timeout, turn).await {
-            Ok(Ok(turn)) => turn,
-            Ok(Err(_)) | Err(_) => {
-                return Err(match self.purpose {
-                    // Clients do not wait for the copies of others: each has a stream of its own.
-                    Purpose::Read => Failure::NoSpace,
-                    Purpose::Repair | Purpose::Rebalance => Failure::NoSource,
-                });
-            }
+        // Clients do not wait for the copies of others: each has a stream of its own.
+        let client_waits = async {
+            sleep(options.fetch_stall_timeout).await;
+            sources::until(|| !self.is_background()).await;
+        };
+        let _turn = tokio::select! {
+            Ok(turn) = turn => turn,
+            () = client_waits => return Err(Failure::NoSpace),
         };
         let mut backoff = Backoff::new(FIRST_DELAY, LONGEST_DELAY);
         let mut rounds = 0;

@@ -96,6 +96,7 @@ async fn a_reader_goes_on_without_the_disk() {
     staged.append(body.slice(..300_000)).await.unwrap();
     let state = State {
         clients: Arc::default(),
+        was_read: Arc::default(),
         is_kept: None,
         staged: Some(staged.reader()),
         connected: true,

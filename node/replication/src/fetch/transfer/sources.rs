@@ -8,7 +8,7 @@ use metadata::ids::NodeId;
 use storage::blob::StagedBlob;
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{HELD_BACK_BYTES, Purpose, Transfer};
 use crate::error::PeerError;
@@ -19,7 +19,7 @@ use crate::peers::{BlobPart, ByteStream, Flow, OnMiss};
 const FAILED_NEIGHBOURS_MAX: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-async fn until(holds: impl Fn() -> bool) {
+pub(super) async fn until(holds: impl Fn() -> bool) {
     loop {
         sleep(POLL_INTERVAL).await;
         if holds() {
@@ -151,8 +151,9 @@ impl Transfer {
             OnMiss::Fill { .. } => 30,
         };
         let is_dead = || !self.replication.peers.reachable().contains(&node);
+        let period = self.replication.options.fetch_stall_timeout * stalls;
         let next = tokio::select! {
-            next = timeout(self.replication.options.fetch_stall_timeout * stalls, bytes.next()) => next.ok(),
+            next = self.replication.while_link_moves(node, period, bytes.next()) => next.ok(),
             () = until(is_dead), if on_miss != OnMiss::Report => None,
         };
         let reason = match next.ok_or(PeerError::Timeout(node))?.transpose()? {
@@ -168,7 +169,7 @@ impl Transfer {
         })
     }
 
-    fn is_background(&self) -> bool {
+    pub(super) fn is_background(&self) -> bool {
         self.purpose != Purpose::Read
             && std::sync::Arc::strong_count(&self.state.borrow().clients) == 1
     }

@@ -1,0 +1,166 @@
+//! Tells an edge's cache which images are in use, and which are superseded.
+//!
+//! Blob reads do not show that: a client that has an image checks only its tag, and signatures are verified once.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use metadata::event::{self, Event};
+use metadata::profile::BlobDuty;
+use metadata::query::{self, Attachments, browse};
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, RepositoryName, Tag};
+use replication::cache::Rank;
+
+use super::PAGE;
+use crate::{Registry, Result};
+
+type Image = (RepositoryName, Digest);
+type Read<T> = std::result::Result<T, ViewError>;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const PULLS_MAX: usize = 1024;
+/// Of one image.
+const MANIFESTS_MAX: usize = 256;
+/// What so many manifests name is taken to be needed.
+const USERS_MAX: usize = 16;
+
+/// The images whose manifests were pulled since the last round.
+#[derive(Default)]
+pub(crate) struct Pulls {
+    is_edge: AtomicBool,
+    images: Mutex<HashSet<Image>>,
+}
+
+impl Pulls {
+    fn images(&self) -> MutexGuard<'_, HashSet<Image>> {
+        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn start(registry: &Arc<Registry>) {
+    let cursor = Arc::new(tokio::sync::Mutex::new(None));
+    crate::heal::every(registry, "rank cached images", INTERVAL, move |registry| {
+        let cursor = cursor.clone();
+        Box::pin(async move {
+            if let Err(error) = registry.rank_images(&mut *cursor.lock().await).await {
+                tracing::warn!(%error, "failed to rank cached images");
+            }
+        })
+    });
+}
+
+/// Whether a tag or a subject needs a manifest that names `digest`.
+fn is_needed(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> Read<bool> {
+    let mut users = query::referencing(view, name, &digest, USERS_MAX)?;
+    let mut next = 0;
+    while let Some(user) = users.get(next).copied() {
+        if users.len() >= USERS_MAX
+            || !browse::tags_of(view, name, &user, 1)?.is_empty()
+            || query::manifest(view, name, &user)?.is_some_and(|record| record.subject.is_some())
+        {
+            return Ok(true);
+        }
+        users.extend(query::referencing(view, name, &user, USERS_MAX)?);
+        next += 1;
+    }
+    Ok(false)
+}
+
+/// The blobs that only the former images of an event's tags need, among the `cached` ones.
+fn superseded(
+    view: &dyn MetadataView,
+    event: &Event,
+    cached: impl Fn(&Digest) -> bool,
+) -> Read<Vec<Digest>> {
+    let (Some(name), mut blobs) = (event::repository(event), Vec::new()) else {
+        return Ok(Vec::new());
+    };
+    let mut pending = Vec::from_iter(
+        Digest::parse(&event.digest)
+            .ok()
+            .filter(|_| event.action == "manifest.delete"),
+    );
+    for tag in event.tags.iter().flat_map(|tag| Tag::parse(tag)) {
+        let mut history = query::tag_history(view, &name, &tag, USERS_MAX)?.into_iter();
+        pending.extend(
+            history
+                .find(|change| change.index.0 < event.revision)
+                .and_then(|change| change.digest),
+        );
+    }
+    for _ in 0..MANIFESTS_MAX {
+        let Some(digest) = pending.pop() else { break };
+        let named = query::references(view, &name, &digest)?.unwrap_or_default();
+        pending.extend(named.manifests);
+        for blob in named.blobs.into_iter().filter(&cached) {
+            if !is_needed(view, &name, blob)?
+                && !query::is_linked_by(view, &blob, |other| *other != name)?
+            {
+                blobs.push(blob);
+            }
+        }
+    }
+    Ok(blobs)
+}
+
+impl Registry {
+    /// A client has got this manifest, so an edge keeps its image and its signatures longer.
+    pub fn note_pull(&self, repository: &RepositoryName, digest: Digest) {
+        let pulls = &self.warming.pulls;
+        if pulls.is_edge.load(Ordering::Relaxed) {
+            let mut images = pulls.images();
+            if images.len() < PULLS_MAX {
+                images.insert((repository.clone(), digest));
+            }
+        }
+    }
+
+    /// `cursor` is the last event that was looked at.
+    async fn rank_images(&self, cursor: &mut Option<u64>) -> Result<()> {
+        let (cache, pulls) = (self.replication.cache(), &self.warming.pulls);
+        let own = self
+            .look(|view| query::node(view, self.log.node_id()))?
+            .value;
+        let is_edge = own.is_some_and(|own| own.profile.blobs == BlobDuty::Cache);
+        pulls.is_edge.store(is_edge, Ordering::Relaxed);
+        if !is_edge || cache.status().is_none() {
+            return Ok(());
+        }
+        let after = match *cursor {
+            Some(after) => after,
+            None => self.look(event::chain)?.value.last,
+        };
+        let is_wanted = |event: &Event| !event.tags.is_empty() || event.action == "manifest.delete";
+        let page = self
+            .look(|view| event::after(view, after, PAGE, is_wanted))?
+            .value;
+        *cursor = Some(page.cursor);
+        for event in &page.events {
+            let blobs = self
+                .look(|view| superseded(view, event, |blob| cache.contains(blob)))?
+                .value;
+            blobs
+                .iter()
+                .for_each(|blob| cache.set_rank(blob, Rank::Superseded));
+            tokio::task::coop::consume_budget().await;
+        }
+        let pulled = std::mem::take(&mut *pulls.images());
+        for (name, digest) in pulled {
+            let image = self
+                .look(|view| {
+                    query::closure(view, &name, [digest], Attachments::ALL, MANIFESTS_MAX)
+                })?
+                .value;
+            image
+                .manifests
+                .iter()
+                .flat_map(|(.., named)| &named.blobs)
+                .for_each(|blob| cache.touch(blob));
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,45 @@
+//! What the cache is told about its blobs: which must stay, and which are worth least.
+
+use std::sync::Mutex;
+
+use oci::Digest;
+
+use super::order::{Order, Rank};
+use super::{Cache, lock};
+
+/// Keeps blobs from eviction until it is dropped.
+pub struct Hold<'a> {
+    order: &'a Mutex<Order>,
+    blobs: Vec<Digest>,
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        let mut order = lock(self.order);
+        self.blobs.iter().for_each(|blob| order.release(blob));
+    }
+}
+
+impl Cache {
+    /// Covers those that arrive later too. `None` until the cache is open.
+    pub fn hold(&self, blobs: Vec<Digest>) -> Option<Hold<'_>> {
+        let order = self.order.get()?;
+        let mut locked = lock(order);
+        blobs.iter().for_each(|blob| locked.hold(*blob));
+        Some(Hold { order, blobs })
+    }
+
+    /// Makes a blob the last of a rank to be evicted.
+    pub fn set_rank(&self, digest: &Digest, rank: Rank) {
+        self.order
+            .get()
+            .inspect(|order| lock(order).set_rank(digest, rank));
+    }
+
+    /// [`Cache::set_rank`], unless that would lower it.
+    pub fn raise(&self, digest: &Digest, rank: Rank) {
+        self.order
+            .get()
+            .inspect(|order| lock(order).raise(digest, rank));
+    }
+}
