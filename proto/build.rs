@@ -52,6 +52,8 @@ const JSON: &[&str] = &[
     "admin.v1.RetainReply",
     "admin.v1.RewindReply",
     "admin.v1.RewindRequest",
+    "admin.v1.RouteExplanation",
+    "admin.v1.RouteTarget",
     "admin.v1.ScanOverview",
     "admin.v1.ScannedImage",
     "admin.v1.SeverityCounts",

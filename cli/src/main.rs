@@ -106,6 +106,9 @@ enum Command {
     /// List edges, and bring images to them before a rollout.
     #[command(subcommand)]
     Edge(edge::Command),
+    /// Send clients' blob downloads to the nearest region.
+    #[command(subcommand)]
+    Route(commands::route::Command),
     /// Transfer leadership.
     #[command(subcommand)]
     Leader(leader::Command),
@@ -242,6 +245,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Leader(command) => leader::run(&nodes()?, output, command).await,
         Command::Autopilot(command) => autopilot::run(&nodes()?, output, command).await,
         Command::Edge(command) => edge::run(&nodes()?, output, command).await,
+        Command::Route(command) => commands::route::run(&nodes()?, output, command).await,
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Upgrade(command) => upgrade::run(&nodes()?, output, command).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,

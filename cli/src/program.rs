@@ -56,6 +56,7 @@ const TASKS: [(&str, &[&str]); 8] = [
             "member",
             "autopilot",
             "edge",
+            "route",
             "leader",
             "recover",
             "upgrade",
@@ -66,7 +67,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
 ];
 
-const EXAMPLES: [(&str, &str); 21] = [
+const EXAMPLES: [(&str, &str); 22] = [
     ("login", "https://registry.example.com --username ann"),
     ("repo list", "shop/"),
     ("tag list", "shop/api"),
@@ -93,6 +94,7 @@ const EXAMPLES: [(&str, &str); 21] = [
     ("grant add", "robot:shop.ci push 'shop/*'"),
     ("token create", "ann --role pull --repos 'shop/*'"),
     ("member add", "4=node4.example.com:5100"),
+    ("route add", "10.4.0.0/16 --region asia"),
     ("backup create", "--to /var/backups/argosy"),
 ];
 

@@ -28,6 +28,8 @@ const COMMANDS: &[&str] = &[
     "robot disable",
     "robot enable",
     "robot remove",
+    "route add",
+    "route remove",
     "scan remove",
     "scan set",
     "signature remove",

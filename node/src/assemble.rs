@@ -241,6 +241,7 @@ impl Node {
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
         probes::announce(&parts, &probes, &work);
+        probes::offer_downloads(&parts, &probes, &work);
         let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
         let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
         let http_stop = web.stop.clone();

@@ -13,6 +13,8 @@ use crate::readiness;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
+const OFFER_INTERVAL: Duration = Duration::from_millis(500);
+
 /// What a node is to be ready for.
 #[derive(Clone, Copy)]
 enum Purpose {
@@ -47,6 +49,37 @@ pub(crate) fn announce(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
         tracing::info!("{line}");
     };
     work.background("announce readiness", wait);
+}
+
+/// Keeps telling the other nodes whether they may redirect downloads here.
+pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
+    let (ready, pending) = (
+        probes.ready_for_pulls.clone(),
+        parts.remotes.pending.clone(),
+    );
+    let (registry, tls, address) = (
+        parts.registry.clone(),
+        parts.security.tls.clone(),
+        &parts.config.http_advertise,
+    );
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let url = format!("{scheme}://{address}");
+    let host = address
+        .rsplit_once(':')
+        .map_or(&**address, |(host, _)| host)
+        .trim_matches(['[', ']'])
+        .to_owned();
+    work.background("offer downloads", async move {
+        loop {
+            let is_pending = pending.borrow().is_some();
+            registry.offer_downloads(proto::blob::Downloads {
+                url: url.clone(),
+                is_ready: !is_pending && ready().await.is_ok(),
+                lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
+            });
+            tokio::time::sleep(OFFER_INTERVAL).await;
+        }
+    });
 }
 
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {

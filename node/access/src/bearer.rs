@@ -8,6 +8,7 @@ use metadata::ids::{LogIndex, LogTime};
 use metadata::{log, query};
 use prost::Message as _;
 use proto::resource::TokenKeys;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::authenticate::{Access, Mode};
@@ -109,15 +110,8 @@ impl Access {
             proof: login.proof.clone(),
             groups: login.groups.iter().map(Name::to_string).collect(),
         };
-        let keys = self.token_keys()?;
-        let key = keys
-            .get(SIGNING)
-            .and_then(|key| EncodingKey::from_secret(key).ok());
-        let token =
-            key.and_then(|key| jsonwebtoken::encode(&Header::default(), &claims, &key).ok());
         Ok(IssuedToken {
-            token: token
-                .ok_or_else(|| AccessError::Unavailable("failed to sign a token".to_owned()))?,
+            token: self.encode(&claims)?,
             issued_at: now,
             lifetime: Duration::from_secs(expires.saturating_sub(now)),
             scopes: claims.access,
@@ -146,18 +140,9 @@ impl Access {
         issuer: &str,
         token: &str,
     ) -> Result<(Login, Vec<Scope>), AccessError> {
-        let mut validation = Validation::new(Algorithm::HS256);
-        validation.set_issuer(&[issuer]);
-        validation.set_audience(&[self.cluster_id()?]);
-        // The caller checks it, for cached tokens too.
-        validation.validate_exp = false;
-        let verified = self.token_keys()?.iter().find_map(|key| {
-            let key = DecodingKey::from_secret(key).ok()?;
-            jsonwebtoken::decode::<Claims>(token, &key, &validation).ok()
-        });
-        let claims = verified
-            .ok_or_else(|| AccessError::bad("invalid bearer token"))?
-            .claims;
+        let claims: Claims = self
+            .decode(issuer, token)?
+            .ok_or_else(|| AccessError::bad("invalid bearer token"))?;
         let login = Login {
             subject: Subject::parse(&claims.sub).map_err(AccessError::bad)?,
             groups: claims
@@ -173,7 +158,36 @@ impl Access {
         Ok((login, claims.access))
     }
 
-    fn cluster_id(&self) -> Result<String, AccessError> {
+    pub(crate) fn encode(&self, claims: &impl Serialize) -> Result<String, AccessError> {
+        let keys = self.token_keys()?;
+        let key = keys
+            .get(SIGNING)
+            .and_then(|key| EncodingKey::from_secret(key).ok());
+        let token = key.and_then(|key| jsonwebtoken::encode(&Header::default(), claims, &key).ok());
+        token.ok_or_else(|| AccessError::Unavailable("failed to sign a token".to_owned()))
+    }
+
+    /// `None` unless this cluster has signed it. The caller checks the expiry, for cached tokens too.
+    pub(crate) fn decode<C: DeserializeOwned>(
+        &self,
+        issuer: &str,
+        token: &str,
+    ) -> Result<Option<C>, AccessError> {
+        let mut validation = Validation::new(Algorithm::HS256);
+        validation.set_issuer(&[issuer]);
+        validation.set_audience(&[self.cluster_id()?]);
+        validation.validate_exp = false;
+        Ok(self.token_keys()?.iter().find_map(|key| {
+            let key = DecodingKey::from_secret(key).ok()?;
+            Some(
+                jsonwebtoken::decode::<C>(token, &key, &validation)
+                    .ok()?
+                    .claims,
+            )
+        }))
+    }
+
+    pub(crate) fn cluster_id(&self) -> Result<String, AccessError> {
         let cluster = log::read(&*self.log, query::cluster)?;
         Ok(cluster
             .map(|cluster| cluster.cluster_id)

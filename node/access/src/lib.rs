@@ -10,6 +10,7 @@ mod basic;
 mod bearer;
 mod browser;
 mod cache;
+mod download;
 mod error;
 pub mod htpasswd;
 mod jwt;

@@ -31,6 +31,7 @@ mod remotes;
 mod removal;
 mod retention;
 mod retention_pause;
+mod routes;
 mod secrets;
 mod self_service;
 mod skipped;

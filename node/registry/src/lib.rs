@@ -65,6 +65,7 @@ mod proxy;
 mod read_counts;
 pub mod read_level;
 pub mod referrers;
+pub mod routes;
 mod seen_state;
 mod sessions;
 mod staging;
@@ -174,6 +175,7 @@ pub struct Registry {
     gc: Gc,
     heal: Heal,
     warming: prefetch::Warming,
+    routes: routes::CachedTable,
     started: Instant,
 }
 
@@ -212,6 +214,7 @@ impl Registry {
             gc,
             heal,
             warming: prefetch::Warming::default(),
+            routes: routes::CachedTable::default(),
             started: Instant::now(),
         });
         tend::start(&registry);

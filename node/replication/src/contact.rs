@@ -1,11 +1,13 @@
 //! Who reaches whom. Every ping's response carries the responder's own contacts, so each node sees the links between the others.
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use metadata::connectivity::{Connectivity, Contacts};
+use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use metadata::{log, query};
-use proto::blob::PingReply;
+use proto::blob::{Downloads, PingReply};
 use tokio::time::Instant;
 
 use crate::{Replication, convert};
@@ -75,6 +77,32 @@ impl Contact {
 }
 
 impl Replication {
+    /// Sets what this node's responses to pings say about redirected downloads.
+    pub fn offer_downloads(&self, downloads: Downloads) {
+        *self
+            .downloads
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(downloads);
+    }
+
+    /// What a node, this one or another, has last said about redirected downloads, and how long ago.
+    pub fn downloads(&self, node: NodeId) -> Option<(Downloads, Duration)> {
+        if node == self.log.node_id() {
+            let own = self
+                .downloads
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            return own.map(|own| (own, Duration::ZERO));
+        }
+        let contact = self.peers.contact(node)?;
+        let silence = contact.silence();
+        contact
+            .report
+            .downloads
+            .map(|downloads| (downloads, silence))
+    }
+
     /// The links among the voters and spares. An edge has no report of its own in it.
     pub fn connectivity(&self) -> Connectivity {
         let me = self.log.node_id();

@@ -24,6 +24,7 @@ mod plans;
 mod policies;
 mod remotes;
 mod reply;
+mod sites;
 mod snapshot;
 pub mod status;
 mod upgrade;
@@ -85,6 +86,7 @@ impl Adapters {
             .add_service(audit::service(self.admin.clone()))
             .add_service(upgrade::service(self.admin.clone()))
             .add_service(events::service(self.admin))
+            .add_service(sites::service(self.governance.clone()))
             .add_service(policies::service(self.governance))
             .add_service(remotes::service(self.remotes))
             .add_service(self.gc.with_catalog(self.catalog.clone()).into_service())

@@ -23,16 +23,20 @@ impl Gate {
             AccessLog::All => true,
             AccessLog::Auto => {
                 is_refused
+                    || head.redirected_for.is_some()
                     || (head.session.is_some()
                         && (path == token::PATH || path.contains("/manifests/")))
             }
         };
         if is_shown {
-            let unnamed = if refusal.is_some() {
-                "unknown"
-            } else {
-                "anonymous"
-            };
+            let unnamed = head
+                .redirected_for
+                .as_deref()
+                .unwrap_or(if refusal.is_some() {
+                    "unknown"
+                } else {
+                    "anonymous"
+                });
             tracing::info!(
                 target: crate::telemetry::ACCESS_LOG,
                 principal = head.session.as_ref().map_or(unnamed, |session| session.principal()),

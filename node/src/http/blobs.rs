@@ -73,18 +73,15 @@ impl Front {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Response, HttpError> {
+        if let Some(url) = self.nearer_url(head, repository, digest).await? {
+            return redirect(digest, &url);
+        }
         if let Some(url) = self
             .registry
             .blob_redirect(&head.caller, repository, digest)
             .await?
         {
-            let builder = http::Response::builder()
-                .status(StatusCode::TEMPORARY_REDIRECT)
-                .header(CACHE_CONTROL, "no-store");
-            return finish(
-                with_digest(builder, digest).header(LOCATION, value(&url)),
-                Body::empty(),
-            );
+            return redirect(digest, &url);
         }
         let found = self
             .registry
@@ -175,4 +172,14 @@ pub(super) fn accepted(revision: LogIndex) -> Result<Response, HttpError> {
         .status(StatusCode::ACCEPTED)
         .header(CONTENT_LENGTH, HeaderValue::from(0));
     finish(with_revision(builder, revision), Body::empty())
+}
+
+fn redirect(digest: &Digest, url: &str) -> Result<Response, HttpError> {
+    let builder = http::Response::builder()
+        .status(StatusCode::TEMPORARY_REDIRECT)
+        .header(CACHE_CONTROL, "no-store");
+    finish(
+        with_digest(builder, digest).header(LOCATION, value(url)),
+        Body::empty(),
+    )
 }

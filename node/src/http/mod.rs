@@ -13,6 +13,7 @@ mod lists;
 mod location;
 mod manifests;
 mod measure;
+mod nearest;
 mod peer;
 mod prefix;
 mod probes;
@@ -276,7 +277,14 @@ impl Front {
             head.caller.seen.note_pull();
             return Box::pin(self.token(head, body)).await;
         }
-        let route = self.to_imported(head, route_of(&head.parts)?)?;
+        let route = route_of(&head.parts)?;
+        if let Route::GetBlob { repository, digest } | Route::HeadBlob { repository, digest } =
+            &route
+            && nearest::signature(head).is_some()
+        {
+            return Box::pin(self.redirected_blob(head, repository, digest)).await;
+        }
+        let route = self.to_imported(head, route)?;
         head.read_consistency()?;
         let (need, freshness) = Need::of(&route);
         if access::is_pull(&route) {

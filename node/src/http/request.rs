@@ -51,6 +51,8 @@ pub(super) struct Head {
     pub(super) caller: Caller,
     /// `None` on an open cluster, and until the caller is authenticated.
     pub(super) session: Option<Session>,
+    /// The principal that a signed download URL names.
+    pub(super) redirected_for: Option<String>,
 }
 
 impl Head {
@@ -60,6 +62,7 @@ impl Head {
             parts,
             caller,
             session: None,
+            redirected_for: None,
         }
     }
 

@@ -148,6 +148,16 @@ impl Tls {
         Certificate::parse(key.cert.first()?)
     }
 
+    /// Whether the certificate in use is for this DNS name or IP address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let key = self.active().key.clone();
+        key.is_some_and(|key| {
+            key.cert
+                .first()
+                .is_some_and(|leaf| trust::x509::is_valid_for(leaf, host))
+        })
+    }
+
     /// The names for which the cluster's CA issues the certificate; empty if it does not.
     pub fn hosts(&self) -> &[String] {
         match &self.options.certificate {

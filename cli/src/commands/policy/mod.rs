@@ -152,7 +152,7 @@ async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String)
 }
 
 /// `keys` are those of an entry, or `status`.
-async fn list<const N: usize>(
+pub(super) async fn list<const N: usize>(
     endpoints: &Endpoints,
     format: Format,
     kind: &str,

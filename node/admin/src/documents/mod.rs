@@ -5,6 +5,7 @@ mod fields;
 mod others;
 pub(crate) mod parse;
 mod policies;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -61,6 +62,11 @@ trait Described: Delegated {
     }
 
     fn write(name: &str, body: &Self::Body) -> Value;
+
+    /// The stored spelling of a name.
+    fn name(text: &str) -> String {
+        text.to_owned()
+    }
 
     /// A warning about how an entry is written, which its body no longer shows.
     fn doubt(_: &Fields) -> Option<String> {
@@ -152,7 +158,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 19] = [
+const CODECS: [Codec; 20] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -160,6 +166,7 @@ const CODECS: [Codec; 19] = [
     codec::<Signatures>(),
     codec::<cache::Upstreams>(),
     codec::<sync::Rules>(),
+    codec::<registry::routes::Routes>(),
     codec::<TrustedKeys>(),
     codec::<Robots>(),
     codec::<Memberships>(),
@@ -359,8 +366,15 @@ fn remove<K: Described>(
         Handling::ApplyAndRemove if K::NAME == Disabled::NAME => "account",
         Handling::ApplyAndRemove => "rule",
     };
-    let stored = authority.managed::<K>(view, name, format!("the {} {noun} {name}", K::NAME))?;
-    Ok(resource::delete_command::<K>(name, Some(stored.revision)))
+    let stored = authority.managed::<K>(
+        view,
+        &K::name(name),
+        format!("the {} {noun} {name}", K::NAME),
+    )?;
+    Ok(resource::delete_command::<K>(
+        &stored.name,
+        Some(stored.revision),
+    ))
 }
 
 fn check_count<K: Kind>(count: usize) -> Result<()> {

@@ -16,6 +16,7 @@ impl Admin {
     pub async fn findings(&self, registry: &Registry) -> Result<Findings> {
         let (admin, loss) = (self.clone(), registry.lost_blobs(None, true).await?);
         let mut findings = Findings::default();
+        findings.warnings.extend(registry.route_warnings()?);
         super::survival::note_links(&mut findings, self.log.node_id(), registry).await;
         blocking(move || {
             let jobs = admin.work.jobs().list().into_iter();

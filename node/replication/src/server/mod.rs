@@ -374,6 +374,10 @@ impl BlobService for BlobServer {
     ) -> Result<Response<wire::PingReply>, Status> {
         Ok(Response::new(wire::PingReply {
             serves_clients: self.0.clients.are_here(),
+            downloads: self
+                .0
+                .replication()
+                .and_then(|own| Some(own.downloads(own.log.node_id())?.0)),
             refuses_copies: self.0.refuses_copies.load(Ordering::Relaxed),
             ..self.0.report().clone()
         }))

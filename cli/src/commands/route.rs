@@ -1,0 +1,108 @@
+//! `clusterctl route`.
+
+use std::net::IpAddr;
+
+use clap::Subcommand;
+use proto::admin::sites_client::SitesClient;
+use proto::admin::{ExplainRouteRequest, RouteExplanation};
+use serde_json::json;
+
+use super::policy;
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{Format, printable};
+
+const KIND: &str = "route";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Redirect a network's blob downloads to the nodes of a region. The narrowest network wins.
+    Add {
+        /// Such as 10.4.0.0/16.
+        network: String,
+        /// The region whose nodes serve it.
+        #[arg(long)]
+        region: String,
+    },
+    /// List the routes.
+    List,
+    /// Remove a route.
+    Remove {
+        /// Its network.
+        network: String,
+    },
+    /// Show where a client's downloads go.
+    Explain {
+        /// The client's IP address.
+        address: IpAddr,
+    },
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::Add { network, region } => {
+            let done = format!("routed {network} to the region {region}");
+            policy::set(
+                endpoints,
+                format,
+                KIND,
+                json!({ "network": network, "region": region }),
+                &done,
+            )
+            .await
+        }
+        Command::List => policy::list(endpoints, format, KIND, ["network", "region"]).await,
+        Command::Remove { network } => {
+            policy::unset(
+                endpoints,
+                format,
+                KIND,
+                &network,
+                &format!("removed the route {network}"),
+            )
+            .await
+        }
+        Command::Explain { address } => {
+            let wanted = request(ExplainRouteRequest {
+                address: address.to_string(),
+            });
+            let route = SitesClient::new(endpoints.channel().await?)
+                .explain_route(wanted)
+                .await?
+                .into_inner();
+            match format {
+                Format::Json => println!("{:#}", json!(route)),
+                Format::Table => explain(address, &route),
+            }
+            Ok(())
+        }
+    }
+}
+
+fn explain(address: IpAddr, route: &RouteExplanation) {
+    const STAYS: &str = "the node that the client asks serves its downloads";
+    if route.network.is_empty() {
+        return println!("no route has {address}, so {STAYS}");
+    }
+    println!(
+        "{address} is in {}, which is routed to the region {}",
+        route.network,
+        printable(&route.region)
+    );
+    for node in &route.nodes {
+        match &*node.obstacle {
+            "" => println!(
+                "node {} gets downloads at {}",
+                node.node_id,
+                printable(&node.url)
+            ),
+            obstacle => println!("node {} gets none: {obstacle}", node.node_id),
+        }
+    }
+    if route.nodes.iter().all(|node| !node.obstacle.is_empty()) {
+        println!("no node of the region can take them, so {STAYS}");
+    }
+}
