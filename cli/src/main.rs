@@ -12,6 +12,7 @@ mod commands;
 mod confirm;
 mod hold;
 mod holders;
+mod image_list;
 mod invocation;
 mod logins;
 mod loss;
@@ -146,6 +147,11 @@ enum Command {
     Webhook(webhook::Command),
     #[command(flatten)]
     Policy(policy::Command),
+    /// Name the images that a site needs, so that they are fetched and kept.
+    #[command(subcommand)]
+    Imageset(commands::imageset::Command),
+    /// Write the files that make containerd, podman or k3s pull other registries' images from here.
+    MirrorConfig(commands::mirror_config::Arguments),
     /// Cache other registries, such as Docker Hub.
     #[command(subcommand)]
     Upstream(upstream::Command),
@@ -246,6 +252,10 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Autopilot(command) => autopilot::run(&nodes()?, output, command).await,
         Command::Edge(command) => edge::run(&nodes()?, output, command).await,
         Command::Route(command) => commands::route::run(&nodes()?, output, command).await,
+        Command::Imageset(command) => commands::imageset::run(&nodes()?, output, command).await,
+        Command::MirrorConfig(config) => {
+            commands::mirror_config::run(&nodes()?, output, config).await
+        }
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Upgrade(command) => upgrade::run(&nodes()?, output, command).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,

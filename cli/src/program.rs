@@ -35,7 +35,15 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
     (
         "Other registries and air gaps",
-        &["upstream", "sync", "snapshot", "import", "skipped"],
+        &[
+            "imageset",
+            "mirror-config",
+            "upstream",
+            "sync",
+            "snapshot",
+            "import",
+            "skipped",
+        ],
     ),
     (
         "Storage",
@@ -67,7 +75,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
 ];
 
-const EXAMPLES: [(&str, &str); 22] = [
+const EXAMPLES: [(&str, &str); 24] = [
     ("login", "https://registry.example.com --username ann"),
     ("repo list", "shop/"),
     ("tag list", "shop/api"),
@@ -94,6 +102,8 @@ const EXAMPLES: [(&str, &str); 22] = [
     ("grant add", "robot:shop.ci push 'shop/*'"),
     ("token create", "ann --role pull --repos 'shop/*'"),
     ("member add", "4=node4.example.com:5100"),
+    ("imageset apply", "plant -f images.txt --wait"),
+    ("mirror-config", "containerd --to /etc/containerd/certs.d"),
     ("route add", "10.4.0.0/16 --region asia"),
     ("backup create", "--to /var/backups/argosy"),
 ];
@@ -111,7 +121,7 @@ pub(crate) fn complete(program: Command) -> Command {
             let first = about.split(". ").next().unwrap_or_default();
             let _ = writeln!(
                 listing,
-                "  {:<13}{}",
+                "  {:<15}{}",
                 command.get_name(),
                 first.split(": ").next().unwrap_or_default()
             );

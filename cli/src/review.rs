@@ -11,6 +11,8 @@ const COMMANDS: &[&str] = &[
     "grant remove",
     "group add",
     "group remove",
+    "imageset apply",
+    "imageset remove",
     "immutable add",
     "immutable remove",
     "manifest delete",

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use consensus::RaftNode;
-use mirror::cache::{Cache, Parts};
+use mirror::cache::{Cache, OwnNames, Parts};
 use mirror::{Connector, Local};
 use policy::Policies;
 use runtime::Shutdown;
+use tls::CertificateSource;
 use trust::Dialer;
 
 use crate::assemble::StartupError;
@@ -47,6 +48,7 @@ pub(crate) fn start(
         },
         configured: raw.mirror.upstream()?,
         spool_directory: raw.node.data_dir.clone(),
+        own_names: own_names(config),
     };
     let cache = Cache::start(parts, work);
     mirror::sync::start(raft.clone(), registry.clone(), cache.clone(), work);
@@ -73,4 +75,27 @@ pub(crate) fn start(
         policies,
         pending: takeover.start(work)?,
     })
+}
+
+/// A balancer in front of the nodes listens on their port, or on 443.
+fn own_names(config: &Config) -> OwnNames {
+    let url = config.origin();
+    let port = config.http_advertise.rsplit(':').next().unwrap_or_default();
+    let names = match config.tls.as_ref().map(|tls| &tls.certificate) {
+        Some(CertificateSource::Cluster(hosts)) => hosts.clone(),
+        Some(CertificateSource::Acme(acme)) => acme.domains.clone(),
+        Some(CertificateSource::Files { .. }) | None => Vec::new(),
+    };
+    let names = names
+        .iter()
+        .flat_map(|name| [name.clone(), format!("{name}:{port}")]);
+    let hosts = names.chain(
+        url.split('/')
+            .nth(2)
+            .map(|host| host.trim_end_matches(":443").to_owned()),
+    );
+    OwnNames {
+        hosts: hosts.map(|host| host.to_lowercase()).collect(),
+        url,
+    }
 }

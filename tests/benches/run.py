@@ -32,6 +32,7 @@ import members
 import mirrors
 import patches
 import policies
+import sites
 import table
 import tending
 import web
@@ -42,7 +43,7 @@ MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
-             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS}
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS}
 
 
 class Bench:

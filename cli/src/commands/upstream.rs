@@ -107,6 +107,15 @@ pub(crate) async fn run(
                 "MAX IDLE",
             ];
             output::list(format, &listed, columns, row, |one| json!(one));
+            for one in listed.iter().filter(|one| one.kept_manifests > 0) {
+                output::remark(
+                    "note",
+                    &format!(
+                        "image sets keep {} manifests of {} from eviction",
+                        one.kept_manifests, one.name
+                    ),
+                );
+            }
         }
         Command::Remove { name } => {
             let done = format!("removed upstream {name} and its cache");

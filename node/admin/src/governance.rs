@@ -5,6 +5,7 @@ use std::sync::Arc;
 use access::Role;
 use access::kinds::SsoIdentities;
 use metadata::command::Command;
+use metadata::imageset::ImageSets;
 use metadata::policy::Quotas;
 use metadata::resource::Kind as _;
 use oci::{Reference, RepositoryName};
@@ -19,6 +20,7 @@ use tokio::sync::Semaphore;
 
 use crate::change::{Prepared, Proposal};
 use crate::documents::parse;
+use crate::imagesets::{self, SetOptions};
 use crate::{Admin, Change, Principal, Result, blocking, documents, plan, remotes, removal};
 
 static FORECASTS: Semaphore = Semaphore::const_new(2);
@@ -74,7 +76,17 @@ impl Governance {
 
     /// Makes the resources what the document says. A new quota has counted what exists when this returns.
     pub async fn apply(&self, principal: &Principal, request: &ApplyRequest) -> Result<ApplyReply> {
-        let (prepared, listed) = self.prepare_document(principal, request).await?;
+        self.apply_with(principal, request, SetOptions::default())
+            .await
+    }
+
+    pub(crate) async fn apply_with(
+        &self,
+        principal: &Principal,
+        request: &ApplyRequest,
+        sets: SetOptions,
+    ) -> Result<ApplyReply> {
+        let (prepared, listed) = self.prepare_document(principal, request, sets).await?;
         let prepared = self
             .note_rules(principal, prepared, request.dry_run)
             .await?;
@@ -97,6 +109,11 @@ impl Governance {
                 .warnings
                 .push("a quota is still counting what exists; the leader continues".to_owned());
         }
+        for set in listed.iter().filter(|one| one.kind == ImageSets::NAME) {
+            change
+                .warnings
+                .extend(self.await_kept(&set.name, change.revision).await);
+        }
         Ok(ApplyReply {
             resources: listed,
             change: Some(change.into()),
@@ -108,6 +125,7 @@ impl Governance {
         &self,
         principal: &Principal,
         request: &ApplyRequest,
+        sets: SetOptions,
     ) -> Result<(Prepared, Vec<AppliedResource>)> {
         let authority = principal.authority()?;
         let files = request
@@ -124,6 +142,7 @@ impl Governance {
         let (mut listed, mut notes) = (Vec::new(), Vec::new());
         let prepared = self.admin.prepare(principal, |view| {
             let mut changes = documents::changes(view, &authority, lists, request.prune)?;
+            imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
             self.admin.check_disabling(view, &mut changes, is_command)?;
             let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
@@ -199,8 +218,14 @@ impl Governance {
                 },
             ]))
         });
-        let prepared = self.note_rules(principal, prepared.await?, false).await?;
-        self.admin.commit(principal, prepared).await
+        let prepared = Box::pin(self.note_rules(principal, prepared.await?, false)).await?;
+        let mut change = self.admin.commit(principal, prepared).await?;
+        if kind.eq_ignore_ascii_case(ImageSets::NAME) {
+            change
+                .warnings
+                .extend(self.await_kept(&name.to_lowercase(), change.revision).await);
+        }
+        Ok(change)
     }
 
     /// An image's findings and signatures, and whether it may be pulled.

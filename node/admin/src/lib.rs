@@ -19,6 +19,7 @@ pub mod gc;
 mod governance;
 mod grants;
 mod health;
+mod imagesets;
 mod last_admin;
 mod listing;
 mod login;

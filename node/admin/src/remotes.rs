@@ -304,6 +304,12 @@ impl Remotes {
             Action::DeleteImage,
             listed.map_or(0, |one| one.cached_manifests),
         );
+        let keeper = self
+            .admin
+            .look(|view| Ok(metadata::imageset::any_keeper(view, &format!("{name}/"))?))?;
+        removal.planner.warn(
+            keeper.map(|set| format!("the image set {set} names images of the upstream {name}")),
+        );
         let (mut change, cache) = (
             self.admin.commit(principal, removal).await?,
             self.cache.clone(),

@@ -113,10 +113,11 @@ impl Governance {
             .for_each(|hash| planner.bind(&[hash.as_bytes()]));
         planner.warn((deletions.overruled_tags > 0).then(|| {
             format!(
-                "an administrator's rule deletes {} that an owner has made immutable",
+                "an administrator's rule deletes {} that an owner has made immutable or keeps in an image set",
                 counted(deletions.overruled_tags, "tag")
             )
         }));
+        planner.note(deletions.kept_images.iter().cloned());
         let mut pulls = Pulls::default();
         deletions
             .unlisted

@@ -35,6 +35,9 @@ pub struct Inventory {
     /// Layers that travel as patches, ascending by digest. Format 2.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patches: Vec<Patch>,
+    /// With `selection.imageset`. Format 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub imageset: Option<crate::ImageSet>,
 }
 
 /// A layer that the far side rebuilds. It is not among the files.
@@ -197,6 +200,13 @@ impl Inventory {
         require(ids.all(|id| Inventory::is_id(id)), "an ID is invalid")?;
         self.selection.validate()?;
         self.validate_files()?;
+        let is_named = !self.selection.imageset.is_empty();
+        require(
+            self.imageset
+                .as_ref()
+                .map_or(!is_named, |set| is_named && set.is_valid()),
+            "the image set is invalid",
+        )?;
         require(
             self.repositories.is_sorted_by(|a, b| a.name < b.name),
             "repositories are not ascending",
@@ -269,7 +279,9 @@ impl Inventory {
 
     /// The oldest format that can express it.
     pub fn format(&self) -> u32 {
-        if self.patches.is_empty()
+        if self.imageset.is_some() {
+            crate::SET_FORMAT
+        } else if self.patches.is_empty()
             && self.manifests().all(|(_, manifest)| !manifest.repair)
             && self
                 .repositories

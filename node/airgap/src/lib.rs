@@ -2,11 +2,13 @@
 //!
 //! This crate must not know files, the replicated state or the network.
 
+mod imageset;
 mod inventory;
 mod names;
 mod receipt;
 mod signature;
 
+pub use imageset::{ImageSet, SetImage};
 pub use inventory::{
     Deletion, File, Inventory, ManifestEntry, Patch, Repository, Source, TagEntry,
 };
@@ -18,14 +20,14 @@ pub use signature::Signature;
 pub const FORMAT: u32 = 1;
 /// The snapshot format with layer patches and removed manifests.
 pub const NEWEST_FORMAT: u32 = 2;
+/// The format of a snapshot that carries an image set. No other snapshot needs it.
+pub const SET_FORMAT: u32 = 3;
 
 /// Why a document is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// It is from a later version.
-    #[error(
-        "snapshot format {0} is newer than this version reads ({NEWEST_FORMAT}); upgrade Argosy"
-    )]
+    #[error("snapshot format {0} is newer than this version reads ({SET_FORMAT}); upgrade Argosy")]
     TooNew(u32),
     /// It is not what it should be.
     #[error("malformed {document}: {problem}")]
@@ -64,7 +66,7 @@ fn versioned<T: serde::de::DeserializeOwned>(
     }
     match serde_json::from_slice(json).map_err(|error| malformed(document, error))? {
         Version {
-            format: FORMAT..=NEWEST_FORMAT,
+            format: FORMAT..=SET_FORMAT,
         } => serde_json::from_slice(json).map_err(|error| malformed(document, error)),
         Version { format } => Err(FormatError::TooNew(format)),
     }

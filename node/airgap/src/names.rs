@@ -15,11 +15,24 @@ pub struct Selection {
     pub repositories: Vec<String>,
     /// Of tags. Without any, untagged manifests are selected too.
     pub tags: Vec<String>,
+    /// An image set, which selects instead of the patterns. Format 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub imageset: String,
 }
 
 impl Selection {
     /// Refuses a pattern that no name could match.
     pub fn validate(&self) -> Result<(), FormatError> {
+        let is_name =
+            self.imageset.len() <= 256 && self.imageset.bytes().all(|byte| byte.is_ascii_graphic());
+        if !is_name
+            || !(self.imageset.is_empty() || (self.repositories.is_empty() && self.tags.is_empty()))
+        {
+            return Err(malformed(
+                "selection",
+                "an image set has a short name, and stands without patterns",
+            ));
+        }
         for (patterns, is_repository) in [(&self.repositories, true), (&self.tags, false)] {
             let allowed = |c: char| match c {
                 'A'..='Z' => !is_repository,
@@ -50,9 +63,9 @@ impl Selection {
         any_matches(&self.repositories, name.as_str())
     }
 
-    /// Whether the tag is selected, in a repository that is.
+    /// Whether the patterns select the tag, in a repository that is. An image set lists its tags itself.
     pub fn has_tag(&self, tag: &Tag) -> bool {
-        any_matches(&self.tags, tag.as_str())
+        self.imageset.is_empty() && any_matches(&self.tags, tag.as_str())
     }
 }
 

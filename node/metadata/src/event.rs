@@ -34,6 +34,9 @@ pub const SYNC_SUBJECT_PREFIX: &str = "sync:";
 /// Precedes the name of the trusted key in the subject of an import.
 pub const SNAPSHOT_SUBJECT_PREFIX: &str = "snapshot:";
 
+/// Precedes the name of the upstream in the subject of the pull-through cache.
+pub const CACHE_SUBJECT_PREFIX: &str = "upstream:";
+
 impl Kind for EventRetention {
     type Body = EventRetention;
     const NAME: &'static str = "audit-retention";

@@ -44,6 +44,7 @@ pub mod fingerprint;
 pub mod floors;
 pub mod history;
 pub mod ids;
+pub mod imageset;
 pub mod invariants;
 pub mod key;
 pub mod lineage;

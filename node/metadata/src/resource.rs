@@ -44,6 +44,9 @@ pub trait Kind {
     /// Progress that the cluster notes for itself: writing it makes no event and leaves [`revision`] as it is.
     const IS_BOOKKEEPING: bool = false;
 
+    /// The largest body.
+    const MAX_BYTES: usize = MAX_BODY_BYTES;
+
     /// The level that this body needs: a higher one if it sets a field that a released version would ignore.
     fn feature_level(_body: &Self::Body) -> u32 {
         Self::FEATURE_LEVEL
@@ -106,10 +109,11 @@ pub fn put_command<K: Kind>(
     expected: Option<LogIndex>,
 ) -> Result<PutResource, Invalid> {
     K::validate(name, &body)?;
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > MAX_BODY_BYTES {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > K::MAX_BYTES {
         return Err(Invalid(format!(
-            "a {} needs a name of 1 to {MAX_NAME_BYTES} bytes and may have {MAX_BODY_BYTES} bytes",
-            K::NAME
+            "a {} needs a name of 1 to {MAX_NAME_BYTES} bytes and may have {} bytes",
+            K::NAME,
+            K::MAX_BYTES
         )));
     }
     Ok(PutResource {

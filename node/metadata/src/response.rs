@@ -226,6 +226,9 @@ pub enum Rejection {
         /// Its repository pattern and tag pattern.
         rule: String,
     },
+    /// An automatic delete would take what this image set names.
+    #[error("the image set {0} keeps it")]
+    Kept(String),
     /// It would take a repository over a quota.
     #[error(
         "the quota of {rule} is exceeded: {used_bytes} of {limit_bytes} bytes are used, and this needs {needed_bytes} more"

@@ -36,6 +36,8 @@ pub(crate) struct Copier<'a> {
     pub(crate) sibling: Option<Sibling<'a>>,
     /// Shared by copiers that work at the same time, so that a blob crosses once.
     pub(crate) turns: Turns<Digest>,
+    /// Notes each manifest as cached before it is stored.
+    pub(crate) cache: Option<(&'a crate::cache::Cache, &'a crate::cache::Target)>,
     bytes: AtomicU64,
     pub(crate) pacer: Arc<Pacer>,
     pub(crate) platforms: Platforms,
@@ -81,6 +83,7 @@ impl<'a> Copier<'a> {
             only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
             sibling: None,
+            cache: None,
             turns: Turns::default(),
             bytes: AtomicU64::new(0),
             pacer: Arc::new(Pacer::new(0)),
@@ -417,6 +420,9 @@ impl<'a> Copier<'a> {
             .try_collect::<()>()
             .await?;
         if is_missing {
+            if let Some((cache, target)) = self.cache {
+                cache.record_use(target, &document.digest).await?;
+            }
             self.destination
                 .put_filtered(&pair.to, document, Vec::from_iter(left_out))
                 .await?;

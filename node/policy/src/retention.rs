@@ -56,6 +56,7 @@ fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
             .chunks(MAX_EXPIRED_PER_COMMAND)
             .map(|images| ExpireTags {
                 untagged: images.to_vec(),
+                overrides_owners: plan.untagged_overrides_owners,
                 ..ExpireTags::new(name.clone(), Vec::new(), plan.at)
             }),
     );
@@ -78,6 +79,8 @@ pub struct Deletions {
     pub unlisted: Vec<(RepositoryName, Digest, Digest)>,
     /// Tags that go by an administrator's rule, although an owner has made them immutable.
     pub overruled_tags: u64,
+    /// A sentence for each of the first 10,000 images that only an image set keeps.
+    pub kept_images: Vec<String>,
 }
 
 /// The plans of several repositories as one reply.
@@ -116,6 +119,12 @@ impl Tally {
             .iter()
             .filter(|one| one.is_deleted && one.overrides_owners)
             .count() as u64;
+        deletions.kept_images.extend(
+            plan.kept_images
+                .iter()
+                .take(LISTED_MAX - deletions.kept_images.len())
+                .cloned(),
+        );
         let reply = &mut self.reply;
         let note =
             |(count, list): (&mut u64, &mut Vec<TagDecision>), tag: String, is_deleted, reason| {

@@ -180,7 +180,7 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         Rejection::BlobReferenced { manifest } => RegistryError::BlobReferenced { manifest },
         Rejection::PreconditionFailed { current } => RegistryError::PreconditionFailed { current },
         Rejection::OverwriteDenied(tag) => RegistryError::OverwriteDenied(tag),
-        Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => RegistryError::Denied(describe(&rejection)),
+        Rejection::Kept(_) | Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => RegistryError::Denied(describe(&rejection)),
         Rejection::LoginRequired => RegistryError::LoginRequired,
         Rejection::TicketClosed(_) => RegistryError::UploadUnknown,
         Rejection::TooFewCopies { reached, wanted } => {

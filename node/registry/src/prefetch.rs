@@ -7,6 +7,7 @@
 mod backfill;
 mod events;
 mod image;
+mod sets;
 mod usage;
 
 use std::sync::Arc;
@@ -34,6 +35,7 @@ const PAGE: usize = 1_000;
 /// Starts the tasks of an edge. They end with `registry`.
 pub(crate) fn start(registry: &Arc<Registry>) {
     usage::start(registry);
+    sets::start(registry);
     if registry.options.prefetch.repositories.is_empty() {
         return;
     }

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::state;
 
-pub use self::hold::Hold;
+pub use self::hold::{Hold, Pause};
 use self::order::Order;
 pub use self::order::Rank;
 

@@ -29,6 +29,7 @@ const PLANNED: &[&str] = &[
     "Remotes/AddUpstream",
     "Remotes/RemoveSync",
     "Remotes/RemoveUpstream",
+    "Sites/ApplyImageSet",
     "Snapshot/DistrustKey",
     "Snapshot/TrustKey",
 ];
@@ -75,6 +76,8 @@ const OPEN: &[&str] = &[
     "Policies/Retain",
     "Policies/Rewind",
     "Policies/RollBackRelease",
+    "Sites/ApplyImageSet",
+    "Sites/ListImageSets",
 ];
 
 pub(crate) fn is_planned(call: &str) -> bool {

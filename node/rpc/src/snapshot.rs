@@ -65,6 +65,7 @@ impl Snapshot for SnapshotService {
             selection: Selection {
                 repositories: wanted.repositories,
                 tags: wanted.tags,
+                imageset: wanted.imageset.to_lowercase(),
             },
             base: Some(wanted.base).filter(|base| !base.is_empty()),
             ignore_residency: wanted.ignore_residency,

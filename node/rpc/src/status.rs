@@ -196,6 +196,7 @@ pub fn of_rejection(rejection: &Rejection, message: String) -> Status {
         | Rejection::NodeHoldsCopies(_)
         | Rejection::NotAHolder(_)
         | Rejection::OverwriteDenied(_)
+        | Rejection::Kept(_)
         | Rejection::LoginRequired
         | Rejection::GcPaused
         | Rejection::BlobsHeld

@@ -42,6 +42,7 @@ impl WebCalls {
             .add_service(health::service(adapters.cluster))
             .add_service(audit::service(adapters.admin.clone()))
             .add_service(events::service(adapters.admin))
+            .add_service(crate::sites::service(adapters.governance.clone()))
             .add_service(policies::service(adapters.governance))
             .add_service(
                 adapters

@@ -253,6 +253,7 @@ impl Front {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Response, HttpError> {
+        let keeper = self.registry.keeper(repository, reference)?;
         let done = match reference {
             Reference::Digest(digest) => {
                 condition_on_digest(&head.parts.headers, digest)?;
@@ -267,6 +268,13 @@ impl Front {
                     .await?
             }
         };
-        accepted(done.revision)
+        let mut response = accepted(done.revision)?;
+        if let Some(set) = keeper {
+            response.headers_mut().insert(
+                http::header::WARNING,
+                super::headers::value(&format!("299 - \"the image set {set} names this image\"")),
+            );
+        }
+        Ok(response)
     }
 }

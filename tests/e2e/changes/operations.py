@@ -173,6 +173,12 @@ OTHERS = [
     Operation(
         "webhook disallow $n.test", ("webhook allow $n.test",), ("DELETE", "resources/allowed-host?name=$n.test")
     ),
+    Operation("imageset apply $n -f images.txt", document={"imageset": [{"name": "$n", "images": ["$n/app:live"]}]}),
+    Operation("imageset remove $n", ("imageset apply $n -f images.txt",), ("DELETE", "resources/imageset?name=$n")),
+    Operation("route add $network --region $n", document={"route": [{"network": "$network", "region": "$n"}]}),
+    Operation(
+        "route remove $network", ("route add $network --region $n",), ("DELETE", "resources/route?name=$network")
+    ),
     Operation(f"upstream add $n-far {URL}", ui=("upstreams", {"name": "$n-far", "url": URL}), is_open=False),
     Operation(
         "upstream remove $n-far",

@@ -49,6 +49,7 @@ OPEN = {
     "Policies/Retain": ("owner", "retention run shop/* --dry-run"),
     "Policies/Rewind": ("owner", "release rewind shop/* --to 1s --dry-run"),
     "Policies/RollBackRelease": ("maintain", "release rollback first --dry-run"),
+    "Sites/ApplyImageSet": ("owner", "imageset apply shop.new -f {images} --dry-run"),
 }
 # The least role that sees something of `shop` in each list.
 LISTS = {
@@ -58,6 +59,7 @@ LISTS = {
     "Policies/FindVulnerability": ("pull", "scan find openssl"),
     "Policies/Get": ("owner", "get"),
     "Policies/ListReleases": ("owner", "release list"),
+    "Sites/ListImageSets": ("owner", "imageset list"),
 }
 # test_login.py and test_doors.py have these.
 ELSEWHERE = {"Access/Login", "Access/Logout", "Plans/Run"}
@@ -96,7 +98,10 @@ def shop(node, root, tmp_path_factory):
     admin(node, "scan", "run", "shop/app:live")
     release = tmp_path_factory.mktemp("release") / "first.json"
     release.write_text(json.dumps({"name": "first", "tag": [{"source": "shop/app:live", "target": "shop/app:first"}]}))
+    words["images"] = release.with_name("images.txt")
+    words["images"].write_text("shop/app:live")
     for command in [
+        f"imageset apply shop.live -f {words['images']}",
         "robot add shop.ci",
         "grant add robot:shop.ci pull shop/*",
         "immutable add shop/* v*",

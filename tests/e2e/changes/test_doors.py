@@ -1,6 +1,7 @@
 """Each operation has one plan and one result, whichever door it comes through."""
 
 import html
+import ipaddress
 import json
 import re
 import secrets
@@ -22,7 +23,7 @@ from harness.shell import run
 from harness.signatures import public_key
 
 KINDS = "immutable quota retention scan signature grant membership robot user disabled token webhook allowed-host"
-KINDS += " upstream sync trusted-key"
+KINDS += " upstream sync trusted-key imageset route"
 
 
 @pytest.fixture(scope="module")
@@ -37,11 +38,13 @@ class Stage:
         self.node, self.root, self.operation = node, root, operation
         self.name, self.registry = (f"t{secrets.token_hex(4)}", caller(basic("root", root), node))
         self.app, self.words = (f"{self.name}/app", {"n": self.name, "key": key})
-        if any(operation.cli.startswith(word) for word in ("tag", "manifest", "repo", "re", "imm", "sig", "apply")):
+        if any(operation.cli.startswith(word) for word in ("tag", "manifest", "repo", "re", "im", "sig", "apply")):
             self.push()
+        self.words["network"] = f"{ipaddress.ip_address(int(self.name[1:], 16))}/32"
         self.words.update(start=now(), file=json.dumps(self.fill(RELEASE)))
         for name, text in {
             "key.pub": key,
+            "images.txt": f"{self.app}:live",
             "release.json": self.words["file"],
             "rules.json": json.dumps(self.fill(RETENTION)),
         }.items():
@@ -92,7 +95,7 @@ class Stage:
             sorted([*key, value] for key, value in state.items() if key[0] not in ("token", "trusted-key")),
             sort_keys=True,
         )
-        return text.replace(self.name, "$n")
+        return text.replace(self.name, "$n").replace(self.words["network"], "$network")
 
     # Each door returns the plan of a dry run, or else makes the change under that plan's ID.
 

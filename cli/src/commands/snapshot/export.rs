@@ -36,11 +36,14 @@ pub(crate) struct Arguments {
     tags: Vec<String>,
     #[command(flatten)]
     only: PlatformFlag,
+    /// Exactly the images of this image set. The far side serves them under their original names, and needs version 0.4.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    imageset: Option<String>,
     /// Export only what changed since a receipt from the far side, or since an earlier snapshot.
     #[arg(long, value_name = "RECEIPT|ID")]
     since: Option<String>,
-    /// Use the --repos, --tags and --platform of the base. Otherwise a delta inherits none of them.
-    #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms"])]
+    /// Use the --repos, --tags, --platform or --imageset of the base. Otherwise a delta inherits none of them.
+    #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms", "imageset"])]
     same_selection: bool,
     /// Send changed layers as patches although no receipt says that the far side reads them. It needs version 0.3.
     #[arg(long, conflicts_with = "no_layer_deltas")]
@@ -85,6 +88,7 @@ async fn request(
         repositories: arguments.repos.clone(),
         tags: arguments.tags.clone(),
         platforms: arguments.only.platforms.clone(),
+        imageset: arguments.imageset.clone().unwrap_or_default(),
         base: receipt.snapshot.unwrap_or_default(),
         missing: receipt.missing.iter().map(ToString::to_string).collect(),
         ignore_residency: arguments.ignore_residency,
@@ -101,12 +105,23 @@ async fn request(
         // A receipt is unsigned, and here it decides what leaves.
         let [repositories, tags, platforms] = [&base.repositories, &base.tags, &base.platforms]
             .map(|list| super::list::patterns(list));
-        eprintln!(
-            "selection of {}: repositories {repositories}; tags {tags}; platforms {platforms}",
-            base.id
-        );
+        if base.imageset.is_empty() {
+            eprintln!(
+                "selection of {}: repositories {repositories}; tags {tags}; platforms {platforms}",
+                base.id
+            );
+        } else {
+            eprintln!("selection of {}: the image set {}", base.id, base.imageset);
+        }
+        request.imageset = base.imageset;
         (request.repositories, request.tags, request.platforms) =
             (base.repositories, base.tags, base.platforms);
+    }
+    // An older node would export everything instead.
+    if !request.imageset.is_empty() && client::status(endpoints).await?.feature_level < 5 {
+        return Err(refused(
+            "--imageset needs feature level 5; upgrade every node",
+        ));
     }
     // A node of version 0.2.0 would ignore them.
     if (arguments.layer_deltas || !request.platforms.is_empty())
@@ -129,7 +144,13 @@ fn warn(warnings: &[String]) {
 async fn cut(endpoints: &Endpoints, request: ExportRequest) -> Result<Cut, CommandError> {
     let has_all_platforms = request.platforms.is_empty();
     let cut = Cut::take(endpoints, request).await?;
-    if has_all_platforms {
+    if has_all_platforms
+        && cut
+            .inventory
+            .imageset
+            .as_ref()
+            .is_none_or(|set| set.platforms.is_empty())
+    {
         warn_of_sparse_indexes(&cut.inventory);
     }
     warn(&cut.notes.warnings);
@@ -144,6 +165,7 @@ pub(super) async fn run(
     let selection = Selection {
         repositories: arguments.repos.clone(),
         tags: arguments.tags.clone(),
+        ..Selection::default()
     };
     selection
         .validate()

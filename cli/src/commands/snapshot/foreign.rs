@@ -38,6 +38,7 @@ pub(crate) async fn run(
     let selection = Selection {
         repositories: arguments.repos,
         tags: Vec::new(),
+        ..Selection::default()
     };
     let catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
     let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));

@@ -8,6 +8,7 @@ use metadata::command::{
 };
 use metadata::feature_level::{self, GUARDS_LEVEL, PLANS_LEVEL};
 use metadata::ids::LogIndex;
+use metadata::imageset::{self, Keepers};
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::resource::Invalid;
@@ -207,6 +208,10 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         )));
     }
     let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;
+    let keeper = Keepers::of(&trial.state, name)?.digest(root)?;
+    trial
+        .planner
+        .warn(keeper.map(|set| format!("the image set {set} names {name}@{root}")));
     let delete = |digest| DeleteManifest {
         repository: name.clone(),
         digest,
@@ -288,6 +293,8 @@ fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Pl
     browse::each_manifest(view, name, |digest, _| {
         planner.effect(Action::DeleteImage, format!("{name}@{digest}"), "")
     })?;
+    let keeper = imageset::any_keeper(view, &format!("{name} "))?;
+    planner.warn(keeper.map(|set| format!("the image set {set} names images of {name}")));
     Ok((planner, view.applied()))
 }
 

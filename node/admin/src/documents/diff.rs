@@ -107,10 +107,19 @@ pub(super) fn one<K: Described>(
     let fields = keys
         .into_iter()
         .filter(|key| old[key] != new[key])
-        .map(|key| FieldChange {
-            name: key.clone(),
-            before: shown(&old[key]),
-            after: shown(&new[key]),
+        .map(|key| {
+            let side = |own: &Value, other: &Value| {
+                if key == "images" {
+                    shown(&without(own, other))
+                } else {
+                    shown(own)
+                }
+            };
+            FieldChange {
+                name: key.clone(),
+                before: side(&old[key], &new[key]),
+                after: side(&new[key], &old[key]),
+            }
         });
     let action = match (before, after) {
         (None, _) => "create",
@@ -124,6 +133,28 @@ pub(super) fn one<K: Described>(
         fields: fields.collect(),
     });
     Ok(())
+}
+
+/// Of a list that is too long to compare by eye, the items that `other` lacks.
+fn without(list: &Value, other: &Value) -> Value {
+    let other = BTreeSet::from_iter(
+        other
+            .as_array()
+            .into_iter()
+            .flatten()
+            .flat_map(Value::as_str),
+    );
+    let own = list
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(Value::as_str);
+    let rest = Vec::from_iter(own.filter(|item| !other.contains(item)));
+    if rest.is_empty() {
+        Value::Null
+    } else {
+        rest.into()
+    }
 }
 
 fn shown(value: &Value) -> String {

@@ -53,6 +53,10 @@ impl Fields {
     }
 
     pub(super) fn list(&mut self, key: &str) -> Parsed<Vec<String>> {
+        self.list_of(key, ITEMS_MAX)
+    }
+
+    pub(super) fn list_of(&mut self, key: &str, most: usize) -> Parsed<Vec<String>> {
         let mut items = match self.0.remove(key).unwrap_or_default() {
             Value::Array(items) => items
                 .into_iter()
@@ -65,8 +69,8 @@ impl Fields {
         };
         items.retain(|item| !item.is_empty());
         Some(items)
-            .filter(|items| items.len() <= ITEMS_MAX)
-            .ok_or_else(|| wrong(key, &format!("at most {ITEMS_MAX} items")))
+            .filter(|items| items.len() <= most)
+            .ok_or_else(|| wrong(key, &format!("at most {most} items")))
     }
 
     pub(super) fn flag(&mut self, key: &str) -> Parsed<Option<bool>> {

@@ -158,7 +158,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 20] = [
+const CODECS: [Codec; 21] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -166,6 +166,7 @@ const CODECS: [Codec; 20] = [
     codec::<Signatures>(),
     codec::<cache::Upstreams>(),
     codec::<sync::Rules>(),
+    codec::<metadata::imageset::ImageSets>(),
     codec::<registry::routes::Routes>(),
     codec::<TrustedKeys>(),
     codec::<Robots>(),
@@ -364,6 +365,7 @@ fn remove<K: Described>(
         }
         Handling::Remove => "of",
         Handling::ApplyAndRemove if K::NAME == Disabled::NAME => "account",
+        Handling::ApplyAndRemove if ["imageset", "route"].contains(&K::NAME) => "named",
         Handling::ApplyAndRemove => "rule",
     };
     let stored = authority.managed::<K>(

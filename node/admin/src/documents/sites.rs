@@ -1,9 +1,16 @@
 //! The entries of what brings images near their users.
 
+use std::collections::BTreeSet;
+
+use access::Name;
+use metadata::imageset::{IMAGES_MAX, ImageSets};
+use metadata::pattern::RepositoryPattern;
 use metadata::profile::BlobDuty;
 use metadata::query;
+use metadata::resource::Invalid;
 use metadata::view::{MetadataView, ViewError};
-use proto::resource::Route;
+use oci::{ImageName, Platforms};
+use proto::resource::{ImageSet, Route};
 use registry::routes::{self, Routes};
 use serde_json::{Value, json};
 
@@ -46,5 +53,79 @@ impl Described for Routes {
 
     fn write(name: &str, route: &Route) -> Value {
         json!({ "network": name, "region": route.region })
+    }
+}
+
+impl Described for ImageSets {
+    fn read(fields: &mut Fields) -> Parsed<(String, ImageSet)> {
+        let name = Name::account(&fields.required("name")?)?.to_string();
+        let read = |text: &String| ImageName::parse(text).map(|image| image.to_string());
+        let images: BTreeSet<String> = fields
+            .list_of("images", IMAGES_MAX)?
+            .iter()
+            .map(read)
+            .collect::<Result<_, _>>()
+            .map_err(|error| Invalid(error.to_string()))?;
+        let platforms = Platforms::parse(&fields.list("platforms")?)
+            .map_err(|error| Invalid(error.to_string()))?;
+        let set = ImageSet {
+            images: Vec::from_iter(images),
+            platforms: platforms.to_strings(),
+            regions: Vec::from_iter(BTreeSet::from_iter(fields.list("regions")?)),
+            team: fields.text("team")?,
+            signer: String::new(),
+        };
+        if !set.team.is_empty() {
+            set.team.parse::<RepositoryPattern>()?;
+        }
+        Ok((name, set))
+    }
+
+    fn name(text: &str) -> String {
+        text.to_lowercase()
+    }
+
+    fn warning(
+        view: &dyn MetadataView,
+        _: &str,
+        set: &ImageSet,
+    ) -> Result<Option<String>, ViewError> {
+        let nodes = query::nodes(view)?;
+        let has_edge = |region: &String| {
+            nodes
+                .iter()
+                .any(|node| node.profile.region == *region && node.profile.blobs == BlobDuty::Cache)
+        };
+        Ok(set
+            .regions
+            .iter()
+            .find(|region| !has_edge(region))
+            .map(|region| format!("names the region {region}, which has no edge")))
+    }
+
+    fn transition(
+        _: &dyn MetadataView,
+        _: &str,
+        before: Option<&ImageSet>,
+        after: Option<&ImageSet>,
+    ) -> Result<Option<String>, ViewError> {
+        Ok(match (before, after) {
+            (Some(before), None) if before.signer.is_empty() => {
+                Some("no longer keeps its images".to_owned())
+            }
+            (Some(_), None) => Some(
+                "no longer keeps its images, or serves them under their original names".to_owned(),
+            ),
+            (Some(before), Some(after)) => before
+                .regions
+                .iter()
+                .find(|region| !after.regions.contains(region))
+                .map(|region| format!("is no longer held by the edges of {region}")),
+            (None, _) => None,
+        })
+    }
+
+    fn write(name: &str, set: &ImageSet) -> Value {
+        json!({ "name": name, "images": set.images, "platforms": set.platforms, "regions": set.regions, "team": set.team })
     }
 }

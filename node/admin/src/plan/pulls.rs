@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metadata::imageset::Keepers;
 use metadata::query::{self, browse};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName};
@@ -43,6 +44,12 @@ impl Pulls {
         );
         for one in moves.into_iter().filter(|one| one.before != one.after) {
             planner.moved(one);
+            if one.after.is_none() {
+                let keeper = Keepers::of(view, &one.repository)?.tag(&one.tag)?;
+                planner.warn(keeper.map(|set| {
+                    format!("the image set {set} names {}:{}", one.repository, one.tag)
+                }));
+            }
             if !known.contains_key(&one.repository) {
                 known.insert(
                     &one.repository,

@@ -28,10 +28,15 @@ impl Snapshots {
         job: &Arc<Job>,
         manifests: Vec<PutManifest>,
     ) -> Result<ImportReport> {
+        let mut unstored = job.set.as_ref();
         for _ in 0..ATTEMPTS {
             let verdict = self.judge(job).await?;
             if let Some(status) = obstacle(job, &verdict) {
                 return Ok(ImportReport::of(job, verdict, status));
+            }
+            if let Some(set) = unstored.take() {
+                self.store_set(set, &verdict.subject()).await?;
+                continue;
             }
             let command = Publish {
                 removes_tags: false,
@@ -59,6 +64,9 @@ impl Snapshots {
                 published => {
                     let (mut verdict, revision) = self.prune(job, verdict, published?).await?;
                     self.forget_old_imports().await;
+                    if let Some(set) = &job.set {
+                        self.put_set(set, &verdict.subject()).await?;
+                    }
                     let lagging = self.admin.peers.await_revision(revision).await.into_iter();
                     verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
                     return Ok(ImportReport {
@@ -121,7 +129,9 @@ impl Snapshots {
         let outcome = proposed.await?;
         match outcome.response {
             Response::Rejected(
-                Rejection::PreconditionFailed { .. } | Rejection::StaleResource { .. },
+                Rejection::PreconditionFailed { .. }
+                | Rejection::StaleResource { .. }
+                | Rejection::Kept(_),
             ) => Err(AdminError::Conflict),
             // A node or garbage collection took something since it was checked. The next attempt finds out what.
             Response::Rejected(

@@ -235,14 +235,8 @@ pub(super) fn repairs(
 ) -> Result<Vec<NeededBlob>> {
     let mut needed = Vec::new();
     for digest in damaged {
-        let linker = std::cell::Cell::new(None);
-        let is_linked = query::is_linked_by(view, &digest, |name| {
-            linker.set(Some(name.clone()));
-            scope.has_repository(name)
-        })?;
-        if let (true, Some(repository), Some(blob)) =
-            (is_linked, linker.take(), query::blob(view, &digest)?)
-        {
+        let linker = query::linked_by(view, &digest, |name| scope.has_repository(name))?;
+        if let (Some(repository), Some(blob)) = (linker, query::blob(view, &digest)?) {
             needed.push(NeededBlob {
                 digest,
                 size_bytes: blob.size_bytes,

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, TagEntry};
+use airgap::{Deletion, File, Inventory, ManifestEntry, Repository, Selection, SetImage, TagEntry};
 use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
 use metadata::view::MetadataView;
 use oci::{Digest, Platforms, RepositoryName, Tag, glob_matches};
 
 use super::removals;
-use super::select::{Selected, select};
+use super::select::{Selected, select, select_images};
 use super::state::{Held, State};
 use crate::{AdminError, Result};
 
@@ -66,6 +66,8 @@ pub(super) struct Cut<'a> {
     selection: &'a Selection,
     /// The patterns that have selected nothing so far.
     unmatched: Selection,
+    /// Of an image set, by repository.
+    images: Option<BTreeMap<&'a RepositoryName, Vec<&'a SetImage>>>,
     platforms: &'a Platforms,
     reads_format_2: bool,
     notes: Notes,
@@ -91,12 +93,24 @@ impl<'a> Cut<'a> {
     ) -> Result<(State, Notes)> {
         let missing = inventory.resent.iter().copied().collect();
         let mut names: BTreeSet<RepositoryName> = base.repositories.keys().cloned().collect();
-        let existing = query::repositories(view, None, usize::MAX)?.into_iter();
-        names.extend(existing.filter(|name| inventory.selection.has_repository(name)));
+        let images = inventory.imageset.as_ref().map(|set| {
+            let mut images = BTreeMap::<_, Vec<_>>::new();
+            set.images
+                .iter()
+                .for_each(|image| images.entry(&image.repository).or_default().push(image));
+            images
+        });
+        if let Some(images) = &images {
+            names.extend(images.keys().copied().cloned());
+        } else {
+            let existing = query::repositories(view, None, usize::MAX)?.into_iter();
+            names.extend(existing.filter(|name| inventory.selection.has_repository(name)));
+        }
         let mut cut = Cut {
             view,
             selection: &inventory.selection,
             unmatched: inventory.selection.clone(),
+            images,
             platforms,
             reads_format_2,
             notes: Notes::default(),
@@ -116,6 +130,7 @@ impl<'a> Cut<'a> {
         }
         let added = cut.repositories.iter().filter(|one| {
             inventory.base.is_some()
+                && inventory.imageset.is_none()
                 && !one.manifests.is_empty()
                 && base
                     .repositories
@@ -150,7 +165,14 @@ impl<'a> Cut<'a> {
         let nothing = Held::default();
         let before = self.base.repositories.get(&name).unwrap_or(&nothing);
         let is_selected = self.selection.has_repository(&name);
-        let selected = if is_selected {
+        let selected = if let Some(images) = &self.images {
+            select_images(
+                self.view,
+                &name,
+                images.get(&name).map_or(&[], Vec::as_slice),
+                self.platforms,
+            )?
+        } else if is_selected {
             select(
                 self.view,
                 &name,
@@ -221,7 +243,7 @@ impl<'a> Cut<'a> {
                 .keys()
                 .any(|tag| glob_matches(pattern, tag.as_str()))
         });
-        if mirror::cache::is_cached(self.view, name)? {
+        if self.images.is_none() && mirror::cache::is_cached(self.view, name)? {
             self.notes.cached.push(name.to_string());
         }
         Ok(())
@@ -323,7 +345,8 @@ impl<'a> Cut<'a> {
                     name: tag.clone(),
                     from: *from,
                 });
-            } else if before.tags.contains_key(tag) {
+            } else if before.tags.contains_key(tag) && self.images.is_none() {
+                // What has left an image set may be pruned, and is sent again if it returns.
                 kept.push((tag.clone(), *from));
             }
         }

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use super::cut::{self, Cut};
 use super::kinds::{self, Exports, StateChunks};
 use super::state::{self, State};
-use super::{RECORDS_MAX, Snapshots, bases, records};
+use super::{RECORDS_MAX, Snapshots, bases, records, set_export};
 use crate::accounts::deletions;
 use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Result, blocking, deadline};
@@ -273,6 +273,15 @@ fn compute(
         selection: options.selection,
         ..Inventory::default()
     };
+    let (mut platforms, mut warnings) = (options.platforms.clone(), Vec::new());
+    if !inventory.selection.imageset.is_empty() {
+        let set;
+        (set, warnings) = set_export::resolved(view, &inventory.selection.imageset)?;
+        (platforms, inventory.imageset) = (
+            Platforms::parse(&set.platforms).unwrap_or_default(),
+            Some(set),
+        );
+    }
     let (mut base, is_newest) = (
         base.unwrap_or_default(),
         options.max_format >= NEWEST_FORMAT,
@@ -283,7 +292,8 @@ fn compute(
             .iter()
             .filter(|blob| base.blobs.remove(blob)),
     );
-    let (state, notes) = Cut::run(view, &mut inventory, &base, &options.platforms, is_newest)?;
+    let reads_format_2 = is_newest || inventory.imageset.is_some();
+    let (state, notes) = Cut::run(view, &mut inventory, &base, &platforms, reads_format_2)?;
     if inventory.base.is_none() && inventory.repositories.is_empty() {
         return Err(AdminError::Precondition(
             "no image matches the selection".to_owned(),
@@ -293,7 +303,7 @@ fn compute(
         cut::check_residency(view, &inventory)?;
     }
     let mut notes = ExportNotes {
-        warnings: notes.warnings(),
+        warnings: [warnings, notes.warnings()].concat(),
         ..ExportNotes::default()
     };
     if let Some(id) = &inventory.base

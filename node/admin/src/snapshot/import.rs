@@ -20,6 +20,7 @@ use registry::{BodyStream, Caller, Chunk};
 use super::Snapshots;
 use super::content::{self, Content, NeededBlob};
 use super::report::{ImportReport, ImportStatus, obstacle};
+use super::set_import::Importer;
 use super::tags::OnConflict;
 use super::verdict::{self, Job, Verdict};
 use crate::{AdminError, Principal, Result, blocking, deadline};
@@ -108,12 +109,31 @@ impl Snapshots {
             }
             self.admin
                 .look(|view| verdict::trusted(view, &key))
-                .map(|_| key)
+                .map(|trusted| (key, trusted))
+        });
+        let (key, trusted) = key.transpose()?.unzip();
+        let (mut inventory, map) = (
+            Inventory::read(json, json.len() as u64)?,
+            PrefixMap::parse(&options.maps)?,
+        );
+        let set = inventory.imageset.take().map(|set| {
+            let (signer, scope) =
+                trusted.ok_or_else(|| Invalid("an image set must be signed".to_owned()))?;
+            self.admin.look(|view| {
+                Importer {
+                    view,
+                    signer: &signer,
+                    scope: &scope,
+                    map: &map,
+                }
+                .plan(&mut inventory, set)
+            })
         });
         Ok(Job {
-            key: key.transpose()?,
-            inventory: Inventory::read(json, json.len() as u64)?,
-            map: PrefixMap::parse(&options.maps)?,
+            set: set.transpose()?,
+            key,
+            inventory,
+            map,
             on_conflict: options.on_conflict,
             prune: options.prune,
             allow_older: options.allow_older,
@@ -163,7 +183,16 @@ impl Snapshots {
                 }
                 tokio::task::coop::consume_budget().await;
             }
-            let tagged = repository.tags.iter().map(|tag| &tag.digest);
+            let required = job
+                .set
+                .iter()
+                .flat_map(|set| set.required.get(&name))
+                .flatten();
+            let tagged = repository
+                .tags
+                .iter()
+                .map(|tag| &tag.digest)
+                .chain(required);
             self.admin
                 .look(|view| content.finish_repository(view, &name, tagged))?;
         }

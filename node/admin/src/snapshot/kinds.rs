@@ -44,7 +44,7 @@ pub(super) fn public_key(key: &TrustedKey) -> Option<PublicKey> {
 pub(super) fn scope_of(key: &TrustedKey) -> Selection {
     Selection {
         repositories: key.repositories.clone(),
-        tags: Vec::new(),
+        ..Selection::default()
     }
 }
 
@@ -57,6 +57,7 @@ pub(super) fn record_of(inventory: &Inventory) -> SnapshotRecord {
         source_revision: inventory.source.revision,
         repositories: inventory.selection.repositories.clone(),
         tags: inventory.selection.tags.clone(),
+        imageset: inventory.selection.imageset.clone(),
         tag_count: inventory.tag_count(),
         content_bytes: inventory.content_bytes(),
         ..SnapshotRecord::default()
@@ -67,6 +68,7 @@ pub(super) fn selection_of(record: &SnapshotRecord) -> Selection {
     Selection {
         repositories: record.repositories.clone(),
         tags: record.tags.clone(),
+        imageset: record.imageset.clone(),
     }
 }
 
@@ -75,6 +77,7 @@ fn described(record: &SnapshotRecord) -> String {
         .repositories
         .iter()
         .take(10)
+        .chain(Some(&record.imageset).filter(|name| !name.is_empty()))
         .map(|pattern| format!(" {pattern}"));
     format!(
         "{} tags, {} bytes{}",

@@ -12,6 +12,8 @@ mod quotas;
 mod removals;
 mod report;
 mod select;
+mod set_export;
+mod set_import;
 mod state;
 mod tags;
 mod verdict;

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::DeleteManifest;
 use metadata::event;
+use metadata::imageset::Keepers;
 use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName};
 
+use super::set_import::SetImport;
 use super::tags::{Covered, TagChange};
 use crate::Result;
 
@@ -19,6 +21,7 @@ pub(super) struct PrunePlan<'a> {
     pub(super) subject: &'a str,
     /// Sorted. They may be committed already.
     pub(super) tags: &'a [TagChange],
+    pub(super) set: Option<&'a SetImport>,
 }
 
 #[derive(Default)]
@@ -27,6 +30,8 @@ pub(super) struct Pruning {
     pub(super) doomed: Vec<DeleteManifest>,
     /// Deleted at the source, but needed here.
     pub(super) kept: BTreeSet<(RepositoryName, Digest)>,
+    /// Those that an image set names, each with that set.
+    pub(super) in_sets: Vec<(String, String)>,
 }
 
 impl PrunePlan<'_> {
@@ -75,10 +80,16 @@ impl PrunePlan<'_> {
                 .filter_map(|tag| tag.wanted)
                 .filter(|digest| gone.contains(digest)),
         );
+        let keepers = Keepers::of(view, name)?.except(self.set.map_or("", |set| &set.name));
+        let required = self.set.and_then(|set| set.required.get(name));
         for digest in &gone {
-            if !browse::tags_of(view, name, digest, usize::MAX)?
-                .into_iter()
-                .all(is_changed)
+            if let Some(set) = keepers.digest(*digest)? {
+                pruning.in_sets.push((format!("{name}@{digest}"), set));
+                kept.push(*digest);
+            } else if required.is_some_and(|required| required.contains(digest))
+                || !browse::tags_of(view, name, digest, usize::MAX)?
+                    .into_iter()
+                    .all(is_changed)
                 || !query::referencing(view, name, digest, usize::MAX)?
                     .iter()
                     .all(|index| gone.contains(index))
@@ -149,7 +160,7 @@ impl PrunePlan<'_> {
             {
                 let subject =
                     query::manifest(self.view, name, &digest)?.and_then(|record| record.subject);
-                let is_selected = self.inventory.selection.tags.is_empty()
+                let is_selected = (self.inventory.selection.tags.is_empty() && self.set.is_none())
                     || subject.is_some_and(|subject| present.contains(&subject));
                 if is_selected && self.is_own(name, &digest)? == Some(true) {
                     gone.push(digest);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use airgap::Selection;
+use airgap::{Selection, SetImage};
 use metadata::query::{self, Attachments, Closure};
 use metadata::record::{ManifestRecord, ReferencesRecord};
 use metadata::view::MetadataView;
@@ -72,22 +72,43 @@ pub(super) fn select(
         roots.extend(tags.iter().map(|(_, digest)| digest));
         closure = query::closure_for(view, name, roots, Attachments::ALL, platforms, usize::MAX)?;
     }
-    let Closure {
-        manifests,
-        tags: attached,
-        absent,
-        ..
-    } = closure;
-    let mut selected = Selected {
-        tags: tags.into_iter().chain(attached).collect(),
-        absent: absent.len(),
-        left_out: others,
-        ..Selected::default()
-    };
-    for (digest, record, references) in manifests {
-        selected.order.push(digest);
-        selected.left_out.remove(&digest);
-        selected.manifests.insert(digest, (record, references));
+    Ok(Selected::of(tags, closure, others))
+}
+
+/// The images of a set that are in this repository. Their tags point to what the set has resolved them to.
+pub(super) fn select_images(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    images: &[&SetImage],
+    platforms: &Platforms,
+) -> Result<Selected> {
+    let roots = images.iter().map(|image| image.digest);
+    let closure = query::closure_for(view, name, roots, Attachments::ALL, platforms, usize::MAX)?;
+    let tags = images
+        .iter()
+        .filter_map(|image| Some((image.tag.clone()?, image.digest)));
+    Ok(Selected::of(tags.collect(), closure, BTreeSet::new()))
+}
+
+impl Selected {
+    fn of(tags: Vec<(Tag, Digest)>, closure: Closure, others: BTreeSet<Digest>) -> Selected {
+        let Closure {
+            manifests,
+            tags: attached,
+            absent,
+            ..
+        } = closure;
+        let mut selected = Selected {
+            tags: tags.into_iter().chain(attached).collect(),
+            absent: absent.len(),
+            left_out: others,
+            ..Selected::default()
+        };
+        for (digest, record, references) in manifests {
+            selected.order.push(digest);
+            selected.left_out.remove(&digest);
+            selected.manifests.insert(digest, (record, references));
+        }
+        selected
     }
-    Ok(selected)
 }

@@ -9,6 +9,7 @@ use metadata::entry::OPERATOR;
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
+use metadata::imageset::Keepers;
 use metadata::query;
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
@@ -19,8 +20,12 @@ use trust::signing::PublicKey;
 use super::kinds::{self, Imports, TrustedKeys};
 use super::prune::{PrunePlan, Pruning};
 use super::records;
+use super::set_import::{self, SetImport};
 use super::tags::{Covered, OnConflict, TagChange, TagPlan};
 use crate::{AdminError, Result};
+
+/// Of each topic.
+const WARNINGS_MAX: usize = 20;
 
 /// An import whose signature, if it has one, is valid.
 pub(super) struct Job {
@@ -28,6 +33,7 @@ pub(super) struct Job {
     /// `None` for an archive that is no snapshot.
     pub(super) key: Option<PublicKey>,
     pub(super) map: PrefixMap,
+    pub(super) set: Option<SetImport>,
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
     pub(super) allow_older: bool,
@@ -95,7 +101,11 @@ impl Job {
             standing: Standing::New,
             previous: None,
             tags: Vec::new(),
-            warnings: Vec::new(),
+            warnings: self
+                .set
+                .iter()
+                .flat_map(|set| set.warnings.iter().take(WARNINGS_MAX).cloned())
+                .collect(),
             reads_format: if feature_level::is_active(view, GUARDS_LEVEL)? {
                 NEWEST_FORMAT
             } else {
@@ -112,11 +122,12 @@ impl Job {
         let history = history.filter(|record| Some(&record.signer) == verdict.signer.as_ref());
         let (history, otherwise): (Vec<_>, Vec<_>) =
             history.partition(|record| record.maps == maps);
-        self.place(&history, &otherwise, &mut verdict)?;
+        self.place(view, &history, &otherwise, &mut verdict)?;
+        let has_new_set = self.set.as_ref().is_some_and(|set| set.is_new);
         // A repetition may apply the deletions and conflicts that the first import left out.
         let is_completed = verdict.standing == Standing::AlreadyImported
             && verdict.previous.as_ref() == Some(&self.inventory.id)
-            && (self.prune || self.on_conflict == OnConflict::Overwrite);
+            && (self.prune || self.on_conflict == OnConflict::Overwrite || has_new_set);
         if verdict.standing == Standing::New || is_completed {
             let subject = verdict.signer.is_some().then(|| verdict.subject());
             let plan = TagPlan {
@@ -128,10 +139,13 @@ impl Job {
             };
             verdict.covered = self.covered(view, &verdict.scope, &otherwise)?;
             verdict.tags = plan.changes(&self.inventory, &self.map, &verdict.covered)?;
-            self.check_replay(&history, &verdict.tags)?;
-            self.check_replay(&otherwise, &verdict.tags)?;
+            self.check_replay(view, &history, &verdict.tags)?;
+            self.check_replay(view, &otherwise, &verdict.tags)?;
             self.plan_pruning(view, &mut verdict)?;
-            if !verdict.pruned.is_empty() || verdict.tags.iter().any(|tag| tag.is_applied) {
+            if has_new_set
+                || !verdict.pruned.is_empty()
+                || verdict.tags.iter().any(|tag| tag.is_applied)
+            {
                 verdict.standing = Standing::New;
             }
         }
@@ -175,8 +189,37 @@ impl Job {
         Ok(covered)
     }
 
+    fn set_name(&self) -> &str {
+        self.set.as_ref().map_or("", |set| &set.name)
+    }
+
     fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
-        let Pruning { doomed, kept } = self.pruned(view, verdict)?;
+        let mut spared = Vec::new();
+        for change in std::mem::take(&mut verdict.tags) {
+            let is_deleted =
+                change.wanted.is_none() && change.is_applied && verdict.signer.is_some();
+            match is_deleted
+                .then(|| {
+                    Keepers::of(view, &change.repository)?
+                        .except(self.set_name())
+                        .tag(&change.tag)
+                })
+                .transpose()?
+                .flatten()
+            {
+                Some(set) => spared.push((format!("{}:{}", change.repository, change.tag), set)),
+                None => verdict.tags.push(change),
+            }
+        }
+        let Pruning {
+            doomed,
+            kept,
+            in_sets,
+        } = self.pruned(view, verdict)?;
+        let spared = spared.into_iter().chain(in_sets).take(WARNINGS_MAX);
+        verdict.warnings.extend(spared.map(|(image, set)| {
+            format!("{image} is not pruned, because it is in the image set {set}")
+        }));
         // An image that stays keeps cosign's tags.
         verdict.tags.retain(|change| {
             change.wanted.is_some()
@@ -203,6 +246,7 @@ impl Job {
             inventory: &self.inventory,
             subject: &verdict.subject(),
             tags: &verdict.tags,
+            set: self.set.as_ref(),
         };
         plan.manifests(&self.map, &verdict.covered)
     }
@@ -230,6 +274,7 @@ impl Job {
     /// `history` has this signer's imports with the same map, `otherwise` those with another.
     fn place(
         &self,
+        view: &dyn MetadataView,
         history: &[SnapshotRecord],
         otherwise: &[SnapshotRecord],
         verdict: &mut Verdict,
@@ -243,7 +288,7 @@ impl Job {
                 .rfind(is_alike)
                 .map(|record| record.id.clone());
             // Only the newest is a repetition; an earlier one is a replay.
-            self.check_replay(history, &[])?;
+            self.check_replay(view, history, &[])?;
             verdict.standing = Standing::AlreadyImported;
             return Ok(());
         }
@@ -291,7 +336,12 @@ impl Job {
     }
 
     /// Refuses to touch what a newer snapshot of the same signer has covered. Other selections are independent.
-    fn check_replay(&self, history: &[SnapshotRecord], changes: &[TagChange]) -> Result<()> {
+    fn check_replay(
+        &self,
+        view: &dyn MetadataView,
+        history: &[SnapshotRecord],
+        changes: &[TagChange],
+    ) -> Result<()> {
         let inventory = &self.inventory;
         // A cluster has a new ID after a restore or a recovery, and its revisions may have gone back.
         let is_newer = |record: &&SnapshotRecord| {
@@ -328,7 +378,17 @@ impl Job {
                     .iter()
                     .any(|origin| covered.has_repository(origin))
             };
-            if is_superseded
+            // Another image set covers only the tags that it names.
+            let mut undoes_set = false;
+            for change in changes.iter().filter(|_| !covered.imageset.is_empty()) {
+                let keeper = Keepers::of(view, &change.repository)?
+                    .except(self.set_name())
+                    .tag(&change.tag)?;
+                undoes_set |= change.wanted.is_some()
+                    && keeper == Some(set_import::local_name(&record.signer, &covered.imageset));
+            }
+            if undoes_set
+                || is_superseded
                 || listed.any(has_tag)
                 || changes
                     .iter()

@@ -1,8 +1,11 @@
-//! The kinds that owners only read, or do not see at all.
+//! What owners may do with the kinds that are neither accounts nor rules.
 
 use access::kinds::{Disabled, Locks, Memberships, PasswordPolicy, SsoIdentities, Tokens, Users};
+use metadata::imageset::ImageSets;
 use metadata::policy::Quotas;
+use metadata::view::MetadataView;
 use mirror::{cache, sync};
+use proto::resource::ImageSet;
 use webhook::AllowedHosts;
 
 use super::{Authority, Delegated};
@@ -32,3 +35,21 @@ impl Delegated for Tokens {}
 impl Delegated for Users {}
 impl Delegated for cache::Upstreams {}
 impl Delegated for sync::Rules {}
+
+impl Delegated for ImageSets {
+    const OWNER_MAX: usize = 20;
+
+    fn scope<'a>(_: &'a str, set: &'a ImageSet) -> Option<&'a str> {
+        Some(&set.team)
+    }
+
+    fn adopt(
+        _: &dyn MetadataView,
+        authority: &Authority,
+        name: &str,
+        set: &mut ImageSet,
+    ) -> crate::Result<()> {
+        set.team = authority.team_named(name, &set.team)?;
+        Ok(())
+    }
+}

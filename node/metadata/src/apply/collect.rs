@@ -489,9 +489,11 @@ pub(super) fn collect_manifests(
             continue;
         }
         left = left.saturating_sub(1 + stored.references.all().count());
-        let reason = DeleteReason::Unneeded { since };
-        manifest::hide(scope, repository, &digest, stored, reason)?;
-        collected.push(CollectedManifest { repository, digest });
+        if !super::keep::postpones(scope, repository, digest)? {
+            let reason = DeleteReason::Unneeded { since };
+            manifest::hide(scope, repository, &digest, stored, reason)?;
+            collected.push(CollectedManifest { repository, digest });
+        }
     }
     Ok(Response::ManifestsCollected(collected))
 }

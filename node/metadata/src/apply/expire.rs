@@ -2,9 +2,10 @@
 
 use oci::{Digest, Tag};
 
-use super::{ApplyError, Refusal, Scope, immutable, index, manifest, tag};
+use super::{ApplyError, Refusal, Scope, immutable, index, keep, manifest, tag};
 use crate::command::ExpireTags;
-use crate::ids::{LogIndex, RepositoryId};
+use crate::ids::RepositoryId;
+use crate::imageset::Keepers;
 use crate::record::DeleteReason;
 use crate::response::{Rejection, Response};
 use crate::{key, scan};
@@ -17,6 +18,9 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         return Err(Rejection::OutOfBounds.into());
     }
     let repository = scope.known_repository(&command.repository)?;
+    let keepers =
+        Keepers::of(scope.state, &command.repository)?.with_owners(!command.overrides_owners);
+    let has_keeps = !keepers.is_empty();
     for name in &command.tags {
         let record = tag::load(scope, repository, name)?.ok_or(Rejection::TagUnknown)?;
         if record.index > command.planned_at {
@@ -26,6 +30,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
             .into());
         }
         immutable::check_tag_by(scope, &command.repository, name, !command.overrides_owners)?;
+        keep::refuse(keepers.tag(name)?)?;
     }
     for (digest, since) in &command.untagged {
         let stored =
@@ -33,9 +38,10 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         if stored.record.unneeded_since != Some(*since) {
             return Err(Rejection::PreconditionFailed { current: None }.into());
         }
+        keep::refuse(keepers.digest(*digest)?)?;
     }
     for (digest, _) in &command.untagged {
-        delete_unneeded(scope, repository, (None, *digest), command.planned_at)?;
+        delete_unneeded(scope, repository, (None, *digest), (command, has_keeps))?;
     }
     for name in &command.tags {
         if let Some(record) = tag::load(scope, repository, name)? {
@@ -44,7 +50,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
                 scope,
                 repository,
                 (Some(name), record.digest),
-                command.planned_at,
+                (command, has_keeps),
             )?;
             let left = tag::load(scope, repository, name)?;
             index::put_tag(scope, repository, name, left, None)?;
@@ -53,13 +59,13 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
     Ok(Response::Done)
 }
 
-/// A manifest and its children, as far as no tag, index or subject that stays needs them. Referrers go with their subject
+/// A manifest and its children, as far as no tag, index, subject or image set needs them. Referrers go with their subject
 /// when that can no longer be restored.
 fn delete_unneeded(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
     (expired, root): (Option<&Tag>, Digest),
-    planned_at: LogIndex,
+    (command, has_keeps): (&ExpireTags, bool),
 ) -> Result<(), ApplyError> {
     let mut pending = vec![root];
     while let Some(digest) = pending.pop() {
@@ -81,8 +87,13 @@ fn delete_unneeded(
         )?;
         if !others.is_empty()
             || has_subject == Some(true)
-            || stored.record.pushed_at > planned_at
+            || stored.record.pushed_at > command.planned_at
             || index::is_referenced(scope, repository, &digest)?
+            || (has_keeps
+                && Keepers::of(scope.state, &command.repository)?
+                    .with_owners(!command.overrides_owners)
+                    .digest(digest)?
+                    .is_some())
         {
             continue;
         }

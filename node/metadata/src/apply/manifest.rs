@@ -347,6 +347,7 @@ pub(super) fn delete(
     let stored =
         load_stored(scope, repository, &command.digest)?.ok_or(Rejection::ManifestUnknown)?;
     immutable::check_manifest(scope, &command.repository, repository, command.digest)?;
+    super::keep::check_manifest(scope, &command.repository, command.digest)?;
     let by = scope.entry.subject.clone();
     let reason = DeleteReason::Asked { by };
     hide(scope, repository, &command.digest, stored, reason)?;

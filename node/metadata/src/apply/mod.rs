@@ -13,6 +13,7 @@ mod forget;
 mod immutable;
 mod index;
 mod join;
+mod keep;
 mod manifest;
 mod node;
 mod placement;

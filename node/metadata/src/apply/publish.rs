@@ -95,6 +95,9 @@ fn update_tags(
         if before.is_some_and(|before| Some(before.digest) != update.digest) {
             immutable::check_tag(scope, &updates.repository, &update.tag)?;
         }
+        if update.digest.is_none() {
+            super::keep::check_tag(scope, &updates.repository, &update.tag)?;
+        }
         index::put_tag(scope, repository, &update.tag, before, update.digest)?;
         index::date_tag(scope, repository, &update.tag, update.source_time)?;
     }

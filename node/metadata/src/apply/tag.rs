@@ -14,6 +14,7 @@ pub(super) fn delete(scope: &mut Scope<'_, '_>, command: &DeleteTag) -> Result<R
     let before = load(scope, repository, &command.tag)?.ok_or(Rejection::TagUnknown)?;
     check(&command.precondition, Some(before.digest))?;
     immutable::check_tag(scope, &command.repository, &command.tag)?;
+    super::keep::check_tag(scope, &command.repository, &command.tag)?;
     index::put_tag(scope, repository, &command.tag, Some(before), None)?;
     Ok(Response::Done)
 }

@@ -6,6 +6,7 @@ mod collect;
 mod cost;
 mod growth;
 mod join;
+mod keeps;
 mod manifests;
 mod node_states;
 mod placements;

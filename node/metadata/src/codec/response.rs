@@ -207,6 +207,7 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
         Rejection::StaleResource { current } => Reason::StaleResource(current.0),
         Rejection::LoginRequired => Reason::LoginRequired(Nothing {}),
         Rejection::OverwriteDenied(tag) => Reason::OverwriteDenied(tag.to_string()),
+        Rejection::Kept(set) => Reason::Kept(set.clone()),
         Rejection::Immutable { tag, rule } => Reason::Immutable(pb::rejection::Immutable {
             tag: tag.to_string(),
             rule: rule.clone(),
@@ -276,6 +277,7 @@ fn decode_rejection(reason: Reason) -> Result<Rejection, CodecError> {
         },
         Reason::LoginRequired(_) => Rejection::LoginRequired,
         Reason::OverwriteDenied(text) => Rejection::OverwriteDenied(tag(&text)?),
+        Reason::Kept(set) => Rejection::Kept(set),
         Reason::Immutable(m) => Rejection::Immutable {
             tag: tag(&m.tag)?,
             rule: m.rule,

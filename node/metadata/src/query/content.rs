@@ -140,13 +140,22 @@ pub fn is_linked_by(
     digest: &Digest,
     is_wanted: impl Fn(&RepositoryName) -> bool,
 ) -> Result<bool, ViewError> {
-    let found = scan::page(view, &key::links_of(digest), None, 1, |key, _| {
+    Ok(linked_by(view, digest, is_wanted)?.is_some())
+}
+
+/// The first wanted repository that has the blob.
+pub fn linked_by(
+    view: &dyn MetadataView,
+    digest: &Digest,
+    is_wanted: impl Fn(&RepositoryName) -> bool,
+) -> Result<Option<RepositoryName>, ViewError> {
+    let mut found = scan::page(view, &key::links_of(digest), None, 1, |key, _| {
         let mut parts = Reader::new(Table::LinkedBy, key)?;
         parts.digest()?;
         let name = super::repository_name(view, crate::ids::RepositoryId(parts.number()?))?;
         Ok(name.filter(&is_wanted))
     })?;
-    Ok(!found.is_empty())
+    Ok(found.pop())
 }
 
 /// Up to `limit` live manifests of the repository that name a blob or a manifest.

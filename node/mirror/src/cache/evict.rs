@@ -10,6 +10,7 @@ use metadata::age::{Now, Stamp};
 use metadata::apply::try_out;
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::ids::LogTime;
+use metadata::imageset::{self, Keepers};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
 use metadata::response::{Rejection, Response};
@@ -21,7 +22,7 @@ use runtime::Job;
 
 use super::Cache;
 use super::upstreams::Cached;
-use crate::Result;
+use crate::{Local, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A large cache is scanned less often: for at most one part in this many of the time.
@@ -36,6 +37,8 @@ struct Item {
     idle_ms: u64,
     /// Of this manifest and all that were used later, each blob counted once.
     running_bytes: u64,
+    /// By an image set. It takes its room first.
+    is_kept: bool,
 }
 
 /// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
@@ -56,10 +59,19 @@ fn items(
                 log_time: record.body.used_log_time_ms.map(LogTime),
             }),
             running_bytes: 0,
+            is_kept: false,
             record,
         })
     }));
-    items.sort_by_key(|item| (item.idle_ms, Reverse(item.record.revision)));
+    if imageset::any_keeper(view, &format!("{upstream}/"))?.is_some() {
+        for item in &mut items {
+            item.is_kept = Keepers::of(view, &item.repository)?
+                .with_attachments(true)
+                .manifest(item.digest)?
+                .is_some();
+        }
+    }
+    items.sort_by_key(|item| (!item.is_kept, item.idle_ms, Reverse(item.record.revision)));
     let (mut placed, mut counted, mut running_bytes) = (HashMap::new(), HashSet::new(), 0);
     for item in &items {
         let key = (item.repository.clone(), item.digest);
@@ -102,7 +114,9 @@ fn items(
 impl Item {
     fn exceeds(&self, limits: &Upstream) -> bool {
         let exceeds = |value: u64, limit: u64| limit > 0 && value > limit;
-        exceeds(self.running_bytes, limits.max_bytes) || exceeds(self.idle_ms, limits.max_idle_ms)
+        !self.is_kept
+            && (exceeds(self.running_bytes, limits.max_bytes)
+                || exceeds(self.idle_ms, limits.max_idle_ms))
     }
 }
 
@@ -125,6 +139,7 @@ impl Cache {
                 cached_manifests: items.len() as u64,
                 cached_bytes: items.last().map_or(0, |item| item.running_bytes),
                 is_configured: entry.revision.is_none(),
+                kept_manifests: items.iter().filter(|item| item.is_kept).count() as u64,
             });
         }
         Ok(statuses)
@@ -134,7 +149,16 @@ impl Cache {
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
         let items = self.items(upstream).await?;
         let count = items.len();
-        self.evict_all(upstream, items).await.map(|()| count)
+        let (kept, others) = items.into_iter().partition(|item| item.is_kept);
+        // Under its own subject the cache may not delete what a set keeps.
+        self.evict_all(
+            &self.local.acting_as(format!("upstream-removal:{upstream}")),
+            kept,
+        )
+        .await?;
+        self.evict_all(&self.writer(upstream), others)
+            .await
+            .map(|()| count)
     }
 
     pub(super) async fn evict(self: Arc<Self>) {
@@ -167,14 +191,13 @@ impl Cache {
                 self.local.now(self.now_ms()).await?;
             }
             items.retain(|item| item.exceeds(limits));
-            self.evict_all(&entry.name, items).await?;
+            self.evict_all(&self.writer(&entry.name), items).await?;
         }
         Ok(())
     }
 
     /// Rejections are expected: the manifest is gone already, or another one needs the blob.
-    async fn evict_all(&self, upstream: &str, items: Vec<Item>) -> Result<()> {
-        let local = &self.writer(upstream);
+    async fn evict_all(&self, local: &Local, items: Vec<Item>) -> Result<()> {
         let evictions = stream::iter(items).map(
             |Item {
                  record,
@@ -196,7 +219,9 @@ impl Cache {
                 {
                     return Ok(());
                 }
-                drop(local.propose(delete).await?);
+                if let Err(Rejection::Kept(_)) = local.propose(delete).await? {
+                    return Ok(());
+                }
                 for digest in blobs {
                     drop(
                         local

@@ -236,13 +236,18 @@ impl Cache {
             .await
     }
 
-    fn is_immutable(&self, target: &Target, tag: &Reference) -> Result<bool> {
+    pub(super) fn is_immutable(&self, target: &Target, tag: &Reference) -> Result<bool> {
         let rules = self
             .local
             .look(|view| policy::matching::<Immutables>(view, &target.local))?;
         Ok(tag
             .tag()
             .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
+    }
+
+    /// Pulls serve what an image set has just resolved.
+    pub(super) fn forget_tag(&self, target: &Target, tag: &Reference) {
+        self.manifests.tags.remove(&key(target, tag));
     }
 
     /// Checks a tag upstream whatever its time to live, and never falls back to a stale one.
@@ -414,7 +419,7 @@ impl Cache {
         });
     }
 
-    async fn record_use(&self, target: &Target, digest: &Digest) -> Result<()> {
+    pub(crate) async fn record_use(&self, target: &Target, digest: &Digest) -> Result<()> {
         let used = CachedManifest {
             used_unix_ms: self.now_ms(),
             used_log_time_ms: Some(self.local.look(metadata::query::time)?.0.0),

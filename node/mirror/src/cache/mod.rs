@@ -7,7 +7,9 @@
 mod blobs;
 mod evict;
 mod lists;
+mod locate;
 mod manifests;
+mod sets;
 mod spool;
 mod upstreams;
 mod view;
@@ -28,6 +30,7 @@ use runtime::Shutdown;
 use runtime::metrics::Counter;
 
 pub use blobs::Blob;
+pub use locate::{Location, OwnNames};
 pub use upstreams::{Target, Upstreams, is_cached, secret_name};
 
 use self::upstreams::{Entry, Table};
@@ -83,6 +86,8 @@ pub struct Parts {
     pub configured: Option<Configured>,
     /// For the unnamed files of downloads under way.
     pub spool_directory: PathBuf,
+    /// Tells this cluster from other registries.
+    pub own_names: OwnNames,
 }
 
 /// One node's part of the cache.
@@ -92,6 +97,7 @@ pub struct Cache {
     connector: Connector,
     configured: Option<Arc<Entry>>,
     configured_secret: RemoteSecret,
+    own_names: OwnNames,
     table: RwLock<Arc<Table>>,
     manifests: manifests::State,
     blobs: blobs::State,
@@ -115,6 +121,7 @@ impl Cache {
             connector: parts.connector,
             configured,
             configured_secret: secret.unwrap_or_default(),
+            own_names: parts.own_names,
             table: RwLock::default(),
             manifests: manifests::State::default(),
             blobs: blobs::State::new(parts.spool_directory),
@@ -123,6 +130,7 @@ impl Cache {
         cache
             .work
             .background("evict cached images", cache.clone().evict());
+        sets::start(&cache);
         cache
     }
 
@@ -147,7 +155,10 @@ impl Cache {
     }
 
     fn writer(&self, upstream: &str) -> Local {
-        self.local.acting_as(format!("upstream:{upstream}"))
+        self.local.acting_as(format!(
+            "{}{upstream}",
+            metadata::event::CACHE_SUBJECT_PREFIX
+        ))
     }
 
     /// The nodes to try for `key`, in order, before this one fetches by itself.

@@ -99,7 +99,7 @@ pub struct Target {
 }
 
 impl Target {
-    fn new(upstream: &Arc<Entry>, name: &str, is_default: bool) -> Option<Target> {
+    pub(super) fn new(upstream: &Arc<Entry>, name: &str, is_default: bool) -> Option<Target> {
         let is_official = upstream.settings.namespace == "docker.io" && !name.contains('/');
         let remote = format!("{}{name}", if is_official { "library/" } else { "" });
         Some(Target {
@@ -117,7 +117,7 @@ impl Target {
 }
 
 /// Whether somebody pushed to the repository: it has manifests, and the cache did not put them there.
-fn is_pushed(
+pub(super) fn is_pushed(
     view: &dyn MetadataView,
     name: &RepositoryName,
 ) -> std::result::Result<bool, ViewError> {
@@ -153,7 +153,7 @@ fn is_imported(
 }
 
 impl Table {
-    fn by_prefix(&self, name: &RepositoryName) -> Option<Target> {
+    pub(super) fn by_prefix(&self, name: &RepositoryName) -> Option<Target> {
         let (prefix, rest) = name.as_str().split_once('/')?;
         Target::new(
             self.entries.iter().find(|entry| entry.name == prefix)?,
@@ -162,7 +162,7 @@ impl Table {
         )
     }
 
-    fn by_default(&self, name: &RepositoryName) -> Option<Target> {
+    pub(super) fn by_default(&self, name: &RepositoryName) -> Option<Target> {
         Target::new(
             self.entries
                 .iter()
@@ -264,6 +264,9 @@ impl Cache {
         name: &RepositoryName,
         namespace: Option<&str>,
     ) -> Result<Option<RepositoryName>> {
+        if let Some(local) = self.by_original_name(name, namespace)? {
+            return Ok(Some(local));
+        }
         let target = self
             .table()?
             .choose(name, namespace)

@@ -131,7 +131,7 @@ impl Remote {
     }
 
     /// Tells an outage from one request that keeps failing.
-    async fn is_down(&self) -> bool {
+    pub(crate) async fn is_down(&self) -> bool {
         let ping = async {
             self.execute(self.small(Method::GET, self.url("")).build()?)
                 .await

@@ -131,6 +131,7 @@ impl Worker {
                 .is_gone(copier, &name, Reference::Digest(digest))
                 .await?
             && is_unused()?
+            && !self.is_in_set(copier, &name, Reference::Digest(digest))?
         {
             if copier.only_compares {
                 return Err(only_here());
@@ -257,6 +258,7 @@ impl Worker {
             || !self
                 .is_gone(copier, name, Reference::Tag(tag.clone()))
                 .await?
+            || self.is_in_set(copier, name, Reference::Tag(tag.clone()))?
         {
             return Ok(false);
         } else if copier.only_compares {
@@ -275,12 +277,29 @@ impl Worker {
         self.delete(command).await
     }
 
+    fn is_in_set(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+        reference: Reference,
+    ) -> Result<bool> {
+        let keeper = self.local.registry.keeper(name, &reference)?;
+        keeper.iter().for_each(|set| {
+            copier.warn(
+                format!("{name} {reference} is not pruned"),
+                format_args!("it is in the image set {set}"),
+            )
+        });
+        Ok(keeper.is_some())
+    }
+
     /// False if somebody has changed it meanwhile.
     async fn delete(&self, command: Command) -> Result<bool> {
         match self.local.propose(command).await? {
             Ok(_) => Ok(true),
             Err(
-                Rejection::TagUnknown
+                Rejection::Kept(_)
+                | Rejection::TagUnknown
                 | Rejection::ManifestUnknown
                 | Rejection::PreconditionFailed { .. },
             ) => Ok(false),

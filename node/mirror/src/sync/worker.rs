@@ -185,8 +185,7 @@ impl Worker {
 
     /// A repository of the destination to which this rule has copied the blob, as far as this side can tell.
     fn sibling(&self, pair: &Pair, digest: &Digest) -> Result<Option<RepositoryName>> {
-        let found = std::cell::Cell::new(None);
-        let is_copied = |name: &RepositoryName| {
+        let there = |name: &RepositoryName| {
             let there = if self.rule.is_push {
                 self.pair(name)
                     .ok()
@@ -195,14 +194,12 @@ impl Worker {
             } else {
                 (!self.sources_of(name).is_empty()).then(|| name.clone())
             };
-            there
-                .filter(|there| *there != pair.to)
-                .map(|there| found.set(Some(there)))
-                .is_some()
+            there.filter(|there| *there != pair.to)
         };
-        self.local
-            .look(|view| metadata::query::is_linked_by(view, digest, is_copied))?;
-        Ok(found.take())
+        let found = self
+            .local
+            .look(|view| metadata::query::linked_by(view, digest, |name| there(name).is_some()))?;
+        Ok(found.as_ref().and_then(there))
     }
 
     pub(super) fn connect(&self) -> Result<Remote> {

@@ -1,10 +1,11 @@
 //! Which tags of a repository the rules delete: a function of the state and a given time.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
+use metadata::imageset::Keepers;
 use metadata::policy::{self, Immutables, Pulls};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
@@ -38,7 +39,7 @@ pub(super) struct Decision {
     pub(super) digest: Digest,
     pub(super) is_deleted: bool,
     pub(super) reason: String,
-    /// An administrator's rule covers it, and an owner has made it immutable.
+    /// An administrator's rule covers it, and an owner has made it immutable or keeps it in an image set.
     pub(super) overrides_owners: bool,
 }
 
@@ -49,6 +50,10 @@ pub(super) struct Plan {
     pub(super) decisions: Vec<Decision>,
     /// To delete, each with the time at which it lost its last tag.
     pub(super) untagged: Vec<(Digest, LogTime)>,
+    /// An administrator's rule deletes those, so owners' image sets do not keep them.
+    pub(super) untagged_overrides_owners: bool,
+    /// What a rule would delete, and why it stays.
+    pub(super) kept_images: Vec<String>,
     pub(super) freed: Freed,
 }
 
@@ -151,11 +156,9 @@ impl Plan {
 }
 
 pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
-    let plan = decide(view, name, times)?;
-    Ok(Plan {
-        freed: freed(view, name, &plan.decisions, &plan.untagged)?,
-        ..plan
-    })
+    let mut plan = decide(view, name, times)?;
+    plan.freed = freed(view, name, &plan)?;
+    Ok(plan)
 }
 
 /// [`plan`] without the manifests and bytes that it frees.
@@ -171,6 +174,7 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
     };
     let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
     let binding = Vec::from_iter(immutable.iter().filter(|rule| !rule.body.by_owner).cloned());
+    let keepers = Keepers::of(view, name)?;
     for aged in tags {
         let tag = &aged.tag;
         let covers = |rule: &Stored<RetentionRule>| {
@@ -208,8 +212,20 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
                 deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
             }
         }
+        let (binding_sets, mut overrides_owners) = (
+            keepers.with_owners(!is_administered),
+            is_administered && policy::immutable_by(&immutable, tag).is_some(),
+        );
+        if kept.is_none() && deleted.is_some() && !keepers.is_empty() {
+            kept = binding_sets
+                .tag(tag)?
+                .map(|set| format!("in the image set {set}"));
+            overrides_owners |= keepers.tag(tag)? != binding_sets.tag(tag)?
+                || keepers.digest(aged.record.digest)?
+                    != binding_sets.digest(aged.record.digest)?;
+        }
         decisions.push(Decision {
-            overrides_owners: is_administered && policy::immutable_by(&immutable, tag).is_some(),
+            overrides_owners,
             digest: aged.record.digest,
             tag: aged.tag,
             is_deleted: kept.is_none() && deleted.is_some(),
@@ -218,13 +234,52 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
                 .unwrap_or_else(|| "no rule covers it".to_owned()),
         });
     }
-    Ok(Plan {
+    let mut plan = Plan {
         at: view.applied(),
-        freed: Freed::default(),
         untagged: untagged(view, name, &rules, times)?,
         rules,
         decisions,
-    })
+        ..Plan::default()
+    };
+    leave_kept_images(&mut plan, name, keepers)?;
+    Ok(plan)
+}
+
+/// An image that a set names by digest outlasts its tags.
+fn leave_kept_images(plan: &mut Plan, name: &RepositoryName, keepers: Keepers<'_>) -> Read<()> {
+    if keepers.is_empty() {
+        return Ok(());
+    }
+    let overrides_owners = plan
+        .rules
+        .iter()
+        .any(|rule| rule.body.untagged_ms > 0 && !rule.body.by_owner);
+    let expired = plan
+        .decisions
+        .iter()
+        .filter(|one| one.is_deleted)
+        .map(|one| (one.digest, one.overrides_owners));
+    let mut kept = BTreeMap::new();
+    for (digest, overrides_owners) in expired.chain(
+        plan.untagged
+            .iter()
+            .map(|(digest, _)| (*digest, overrides_owners)),
+    ) {
+        kept.extend(
+            keepers
+                .with_owners(!overrides_owners)
+                .digest(digest)?
+                .map(|set| (digest, set)),
+        );
+    }
+    plan.untagged
+        .retain(|(digest, _)| !kept.contains_key(digest));
+    plan.untagged_overrides_owners = overrides_owners;
+    plan.kept_images = kept
+        .iter()
+        .map(|(digest, set)| format!("{name}@{digest} stays, because it is in the image set {set}"))
+        .collect();
+    Ok(())
 }
 
 /// An image that is pulled by digest is in use, and stays.
@@ -260,32 +315,37 @@ fn untagged(
 }
 
 /// Follows what apply will do: something goes once everything that names it has gone.
-fn freed(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    decisions: &[Decision],
-    untagged: &[(Digest, LogTime)],
-) -> Read<Freed> {
+fn freed(view: &dyn MetadataView, name: &RepositoryName, plan: &Plan) -> Read<Freed> {
+    let (decisions, keepers) = (&plan.decisions, Keepers::of(view, name)?);
     let kept: HashSet<Digest> = decisions
         .iter()
         .filter(|one| !one.is_deleted)
         .map(|one| one.digest)
         .collect();
-    let mut pending: Vec<Digest> = decisions
+    let expired = decisions
         .iter()
         .filter(|one| one.is_deleted)
-        .map(|one| one.digest)
-        .chain(untagged.iter().map(|(digest, _)| *digest))
-        .collect();
+        .map(|one| (one.digest, one.overrides_owners));
+    let mut pending = Vec::from_iter(
+        expired.chain(
+            plan.untagged
+                .iter()
+                .map(|(digest, _)| (*digest, plan.untagged_overrides_owners)),
+        ),
+    );
     let (mut gone, mut released, mut freed) = (
         HashSet::new(),
         HashMap::<Digest, usize>::new(),
         Freed::default(),
     );
-    while let Some(digest) = pending.pop() {
-        let is_named = query::referencing(view, name, &digest, usize::MAX)?
-            .iter()
-            .any(|index| !gone.contains(index));
+    while let Some((digest, overrides_owners)) = pending.pop() {
+        let is_named = keepers
+            .with_owners(!overrides_owners)
+            .digest(digest)?
+            .is_some()
+            || query::referencing(view, name, &digest, usize::MAX)?
+                .iter()
+                .any(|index| !gone.contains(index));
         if !kept.contains(&digest) && !is_named && gone.insert(digest) {
             let references = query::references(view, name, &digest)?.unwrap_or_default();
             let staying = references
@@ -296,7 +356,12 @@ fn freed(
                 .unlisted
                 .extend(staying.map(|listed| (digest, *listed)));
             freed.manifests.push(digest);
-            pending.extend(references.manifests);
+            pending.extend(
+                references
+                    .manifests
+                    .into_iter()
+                    .map(|listed| (listed, overrides_owners)),
+            );
             HashSet::<Digest>::from_iter(references.blobs)
                 .into_iter()
                 .for_each(|blob| *released.entry(blob).or_default() += 1);

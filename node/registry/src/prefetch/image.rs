@@ -30,8 +30,25 @@ pub struct EdgeImage {
     platforms: Platforms,
 }
 
+impl std::fmt::Display for EdgeImage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}@{}", self.name, self.digest)
+    }
+}
+
 impl EdgeImage {
-    fn closure(&self, view: &dyn MetadataView) -> std::result::Result<query::Closure, ViewError> {
+    pub(super) fn new(name: RepositoryName, digest: Digest, platforms: Platforms) -> EdgeImage {
+        EdgeImage {
+            name,
+            digest,
+            platforms,
+        }
+    }
+
+    pub(super) fn closure(
+        &self,
+        view: &dyn MetadataView,
+    ) -> std::result::Result<query::Closure, ViewError> {
         query::closure_for(
             view,
             &self.name,

@@ -29,6 +29,13 @@ impl Cache {
         Some(Hold { order, blobs })
     }
 
+    /// For the time between the start and the first holds.
+    pub async fn pause(&self) -> Pause<'_> {
+        Pause {
+            _turn: self.turn.lock().await,
+        }
+    }
+
     /// Makes a blob the last of a rank to be evicted.
     pub fn set_rank(&self, digest: &Digest, rank: Rank) {
         self.order
@@ -42,4 +49,9 @@ impl Cache {
             .get()
             .inspect(|order| lock(order).raise(digest, rank));
     }
+}
+
+/// No blob is evicted while it exists.
+pub struct Pause<'a> {
+    _turn: tokio::sync::MutexGuard<'a, ()>,
 }

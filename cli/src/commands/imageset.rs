@@ -1,0 +1,304 @@
+//! `clusterctl imageset`.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use proto::admin::sites_client::SitesClient;
+use proto::admin::{ApplyImageSetRequest, ApplyReply, ImageSetStatus, ListImageSetsRequest};
+use serde_json::json;
+use tonic::{Request, Response};
+
+use super::access::{read_input, report};
+use super::policy;
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format, printable};
+use crate::platforms::PlatformFlag;
+use crate::{image_list, plan, values};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const REPLY_MAX_BYTES: usize = 256 << 20;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Save a list of images, which the cluster fetches and keeps. Applying it again resolves its tags again.
+    Apply(Apply),
+    /// List the image sets.
+    List,
+    /// Show each image's digest or why it is missing, and the edges that hold the set.
+    Status {
+        /// The default is every set.
+        name: Option<String>,
+    },
+    /// Remove a set. Its images stay until a rule deletes them.
+    Remove {
+        /// Set name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Apply {
+    /// Set name.
+    name: String,
+    /// An image on each line, or Kubernetes or Compose YAML; - for standard input.
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    only: PlatformFlag,
+    /// Have the edges of this region hold the set. Repeatable.
+    #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
+    regions: Vec<String>,
+    /// Add an upstream, over HTTPS, for each registry that has none. Only for lists that you trust.
+    #[arg(long)]
+    add_upstreams: bool,
+    /// Return when every image was tried and the edges have the set. Exits with 1 if anything is missing.
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this long. The cluster continues.
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
+    timeout: u64,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    command: Command,
+) -> Result<(), CommandError> {
+    match command {
+        Command::Apply(arguments) => return apply(endpoints, format, arguments).await,
+        Command::Remove { name } => {
+            return policy::unset(
+                endpoints,
+                format,
+                "imageset",
+                &name,
+                &format!("removed the image set {name}"),
+            )
+            .await;
+        }
+        Command::List => output::list(
+            format,
+            &fetch(endpoints, "", false).await?,
+            ["NAME", "IMAGES", "STATE", "EDGES", "PLATFORMS", "FROM"],
+            row,
+            |set| json!(set),
+        ),
+        Command::Status { name } => {
+            let sets = fetch(endpoints, &name.unwrap_or_default(), true).await?;
+            match format {
+                Format::Json => println!("{:#}", json!(sets)),
+                Format::Table if sets.is_empty() => println!("there is no image set"),
+                Format::Table => sets.iter().for_each(print),
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn fetch(
+    endpoints: &Endpoints,
+    name: &str,
+    with_images: bool,
+) -> Result<Vec<ImageSetStatus>, CommandError> {
+    let list = async || {
+        let mut sites = SitesClient::new(endpoints.connection().await?)
+            .max_decoding_message_size(REPLY_MAX_BYTES);
+        Ok(sites
+            .list_image_sets(client::request(ListImageSetsRequest {
+                name: name.to_owned(),
+                with_images,
+            }))
+            .await?
+            .into_inner()
+            .sets)
+    };
+    client::insist_through_election(endpoints, list).await
+}
+
+async fn apply(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Apply,
+) -> Result<(), CommandError> {
+    let Apply { name, file, .. } = &arguments;
+    let source = if file.as_os_str() == "-" {
+        "standard input".to_owned()
+    } else {
+        file.display().to_string()
+    };
+    let list = image_list::parse(read_input(file, image_list::MAX_BYTES)?)
+        .map_err(|problem| CommandError::Usage(format!("{source}: {}", printable(&problem))))?;
+    list.skipped
+        .iter()
+        .for_each(|reason| output::remark("warning", &format!("left out: {reason}")));
+    let done = format!(
+        "applied the image set {name} with {} images",
+        list.images.len()
+    );
+    let wanted = ApplyImageSetRequest {
+        name: name.clone(),
+        images: Vec::from_iter(list.images),
+        platforms: arguments.only.platforms.clone(),
+        regions: arguments.regions.clone(),
+        add_upstreams: arguments.add_upstreams,
+    };
+    let reply: ApplyReply = plan::submit(
+        endpoints,
+        format,
+        "Sites/ApplyImageSet",
+        Request::new(wanted),
+    )
+    .await?
+    .into_inner();
+    for upstream in reply.resources.iter().filter(|one| one.kind == "upstream") {
+        output::remark("note", &format!("added the upstream {}", upstream.name));
+    }
+    if !arguments.wait {
+        report(
+            format,
+            Response::new(reply.change.unwrap_or_default()),
+            &done,
+        );
+        return Ok(());
+    }
+    let set = wait(endpoints, name, Duration::from_millis(arguments.timeout)).await?;
+    match format {
+        Format::Json => println!("{:#}", json!(set)),
+        Format::Table => print(&set),
+    }
+    if set.is_finished && set.failed == 0 && ready_edges(&set) == set.edges.len() {
+        return Ok(());
+    }
+    Err(CommandError::Refused(format!(
+        "the image set is saved, but not complete: {}",
+        summary(&set)
+    )))
+}
+
+async fn wait(
+    endpoints: &Endpoints,
+    name: &str,
+    timeout: Duration,
+) -> Result<ImageSetStatus, CommandError> {
+    let (started, mut reported) = (Instant::now(), Instant::now());
+    loop {
+        let set = fetch(endpoints, name, false)
+            .await?
+            .pop()
+            .unwrap_or_default();
+        if (set.is_finished && set.edges.iter().all(|edge| edge.state != "fetching"))
+            || started.elapsed() >= timeout
+        {
+            return Ok(fetch(endpoints, name, true)
+                .await?
+                .pop()
+                .unwrap_or_default());
+        } else if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            fetch(endpoints, name, true)
+                .await?
+                .iter()
+                .for_each(|set| eprintln!("clusterctl: {}", summary(set)));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn ready_edges(set: &ImageSetStatus) -> usize {
+    set.edges
+        .iter()
+        .filter(|edge| edge.state == "ready")
+        .count()
+}
+
+fn edges(set: &ImageSetStatus) -> Option<String> {
+    (!set.regions.is_empty()).then(|| format!("{} of {} edges", ready_edges(set), set.edges.len()))
+}
+
+fn summary(set: &ImageSetStatus) -> String {
+    let count = |state: &str| {
+        set.images
+            .iter()
+            .filter(|image| image.state == state)
+            .count()
+    };
+    let others = ["fetching", "stale", "missing", "outside"]
+        .into_iter()
+        .filter(|state| count(state) > 0);
+    let mut parts = vec![format!(
+        "{} of {} images ready",
+        count("ready"),
+        set.image_count
+    )];
+    parts.extend(
+        others
+            .map(|state| format!("{} {state}", count(state)))
+            .chain(edges(set)),
+    );
+    parts.extend((!set.is_finished).then(|| "still resolving".to_owned()));
+    parts.join(", ")
+}
+
+fn row(set: &ImageSetStatus) -> [String; 6] {
+    let state = match set.failed {
+        _ if !set.is_finished => "fetching".to_owned(),
+        0 => "ready".to_owned(),
+        failed => format!("{failed} missing or stale"),
+    };
+    let or = |text: String, otherwise: &str| {
+        if text.is_empty() {
+            otherwise.to_owned()
+        } else {
+            text
+        }
+    };
+    [
+        set.name.clone(),
+        set.image_count.to_string(),
+        state,
+        or(edges(set).unwrap_or_default(), "-"),
+        or(set.platforms.join(","), "all"),
+        or(format!("{}{}", set.team, set.signer), "-"),
+    ]
+}
+
+fn print(set: &ImageSetStatus) {
+    let columns = ["IMAGE", "STATE", "REPOSITORY", "DIGEST", "DETAIL"];
+    output::list(
+        Format::Table,
+        &set.images,
+        columns,
+        |one| {
+            [
+                &one.image,
+                &one.state,
+                &one.repository,
+                &one.digest,
+                &one.detail,
+            ]
+            .map(String::clone)
+        },
+        |one| json!(one),
+    );
+    if !set.edges.is_empty() {
+        let cells = |one: &proto::admin::SetEdgeStatus| {
+            [
+                &one.node_id.to_string(),
+                &one.region,
+                &one.state,
+                &one.detail,
+            ]
+            .map(String::clone)
+        };
+        output::list(
+            Format::Table,
+            &set.edges,
+            ["NODE", "REGION", "STATE", "DETAIL"],
+            cells,
+            |one| json!(one),
+        );
+    }
+    println!("{}: {}", printable(&set.name), summary(set));
+}

@@ -1,0 +1,243 @@
+//! Image sets: applying one, and where its images and edges stand. The leader does the fetching.
+
+mod status;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use metadata::ids::LogIndex;
+use metadata::imageset::{ImageSets, Progress, SetVersions};
+use metadata::query::{self, browse};
+use metadata::resource::{self, Invalid, Kind as _};
+use metadata::view::MetadataView;
+use mirror::cache::{Cache, Location, Upstreams};
+use oci::{DOCKER_HUB, ImageName, Reference, glob_matches, host_prefix};
+use prost::Message as _;
+use proto::admin::{ApplyImageSetRequest, ApplyReply, ApplyRequest, Mirrors};
+use proto::resource::ImageSet;
+use serde_json::json;
+
+pub(crate) use self::status::note_findings;
+use crate::documents::{self, Changes, parse};
+use crate::plan::counted;
+use crate::teams::Authority;
+use crate::{AdminError, Governance, Principal, Result};
+
+const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What `imageset apply` does beyond a document.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SetOptions {
+    /// Save an unchanged set too, so that its tags are resolved again.
+    renews: bool,
+    add_upstreams: bool,
+}
+
+/// The images of a set that cannot be had as things stand.
+#[derive(Default)]
+struct Gaps {
+    hosts: BTreeSet<String>,
+    absent: Vec<String>,
+    outside: Vec<String>,
+}
+
+fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> {
+    let mut gaps = Gaps::default();
+    for text in &set.images {
+        let image = ImageName::parse(text).map_err(|error| Invalid(error.to_string()))?;
+        let (location, _) = cache.locate(view, &image)?;
+        if !set.team.is_empty()
+            && !location
+                .repository()
+                .is_some_and(|name| glob_matches(&set.team, name.as_str()))
+        {
+            gaps.outside.push(text.clone());
+            continue;
+        }
+        match (location, &image.reference) {
+            (Location::Unknown(host), _) => gaps.hosts.extend([host]),
+            (Location::Local(name), Reference::Tag(tag))
+                if query::tag(view, &name, tag)?.is_none() =>
+            {
+                gaps.absent.push(text.clone())
+            }
+            (Location::Local(name), Reference::Digest(digest))
+                if query::manifest(view, &name, digest)?.is_none() =>
+            {
+                gaps.absent.push(text.clone())
+            }
+            _ => {}
+        }
+    }
+    Ok(gaps)
+}
+
+/// Over HTTPS, under the registry's own name.
+fn add_upstreams(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    hosts: &BTreeSet<String>,
+    changes: &mut Changes,
+) -> Result<()> {
+    let mut entries = Vec::new();
+    for host in hosts {
+        let name = host_prefix(host);
+        if resource::get::<Upstreams>(view, &name)?.is_some()
+            || cache.configured().is_some_and(|(taken, _)| taken == name)
+            || !browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| true)?
+                .0
+                .is_empty()
+        {
+            return Err(AdminError::Precondition(format!(
+                "the name {name} is in use; add an upstream for {host} with `clusterctl upstream add`"
+            )));
+        }
+        entries.push(json!({ "name": name, "url": format!("https://{host}") }));
+    }
+    let lists = parse::resources(&[("", &json!({ Upstreams::NAME: entries }).to_string())])?;
+    let added = documents::changes(view, &Authority::Admin, lists, false)?;
+    changes.command.puts.extend(added.command.puts);
+    changes.listed.extend(added.listed);
+    Ok(())
+}
+
+/// Checks the sets of a document against the state, and says what they will lack.
+pub(crate) fn complete(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    authority: &Authority,
+    options: SetOptions,
+    changes: &mut Changes,
+) -> Result<()> {
+    for listed in changes
+        .listed
+        .iter_mut()
+        .filter(|one| options.renews && one.kind == ImageSets::NAME && one.action == "keep")
+    {
+        if let Some(stored) = resource::get::<ImageSets>(view, &listed.name)? {
+            changes
+                .command
+                .puts
+                .push(resource::put_command::<ImageSets>(
+                    &listed.name,
+                    stored.body,
+                    Some(stored.revision),
+                )?);
+            "update".clone_into(&mut listed.action);
+        }
+    }
+    let puts = Vec::from_iter(
+        changes
+            .command
+            .puts
+            .iter()
+            .filter(|put| put.kind == ImageSets::NAME)
+            .cloned(),
+    );
+    for put in puts {
+        let (name, set) = (put.name, ImageSet::decode(put.body).unwrap_or_default());
+        if let Some(stored) =
+            resource::get::<ImageSets>(view, &name)?.filter(|stored| !stored.body.signer.is_empty())
+        {
+            return Err(AdminError::Precondition(format!(
+                "the image set {name} is imported from {}; choose another name",
+                stored.body.signer
+            )));
+        }
+        let Gaps {
+            mut hosts,
+            absent,
+            outside,
+        } = gaps(view, cache, &set)?;
+        if options.add_upstreams && authority.is_admin() && !hosts.is_empty() {
+            add_upstreams(view, cache, &hosts, changes)?;
+        }
+        for put in changes
+            .command
+            .puts
+            .iter()
+            .filter(|put| put.kind == Upstreams::NAME)
+        {
+            hosts.remove(
+                &proto::resource::Upstream::decode(put.body.clone())
+                    .unwrap_or_default()
+                    .namespace,
+            );
+        }
+        changes.warnings.extend(hosts.iter().map(|host| {
+            let hint = if host == DOCKER_HUB { "; a name without a host is Docker Hub's unless that repository is here" } else { "" };
+            format!("the image set {name} names {host}, which has no upstream; add one, or use --add-upstreams{hint}")
+        }));
+        let some = |images: &[String]| {
+            images
+                .first()
+                .map(|first| format!("{}, such as {first}", counted(images.len() as u64, "image")))
+        };
+        changes.warnings.extend(
+            some(&absent).map(|some| format!("the cluster lacks {some}, of the image set {name}")),
+        );
+        changes.notes.extend(some(&outside).map(|some| {
+            format!(
+                "the image set {name} covers only {}, and leaves out {some}",
+                set.team
+            )
+        }));
+    }
+    Ok(())
+}
+
+impl Governance {
+    /// Saves a set, and has its tags resolved again.
+    pub async fn apply_image_set(
+        &self,
+        principal: &Principal,
+        request: &ApplyImageSetRequest,
+    ) -> Result<ApplyReply> {
+        if request.add_upstreams {
+            principal.authorize()?;
+        }
+        let entry = json!({ "name": request.name, "images": request.images, "platforms": request.platforms, "regions": request.regions });
+        let document = ApplyRequest {
+            document: json!({ ImageSets::NAME: [entry] }).to_string(),
+            ..ApplyRequest::default()
+        };
+        self.apply_with(
+            principal,
+            &document,
+            SetOptions {
+                renews: true,
+                add_upstreams: request.add_upstreams,
+            },
+        )
+        .await
+    }
+
+    /// Waits until the keeps follow the change at `revision`. Returns a warning if they do not.
+    pub(crate) async fn await_kept(&self, name: &str, revision: LogIndex) -> Option<String> {
+        let deadline = Instant::now() + KEEP_TIMEOUT;
+        let is_kept = |view: &dyn MetadataView| {
+            let set = resource::get::<SetVersions>(view, name)?.map(|set| set.revision.0);
+            Ok(view.applied() >= revision
+                && set
+                    == resource::get::<Progress>(view, name)?
+                        .map(|progress| progress.body.kept_revision))
+        };
+        while !self.admin.look(is_kept).unwrap_or(false) {
+            if Instant::now() > deadline || self.admin.work.is_closing() {
+                return Some(format!(
+                    "the leader has not acted on the image set {name} yet; see `clusterctl imageset status`"
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// The registries that clients can reach through this cluster.
+    pub async fn mirrors(&self, principal: &Principal) -> Result<Mirrors> {
+        self.admin
+            .read(principal, |view| Ok(self.cache.mirrors(view)?))
+            .await
+    }
+}

@@ -1,0 +1,197 @@
+//! Where the images and edges of image sets stand.
+
+use metadata::imageset::{self, ImageSets, Members, Progress, Reports, Standing};
+use metadata::profile::BlobDuty;
+use metadata::query;
+use metadata::resource::{self, Stored};
+use metadata::view::MetadataView;
+use oci::Platforms;
+use proto::admin::{Findings, ImageSetStatus, ListImageSetsRequest, SetEdgeStatus, SetImageStatus};
+use proto::resource::set_report::State;
+use proto::resource::{ImageSet, SetProgress};
+use registry::Registry;
+
+use crate::plan::counted;
+use crate::{Governance, Principal, Result, blocking};
+
+fn image(
+    view: &dyn MetadataView,
+    set: &Stored<ImageSet>,
+    image: &str,
+    platforms: &Platforms,
+) -> Result<SetImageStatus> {
+    let member = resource::get::<Members>(view, &imageset::member_name(&set.name, image))?
+        .map(|stored| stored.body)
+        .unwrap_or_default();
+    let (state, detail) = match imageset::standing(view, &member, platforms)? {
+        Standing::Ready => ("ready", String::new()),
+        Standing::Fetching => ("fetching", String::new()),
+        Standing::Stale(reason) => ("stale", reason),
+        Standing::Missing(reason) => ("missing", reason),
+        Standing::Outside => ("outside", format!("the set covers only {}", set.body.team)),
+    };
+    Ok(SetImageStatus {
+        image: image.to_owned(),
+        state: state.to_owned(),
+        repository: member.repository,
+        digest: member.digest,
+        detail,
+    })
+}
+
+fn edges(
+    view: &dyn MetadataView,
+    registry: &Registry,
+    set: &Stored<ImageSet>,
+    progress: &SetProgress,
+) -> Result<Vec<SetEdgeStatus>> {
+    let mut edges = Vec::new();
+    for node in query::nodes(view)? {
+        if node.profile.blobs != BlobDuty::Cache || !set.body.regions.contains(&node.profile.region)
+        {
+            continue;
+        }
+        let report = resource::get::<Reports>(
+            view,
+            &imageset::member_name(&set.name, &node.node.to_string()),
+        )?;
+        let report = report
+            .map(|stored| stored.body)
+            .filter(|report| report.fingerprint == progress.fingerprint)
+            .unwrap_or_default();
+        let (state, detail) = match report.state() {
+            State::Ready if !registry.has_contact(node.node) => (
+                "unreachable",
+                "it held the set when it last reported".to_owned(),
+            ),
+            _ if !registry.has_contact(node.node) => ("unreachable", report.detail),
+            State::Ready => ("ready", report.detail),
+            State::Fetching => ("fetching", report.detail),
+            State::TooLarge => ("too large", report.detail),
+            State::Incomplete => ("incomplete", report.detail),
+        };
+        edges.push(SetEdgeStatus {
+            node_id: node.node.0,
+            region: node.profile.region,
+            state: state.to_owned(),
+            detail,
+        });
+    }
+    Ok(edges)
+}
+
+fn status(
+    view: &dyn MetadataView,
+    registry: &Registry,
+    set: Stored<ImageSet>,
+    with_images: bool,
+) -> Result<ImageSetStatus> {
+    let progress = resource::get::<Progress>(view, &set.name)?
+        .map(|stored| stored.body)
+        .unwrap_or_default();
+    let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
+    let images = set
+        .body
+        .images
+        .iter()
+        .filter(|_| with_images)
+        .map(|name| image(view, &set, name, &platforms));
+    let images = images.collect::<Result<Vec<_>>>()?;
+    let failed = images
+        .iter()
+        .filter(|image| matches!(&*image.state, "missing" | "stale"))
+        .count() as u64;
+    Ok(ImageSetStatus {
+        edges: edges(view, registry, &set, &progress)?,
+        image_count: set.body.images.len() as u64,
+        is_finished: progress.finished_revision == set.revision.0,
+        failed: if with_images { failed } else { progress.failed },
+        images,
+        name: set.name,
+        platforms: set.body.platforms,
+        regions: set.body.regions,
+        team: set.body.team,
+        signer: set.body.signer,
+    })
+}
+
+/// An owner's set is its team's concern, and makes no finding.
+pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
+    for Stored {
+        name,
+        body: progress,
+        ..
+    } in resource::list::<Progress>(view, "", None, usize::MAX)?
+    {
+        if progress.failed > 0 && !progress.by_owner {
+            findings.cluster_warnings.push(format!(
+                "the image set {name} is missing or cannot resolve {}, such as {}; see `clusterctl imageset status {name}`",
+                counted(progress.failed, "image"),
+                progress.first_failed
+            ));
+        }
+        for node in query::nodes(view)? {
+            let report = resource::get::<Reports>(
+                view,
+                &imageset::member_name(&name, &node.node.to_string()),
+            )?;
+            let Some(report) = report
+                .map(|stored| stored.body)
+                .filter(|report| report.fingerprint == progress.fingerprint)
+            else {
+                continue;
+            };
+            let size = bytesize::ByteSize(report.size_bytes).display().iec();
+            match report.state() {
+                State::TooLarge => findings.cluster_problems.push(format!(
+                    "the image set {name} of {size} does not fit node {}: {}",
+                    node.node, report.detail
+                )),
+                State::Incomplete => findings.cluster_warnings.push(format!(
+                    "node {} cannot hold the image set {name}: {}",
+                    node.node, report.detail
+                )),
+                State::Ready | State::Fetching => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Governance {
+    /// One set, or all that the principal manages.
+    pub async fn image_sets(
+        &self,
+        principal: &Principal,
+        request: ListImageSetsRequest,
+    ) -> Result<Vec<ImageSetStatus>> {
+        let (authority, admin, registry) = (
+            principal.authority()?,
+            self.admin.clone(),
+            self.registry.clone(),
+        );
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        let turn = if request.with_images {
+            authority.long_call()?
+        } else {
+            None
+        };
+        blocking(move || {
+            let _turn = turn;
+            admin.look(|view| {
+                let sets = match &*request.name.to_lowercase() {
+                    "" => authority.list::<ImageSets>(view, None, usize::MAX)?,
+                    name => vec![authority.managed::<ImageSets>(
+                        view,
+                        name,
+                        format!("the image set {name}"),
+                    )?],
+                };
+                sets.into_iter()
+                    .map(|set| status(view, &registry, set, request.with_images))
+                    .collect()
+            })
+        })
+        .await
+    }
+}

@@ -1,0 +1,306 @@
+//! The image set of a snapshot becomes a set here, named after its signer.
+//!
+//! What has left the set is found by comparing the two, so it does not matter which snapshots were imported in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use airgap::{Deletion, Inventory, PrefixMap, Repository, Selection, SetImage, TagEntry};
+use metadata::feature_level::{self, SITES_LEVEL};
+use metadata::imageset::{self, ImageSets};
+use metadata::query::{self, Attachments};
+use metadata::resource::{self, Invalid};
+use metadata::view::MetadataView;
+use oci::{Digest, Platforms, RepositoryName, Tag, host_prefix};
+use proto::resource::{ImageSet, SetMember};
+
+use super::Snapshots;
+use crate::{AdminError, Result};
+
+pub(super) fn local_name(signer: &str, set: &str) -> String {
+    format!("{signer}.{set}").to_lowercase()
+}
+
+pub(super) struct SetImport {
+    pub(super) name: String,
+    body: ImageSet,
+    /// Includes those that have left the set and are still here.
+    members: BTreeMap<String, SetMember>,
+    /// Whether the stored set differs.
+    pub(super) is_new: bool,
+    /// The manifests that each repository must have afterwards.
+    pub(super) required: BTreeMap<RepositoryName, BTreeSet<Digest>>,
+    pub(super) warnings: BTreeSet<String>,
+}
+
+/// The signer of an import, with what decides where it writes.
+pub(super) struct Importer<'a> {
+    pub(super) view: &'a dyn MetadataView,
+    pub(super) signer: &'a str,
+    pub(super) scope: &'a Selection,
+    pub(super) map: &'a PrefixMap,
+}
+
+fn entry<'r>(
+    listed: &'r mut BTreeMap<RepositoryName, Repository>,
+    name: &RepositoryName,
+) -> &'r mut Repository {
+    listed
+        .entry(name.clone())
+        .or_insert_with(|| Repository::new(name.clone()))
+}
+
+impl Importer<'_> {
+    /// Also completes `inventory`: it then lists every tag of the set, and what has left the set as deleted.
+    pub(super) fn plan(
+        &self,
+        inventory: &mut Inventory,
+        set: airgap::ImageSet,
+    ) -> Result<SetImport> {
+        let (view, name) = (
+            self.view,
+            local_name(self.signer, &inventory.selection.imageset),
+        );
+        let stored = resource::get::<ImageSets>(view, &name)?.map(|stored| stored.body);
+        if !feature_level::is_active(view, SITES_LEVEL)? {
+            return Err(AdminError::Precondition(
+                "an image set needs feature level 5; upgrade every node".to_owned(),
+            ));
+        } else if stored
+            .as_ref()
+            .is_some_and(|stored| stored.signer != self.signer)
+        {
+            return Err(AdminError::Exists(format!("another image set {name}")));
+        }
+        let body = ImageSet {
+            images: set.images.iter().map(|image| image.name.clone()).collect(),
+            platforms: set.platforms,
+            signer: self.signer.to_owned(),
+            ..ImageSet::default()
+        };
+        resource::put_command::<ImageSets>(&name, body.clone(), None)?;
+        let mut import = SetImport {
+            is_new: stored.as_ref() != Some(&body),
+            name,
+            body,
+            members: BTreeMap::new(),
+            required: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+        };
+        let mut listed = BTreeMap::from_iter(
+            std::mem::take(&mut inventory.repositories)
+                .into_iter()
+                .map(|one| (one.name.clone(), one)),
+        );
+        let mut tags = BTreeSet::from_iter(listed.values().flat_map(|one| {
+            one.tags
+                .iter()
+                .map(|tag| (one.name.clone(), tag.name.clone()))
+        }));
+        for image in &set.images {
+            self.add(image, &mut import)?;
+            let repository = entry(&mut listed, &image.repository);
+            if let Some(tag) = image
+                .tag
+                .clone()
+                .filter(|tag| tags.insert((image.repository.clone(), tag.clone())))
+            {
+                repository.tags.push(TagEntry {
+                    name: tag,
+                    digest: image.digest,
+                    from: None,
+                });
+            }
+        }
+        self.drop_former(&mut import, &mut listed, &tags)?;
+        for repository in listed.values_mut() {
+            repository.tags.sort_by(|a, b| a.name.cmp(&b.name));
+            repository.deleted.sort_by(|a, b| a.name.cmp(&b.name));
+            repository.deleted.dedup_by(|a, b| a.name == b.name);
+        }
+        inventory.repositories = listed.into_values().collect();
+        Ok(import)
+    }
+
+    fn add(&self, image: &SetImage, import: &mut SetImport) -> Result<()> {
+        let repository = self.map.apply(&image.repository)?;
+        let platforms =
+            Platforms::parse(&import.body.platforms).map_err(|error| Invalid(error.to_string()))?;
+        let required = import.required.entry(repository.clone()).or_default();
+        required.insert(image.digest);
+        required.extend(imageset::lacking(
+            self.view,
+            &repository,
+            image.digest,
+            &platforms,
+        )?);
+        let original = image
+            .original
+            .as_ref()
+            .map(|original| self.claim(original, &repository, import))
+            .transpose()?;
+        let member = SetMember {
+            repository: repository.to_string(),
+            tag: image.tag.as_ref().map(Tag::to_string).unwrap_or_default(),
+            digest: image.digest.to_string(),
+            original: original.flatten().unwrap_or_default(),
+            is_imported: true,
+            ..SetMember::default()
+        };
+        import.members.insert(image.name.clone(), member);
+        Ok(())
+    }
+
+    /// A key that may write only its own repositories must not take over `docker.io/library/nginx`.
+    fn claim(
+        &self,
+        original: &str,
+        repository: &RepositoryName,
+        import: &mut SetImport,
+    ) -> Result<Option<String>> {
+        let (prefixed, host) = (
+            host_prefix(original),
+            original.split('/').next().unwrap_or_default(),
+        );
+        let may_write = RepositoryName::parse(&prefixed)
+            .map_or(self.scope.repositories.is_empty(), |name| {
+                self.scope.has_repository(&name)
+            });
+        if !may_write {
+            import.warnings.insert(format!("images of {host} are not served under their original names, because the key {} may not write {}/*", self.signer, host_prefix(host)));
+            return Ok(None);
+        }
+        if let Some(other) =
+            imageset::origin(self.view, original)?.filter(|other| other != repository)
+        {
+            import.warnings.insert(format!("{original} is already served from {other}, so pulls by that name may not reach {repository}"));
+        }
+        Ok(Some(original.to_owned()))
+    }
+
+    fn drop_former(
+        &self,
+        import: &mut SetImport,
+        listed: &mut BTreeMap<RepositoryName, Repository>,
+        tags: &BTreeSet<(RepositoryName, Tag)>,
+    ) -> Result<()> {
+        let key =
+            |member: &SetMember| format!("~{}:{}@{}", member.repository, member.tag, member.digest);
+        let current = BTreeSet::from_iter(import.members.values().map(key));
+        let (mut same, mut dropped) = (
+            0,
+            BTreeMap::<RepositoryName, Vec<(Option<Tag>, Digest)>>::new(),
+        );
+        for member in imageset::members(self.view, &import.name)? {
+            same += usize::from(import.members.get(&member.name) == Some(&member.body));
+            if let Some((name, digest)) =
+                imageset::image_of(&member.body).filter(|_| !current.contains(&key(&member.body)))
+                && query::manifest(self.view, &name, &digest)?.is_some()
+            {
+                dropped
+                    .entry(name)
+                    .or_default()
+                    .push((Tag::parse(&member.body.tag).ok(), digest));
+                import.members.insert(
+                    key(&member.body),
+                    SetMember {
+                        is_dropped: true,
+                        ..member.body
+                    },
+                );
+            }
+        }
+        import.is_new |= same != import.body.images.len();
+        for (name, images) in dropped {
+            let Some(source) = self
+                .map
+                .origins(&name)
+                .into_iter()
+                .max_by_key(|source| listed.contains_key(source))
+                .filter(|_| self.scope.has_repository(&name))
+            else {
+                continue;
+            };
+            let closure = |roots: Vec<Digest>| {
+                query::closure(self.view, &name, roots, Attachments::ALL, usize::MAX)
+            };
+            let staying = closure(
+                import
+                    .required
+                    .get(&name)
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .collect(),
+            )?;
+            let staying =
+                BTreeSet::from_iter(staying.manifests.into_iter().map(|(digest, ..)| digest));
+            let leaving = closure(images.iter().map(|(_, digest)| *digest).collect())?;
+            let repository = entry(listed, &source);
+            repository.removed.get_or_insert_default().extend(
+                leaving
+                    .manifests
+                    .iter()
+                    .map(|(digest, ..)| *digest)
+                    .filter(|digest| !staying.contains(digest)),
+            );
+            let attached = leaving
+                .tags
+                .into_iter()
+                .filter(|(_, digest)| !staying.contains(digest));
+            for (tag, from) in images
+                .into_iter()
+                .filter_map(|(tag, digest)| Some((tag?, digest)))
+                .chain(attached)
+            {
+                if !tags.contains(&(source.clone(), tag.clone()))
+                    && query::tag(self.view, &name, &tag)?
+                        .is_some_and(|record| record.digest == from)
+                {
+                    repository.deleted.push(Deletion { name: tag, from });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Snapshots {
+    /// Before the tags change: until then the former members are kept, also from this import.
+    pub(super) async fn store_set(&self, import: &SetImport, subject: &str) -> Result<()> {
+        let local = mirror::Local {
+            log: self.admin.log.clone(),
+            registry: self.registry.clone(),
+            subject: subject.to_owned(),
+        };
+        self.put_set(import, subject).await?;
+        let mut images = Vec::from_iter(import.members.keys().cloned());
+        let former = self
+            .admin
+            .look(|view| Ok(imageset::members(view, &import.name)?))?
+            .into_iter()
+            .map(|member| member.name);
+        images.extend(former.filter(|image| !import.members.contains_key(image)));
+        Ok(local
+            .change_members(&import.name, &images, |_, image, _| {
+                Ok(import.members.get(image).cloned())
+            })
+            .await?)
+    }
+
+    /// Each time the leader counts its images again.
+    pub(super) async fn put_set(&self, import: &SetImport, subject: &str) -> Result<()> {
+        let revision = self
+            .admin
+            .propose(
+                resource::put::<ImageSets>(&import.name, import.body.clone(), None)?,
+                subject,
+            )
+            .await?;
+        Ok(self
+            .admin
+            .log
+            .wait_applied(revision, crate::deadline())
+            .await
+            .map(drop)?)
+    }
+}

@@ -1,0 +1,165 @@
+//! What image sets keep.
+
+use proto::resource::SetMember;
+
+use crate::command::{
+    ChangeResources, CollectManifests, Command, DeleteManifest, DeleteTag, ExpireTags,
+    Precondition, Publish, TagUpdate, TagUpdates,
+};
+use crate::entry::Entry;
+use crate::imageset::{self, Keeps};
+use crate::response::{Rejection, Response};
+use crate::testing::{World, digest, manifest, reference, repository, tag};
+use crate::view::MetadataView as _;
+use crate::{query, resource};
+
+fn set_member(world: &mut World, member: Option<SetMember>) {
+    let mut change = ChangeResources::default();
+    imageset::change_member(&world.view, ("plant", "image"), |_| Ok(member), &mut change).unwrap();
+    world.done(Command::ChangeResources(change));
+}
+
+/// The index `index` with the platform `child` and the referrer `signature`, which a set names.
+fn world(named_tag: &str, by_owner: bool) -> World {
+    let mut world = World::at_level(5);
+    let (mut index, mut signature) = (
+        manifest("a", "index", &[], &["v1"]),
+        manifest("a", "signature", &[], &[]),
+    );
+    (index.facts.manifests, signature.facts.subject) =
+        (vec![reference("child")], Some(digest("index")));
+    [manifest("a", "child", &[], &[]), index, signature]
+        .into_iter()
+        .for_each(|one| world.push(one));
+    let member = SetMember {
+        repository: "a".to_owned(),
+        tag: named_tag.to_owned(),
+        digest: digest("index").to_string(),
+        by_owner,
+        ..SetMember::default()
+    };
+    set_member(&mut world, Some(member));
+    world
+}
+
+fn is_kept(world: &mut World, subject: &str, command: Command) -> bool {
+    let entry = Entry {
+        request: None,
+        proposed_at: Default::default(),
+        subject: subject.to_owned(),
+        command,
+    };
+    match world.enter(&entry).response {
+        Response::Rejected(rejection) => {
+            assert_eq!(rejection, Rejection::Kept("plant".to_owned()));
+            true
+        }
+        _ => false,
+    }
+}
+
+fn delete(body: &str) -> Command {
+    Command::DeleteManifest(DeleteManifest {
+        repository: repository("a"),
+        digest: digest(body),
+    })
+}
+
+fn expire(world: &World, overrides_owners: bool) -> Command {
+    Command::ExpireTags(ExpireTags {
+        overrides_owners,
+        ..ExpireTags::new(repository("a"), vec![tag("v1")], world.view.applied())
+    })
+}
+
+fn has(world: &World, body: &str) -> bool {
+    query::manifest(&world.view, &repository("a"), &digest(body))
+        .unwrap()
+        .is_some()
+}
+
+#[test]
+fn only_people_delete_what_a_set_names() {
+    let untag = TagUpdate {
+        tag: tag("v1"),
+        digest: None,
+        exists: true,
+        source_time: None,
+    };
+    let commands = [
+        delete("index"),
+        delete("child"),
+        Command::DeleteTag(DeleteTag {
+            repository: repository("a"),
+            tag: tag("v1"),
+            precondition: Precondition::None,
+        }),
+        Command::Publish(Publish {
+            repositories: vec![TagUpdates {
+                repository: repository("a"),
+                tags: vec![untag],
+            }],
+            planned_at: world("v1", false).view.applied(),
+            ..Publish::default()
+        }),
+    ];
+    for command in commands {
+        let mut world = world("v1", false);
+        for subject in ["upstream:hub", "sync:main", "snapshot:hq"] {
+            assert!(
+                is_kept(&mut world, subject, command.clone()),
+                "{subject} {command:?}"
+            );
+        }
+        assert!(!is_kept(&mut world, "user:ann", command));
+    }
+}
+
+#[test]
+fn a_signature_is_not_evicted_but_can_be_withdrawn() {
+    let mut world = world("v1", false);
+    assert!(is_kept(&mut world, "upstream:hub", delete("signature")));
+    assert!(!is_kept(&mut world, "snapshot:hq", delete("signature")));
+}
+
+#[test]
+fn an_owners_set_yields_only_to_the_administrators_retention() {
+    for (by_owner, overrides_owners, stays) in [
+        (false, false, true),
+        (false, true, true),
+        (true, false, true),
+        (true, true, false),
+    ] {
+        let mut world = world("v1", by_owner);
+        let command = expire(&world, overrides_owners);
+        assert_eq!(is_kept(&mut world, "retention", command), stays);
+        assert_eq!(has(&world, "child"), stays);
+    }
+}
+
+#[test]
+fn a_digest_outlasts_its_tag_and_garbage_collection_until_it_leaves_the_set() {
+    let mut world = world("", false);
+    world.done(expire(&world, false));
+    assert_eq!(world.tag_of("a", "v1"), None);
+    for stays in [true, false] {
+        world.pass_ms(5);
+        let unneeded = query::unneeded_manifests(&world.view, 0, None, 100)
+            .unwrap()
+            .into_iter()
+            .map(|item| item.manifest);
+        world.apply(Command::CollectManifests(CollectManifests {
+            epoch: 0,
+            min_age_ms: 0,
+            manifests: unneeded.collect(),
+        }));
+        assert_eq!(has(&world, "index"), stays);
+        if stays {
+            set_member(&mut world, None);
+        }
+    }
+    assert_eq!(
+        resource::list::<Keeps>(&world.view, "", None, 1).unwrap(),
+        []
+    );
+}

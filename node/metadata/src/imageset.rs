@@ -1,0 +1,262 @@
+//! Image sets: named lists of images that no automatic delete may take. See decision 57.
+//!
+//! A set is one resource. Each of its images has a member, and each member has the keeps that `apply` looks up.
+
+mod keeps;
+
+use oci::{Algorithm, Digest, Platforms, RepositoryName};
+use proto::resource::{ImageSet, SetKeep, SetMember, SetOrigin, SetProgress, SetReport};
+
+pub use self::keeps::{Keepers, any_keeper};
+use crate::command::ChangeResources;
+use crate::feature_level::SITES_LEVEL;
+use crate::query::{self, Attachments};
+use crate::resource::{self, ABSENT, Invalid, Stored};
+use crate::view::{MetadataView, ViewError};
+
+/// In one set.
+pub const IMAGES_MAX: usize = 10_000;
+/// Members that one entry changes.
+pub const MEMBERS_PER_ENTRY: usize = 256;
+
+crate::plain_kind! {
+    /// Image sets, by name.
+    pub ImageSets(ImageSet) = "imageset",
+    const FEATURE_LEVEL: u32 = SITES_LEVEL;
+    const MAX_BYTES: usize = 4 << 20;
+    fn team(set: &ImageSet) -> &str {
+        &set.team
+    }
+    fn validate(name: &str, set: &ImageSet) -> Result<(), Invalid> {
+        if name.contains(' ') || !(1..=IMAGES_MAX).contains(&set.images.len()) {
+            return Err(Invalid(format!("an image set has a name without spaces, and 1 to {IMAGES_MAX} images")));
+        } else if !set.team.is_empty() && !set.regions.is_empty() {
+            return Err(Invalid("an owner's image set takes no region; only administrators fill the edges".to_owned()));
+        }
+        Platforms::parse(&set.platforms).map(drop).map_err(|error| Invalid(error.to_string()))
+    }
+    fn summary(set: &ImageSet) -> String {
+        format!("{} images", set.images.len())
+    }
+}
+
+crate::plain_kind! {
+    /// [`ImageSets`] for a reader that needs only names and revisions.
+    pub SetVersions(()) = "imageset"
+}
+
+macro_rules! bookkeeping {
+    ($(#[$doc:meta])* $visibility:vis $kind:ident($body:ty) = $name:literal) => {
+        crate::plain_kind! {
+            $(#[$doc])*
+            $visibility $kind($body) = $name,
+            const FEATURE_LEVEL: u32 = SITES_LEVEL;
+            const IS_BOOKKEEPING: bool = true;
+        }
+    };
+}
+
+bookkeeping! {
+    /// By [`member_name`].
+    pub Members(SetMember) = "imageset-member"
+}
+bookkeeping! { pub(crate) Keeps(SetKeep) = "imageset-keep" }
+bookkeeping! {
+    /// The original names of imported repositories.
+    pub Origins(SetOrigin) = "imageset-origin"
+}
+bookkeeping! {
+    /// By the name of the set. It is deleted last.
+    pub Progress(SetProgress) = "imageset-progress"
+}
+bookkeeping! {
+    /// By [`member_name`] with the ID of an edge.
+    pub Reports(SetReport) = "imageset-report"
+}
+
+/// The name of something within a set.
+pub fn member_name(set: &str, image: &str) -> String {
+    format!("{set} {image}")
+}
+
+/// The members of a set, each named by its image alone.
+pub fn members(view: &dyn MetadataView, set: &str) -> Result<Vec<Stored<SetMember>>, ViewError> {
+    let prefix = member_name(set, "");
+    let mut members = resource::list::<Members>(view, &prefix, None, usize::MAX)?;
+    members
+        .iter_mut()
+        .for_each(|member| member.name = member.name.split_off(prefix.len()));
+    Ok(members)
+}
+
+/// The repository that an imported set serves under a name such as `docker.io/library/nginx`.
+pub fn origin(
+    view: &dyn MetadataView,
+    original: &str,
+) -> Result<Option<RepositoryName>, ViewError> {
+    let found =
+        resource::list::<Origins>(view, &format!("{} ", oci::host_prefix(original)), None, 1)?
+            .pop();
+    Ok(found.and_then(|found| RepositoryName::parse(&found.body.repository).ok()))
+}
+
+/// The names of a member's keeps, and of its origin.
+fn derived(name: &str, member: &SetMember) -> (Vec<String>, Option<String>) {
+    let id = format!(
+        "{:.32}",
+        Digest::of(Algorithm::Sha256, name.as_bytes()).hex()
+    );
+    let mut kept = vec![&member.tag, &member.digest, &member.fetching];
+    kept.retain(|reference| !reference.is_empty() && !member.is_dropped);
+    kept.dedup();
+    let keeps = kept
+        .into_iter()
+        .map(|reference| format!("{} {reference} {id}", member.repository));
+    let is_served = member.is_imported && !member.original.is_empty();
+    (
+        keeps.collect(),
+        is_served.then(|| format!("{} {id}", oci::host_prefix(&member.original))),
+    )
+}
+
+/// Adds to `change` what replaces or deletes a member. It is rejected if the member has changed since `view`.
+pub fn change_member(
+    view: &dyn MetadataView,
+    (set, image): (&str, &str),
+    update: impl FnOnce(Option<&SetMember>) -> Result<Option<SetMember>, ViewError>,
+    change: &mut ChangeResources,
+) -> Result<(), ViewError> {
+    let name = member_name(set, image);
+    let stored = resource::get::<Members>(view, &name)?;
+    let expected = Some(stored.as_ref().map_or(ABSENT, |stored| stored.revision));
+    let before = stored.map(|stored| stored.body);
+    let after = update(before.as_ref())?;
+    if before == after {
+        return Ok(());
+    }
+    let [(old_keeps, old_origin), (keeps, origin)] = [&before, &after].map(|member| {
+        member
+            .as_ref()
+            .map(|member| derived(&name, member))
+            .unwrap_or_default()
+    });
+    let gone = old_keeps.iter().filter(|keep| !keeps.contains(keep));
+    change
+        .deletes
+        .extend(gone.map(|keep| resource::delete_command::<Keeps>(keep, None)));
+    let gone = old_origin.filter(|old| Some(old) != origin.as_ref());
+    change
+        .deletes
+        .extend(gone.map(|old| resource::delete_command::<Origins>(&old, None)));
+    let Some(member) = after else {
+        change
+            .deletes
+            .push(resource::delete_command::<Members>(&name, expected));
+        return Ok(());
+    };
+    let keep = SetKeep {
+        set: set.to_owned(),
+        by_owner: member.by_owner,
+    };
+    let served = SetOrigin {
+        repository: member.repository.clone(),
+        host: member
+            .original
+            .split('/')
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+    };
+    let keeps = keeps
+        .iter()
+        .map(|name| resource::put_command::<Keeps>(name, keep.clone(), None));
+    let origin = origin.map(|name| resource::put_command::<Origins>(&name, served, None));
+    for put in keeps
+        .chain(origin)
+        .chain([resource::put_command::<Members>(&name, member, expected)])
+    {
+        change
+            .puts
+            .push(put.map_err(|error| ViewError(error.into()))?);
+    }
+    Ok(())
+}
+
+/// The manifests that an image lacks, itself included. Without a choice of platforms, a filtered index is whole.
+pub fn lacking(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: Digest,
+    platforms: &Platforms,
+) -> Result<Vec<Digest>, ViewError> {
+    let mut image = query::closure_for(
+        view,
+        name,
+        [digest],
+        Attachments::None,
+        platforms,
+        usize::MAX,
+    )?;
+    let is_left_out = |digest: &Digest| {
+        image
+            .manifests
+            .iter()
+            .any(|(_, record, _)| record.left_out.contains(digest))
+    };
+    image
+        .absent
+        .retain(|digest| !(platforms.is_all() && is_left_out(digest)));
+    Ok(image.absent)
+}
+
+/// Where an image of a set stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It is whole.
+    Ready,
+    /// It was not tried yet, or is on its way.
+    Fetching,
+    /// It is whole at its last digest, and could not be resolved again for this reason.
+    Stale(String),
+    /// For this reason.
+    Missing(String),
+    /// An owner's set does not cover it.
+    Outside,
+}
+
+/// The repository and digest of a member that has one.
+pub fn image_of(member: &SetMember) -> Option<(RepositoryName, Digest)> {
+    RepositoryName::parse(&member.repository)
+        .ok()
+        .zip(Digest::parse(&member.digest).ok())
+}
+
+/// Judges a member by what the repository has now.
+pub fn standing(
+    view: &dyn MetadataView,
+    member: &SetMember,
+    platforms: &Platforms,
+) -> Result<Standing, ViewError> {
+    let (error, is_failed) = (member.error.clone(), !member.error.is_empty());
+    let Some((name, digest)) = image_of(member) else {
+        return Ok(if is_failed {
+            Standing::Missing(error)
+        } else if member.is_outside {
+            Standing::Outside
+        } else {
+            Standing::Fetching
+        });
+    };
+    let has_tag = oci::Tag::parse(&member.tag).map_or(Ok(true), |tag| {
+        query::tag(view, &name, &tag).map(|record| record.is_some())
+    })?;
+    Ok(match lacking(view, &name, digest, platforms)?.first() {
+        _ if !is_failed && !member.fetching.is_empty() => Standing::Fetching,
+        Some(_) if is_failed => Standing::Missing(error),
+        Some(lacking) if *lacking == digest => Standing::Missing("it was deleted".to_owned()),
+        Some(lacking) => Standing::Missing(format!("its index lists {lacking}, which is not here")),
+        None if is_failed => Standing::Stale(error),
+        None if !has_tag => Standing::Stale("its tag was deleted".to_owned()),
+        None => Standing::Ready,
+    })
+}

@@ -1,0 +1,421 @@
+//! The leader brings each image set about. Keeping what is here comes first, and never waits for a download.
+
+mod fetch;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use metadata::command::{ChangeResources, Command};
+use metadata::ids::LogIndex;
+use metadata::imageset::{
+    self, ImageSets, MEMBERS_PER_ENTRY, Progress, Reports, SetVersions, Standing,
+};
+use metadata::resource::{self, ABSENT, Stored};
+use metadata::view::{MetadataView, ViewError};
+use metadata::{log, query};
+use oci::{
+    Algorithm, Digest, Hasher, ImageName, Platforms, Reference, RepositoryName, glob_matches,
+};
+use proto::resource::{ImageSet, SetMember, SetProgress};
+use runtime::Job;
+
+use super::{Cache, Location};
+use crate::{Local, MirrorError, Result};
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Counting finds what was deleted since. A large set is counted for at most one part in `DUTY` of the time.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+const DUTY: u32 = 200;
+
+/// A value that is derived again only when a resource has changed.
+#[derive(Default)]
+struct Derived<T>(Mutex<Option<(LogIndex, T)>>);
+
+impl<T: Clone> Derived<T> {
+    fn get(
+        &self,
+        view: &dyn MetadataView,
+        derive: impl FnOnce() -> std::result::Result<T, ViewError>,
+    ) -> std::result::Result<T, ViewError> {
+        let (revision, mut known) = (
+            resource::revision(view)?,
+            self.0.lock().unwrap_or_else(PoisonError::into_inner),
+        );
+        let value = match known.take() {
+            Some((at, value)) if at == revision => value,
+            _ => derive()?,
+        };
+        Ok(known.insert((revision, value)).1.clone())
+    }
+}
+
+pub(super) fn start(cache: &Arc<Cache>) {
+    let (log, sets, owner) = (
+        cache.local.log.clone(),
+        Derived::<Vec<String>>::default(),
+        cache.clone(),
+    );
+    let wanted = move || {
+        let names = |view: &dyn MetadataView| {
+            let mut names = sets.get(view, || {
+                resource::select::<SetVersions, _>(view, None, usize::MAX, |set| Some(set.name))
+            })?;
+            // Those that were removed, and still have members.
+            names.extend(resource::select::<Progress, _>(
+                view,
+                None,
+                usize::MAX,
+                |progress| Some(progress.name),
+            )?);
+            Ok(BTreeSet::from_iter(names))
+        };
+        let names = log.is_leader().then(|| {
+            log::read(&*log, names)
+                .inspect_err(|error| tracing::error!(%error, "failed to list image sets"))
+        });
+        names
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|name| (name.clone(), name))
+            .collect()
+    };
+    let run = move |name: String| {
+        let local = owner.local.acting_as(format!("imageset:{name}"));
+        Worker {
+            cache: owner.clone(),
+            local,
+            name,
+            set: Derived::default(),
+            counting: tokio::sync::Mutex::default(),
+        }
+        .work()
+    };
+    runtime::supervise(&cache.work, "bring an image set about", wanted, run);
+}
+
+type Set = Arc<Stored<ImageSet>>;
+
+struct Worker {
+    cache: Arc<Cache>,
+    local: Local,
+    name: String,
+    set: Derived<Option<Set>>,
+    counting: tokio::sync::Mutex<()>,
+}
+
+/// The digest that a repository has under a reference.
+fn stored(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    reference: &Reference,
+) -> std::result::Result<Option<Digest>, ViewError> {
+    Ok(match reference {
+        Reference::Tag(tag) => query::tag(view, name, tag)?.map(|record| record.digest),
+        Reference::Digest(digest) => query::manifest(view, name, digest)?.map(|_| *digest),
+    })
+}
+
+/// A member as far as this cluster's state decides it. One that cannot be resolved keeps its last digest.
+fn placed(
+    cache: &Cache,
+    view: &dyn MetadataView,
+    set: &ImageSet,
+    image: &str,
+    before: Option<&SetMember>,
+) -> Result<SetMember> {
+    let image = ImageName::parse(image).map_err(|error| MirrorError::Invalid(error.to_string()))?;
+    let ((location, original), by_owner) = (cache.locate(view, &image)?, !set.team.is_empty());
+    if by_owner
+        && !location
+            .repository()
+            .is_some_and(|name| glob_matches(&set.team, name.as_str()))
+    {
+        return Ok(SetMember {
+            is_outside: true,
+            ..SetMember::default()
+        });
+    }
+    let repository = location.repository().map(ToString::to_string);
+    let before = before.filter(|before| {
+        repository
+            .as_ref()
+            .is_none_or(|name| *name == before.repository)
+    });
+    let mut member = SetMember {
+        by_owner,
+        original,
+        is_outside: false,
+        ..before.cloned().unwrap_or_default()
+    };
+    if let Some(repository) = repository {
+        (member.repository, member.tag) = (
+            repository,
+            image
+                .reference
+                .tag()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+        );
+    }
+    match location {
+        Location::Unknown(host) if image.host.is_none() => {
+            member.error = format!("there is no such repository here, and no upstream for {host}")
+        }
+        Location::Unknown(host) => member.error = format!("there is no upstream for {host}"),
+        Location::Local(name) => match stored(view, &name, &image.reference)? {
+            Some(digest) => {
+                (member.digest, member.fetching, member.error) =
+                    (digest.to_string(), String::new(), String::new())
+            }
+            None => member.error = format!("{name} has no {}", image.reference),
+        },
+        Location::Upstream(target) if member.digest.is_empty() && member.fetching.is_empty() => {
+            member.fetching = stored(view, &target.local, &image.reference)?
+                .map(|digest| digest.to_string())
+                .unwrap_or_default();
+        }
+        Location::Upstream(_) => {}
+    }
+    Ok(member)
+}
+
+/// The failed images and the fingerprint, with the rest left at its default.
+fn count(
+    view: &dyn MetadataView,
+    set: &Stored<ImageSet>,
+) -> std::result::Result<SetProgress, ViewError> {
+    let (platforms, mut progress) = (
+        Platforms::parse(&set.body.platforms).unwrap_or_default(),
+        SetProgress::default(),
+    );
+    let mut hasher = Hasher::new(Algorithm::Sha256);
+    hasher.update(format!("{:?}{:?}", set.body.platforms, set.body.regions).as_bytes());
+    for member in imageset::members(view, &set.name)?
+        .into_iter()
+        .filter(|member| !member.body.is_dropped)
+    {
+        let standing = imageset::standing(view, &member.body, &platforms)?;
+        if !matches!(standing, Standing::Missing(_)) {
+            hasher.update(format!("{}{}", member.body.repository, member.body.digest).as_bytes());
+        }
+        if matches!(standing, Standing::Missing(_) | Standing::Stale(_)) {
+            progress.failed += 1;
+            if progress.failed == 1 {
+                progress.first_failed = member.name;
+            }
+        }
+    }
+    Ok(SetProgress {
+        fingerprint: hasher.finish().hex().to_string(),
+        ..progress
+    })
+}
+
+impl Worker {
+    async fn work(self) {
+        let job = |name: String, action| {
+            Job::new(&self.cache.work, name, action, INTERVAL)
+                .on_leader(log::leading(&self.local.log))
+        };
+        let keeping = async {
+            let (mut job, mut count_at) = (
+                job(
+                    format!("imageset:{}", self.name),
+                    "keep the images of a set",
+                ),
+                Instant::now(),
+            );
+            loop {
+                job.run(self.keep(&mut count_at)).await;
+            }
+        };
+        let fetching = async {
+            let (mut job, mut retry) = (
+                job(
+                    format!("imageset-fetch:{}", self.name),
+                    "fetch the images of a set",
+                ),
+                fetch::Retry::default(),
+            );
+            loop {
+                job.run(self.fetch(&mut retry)).await;
+            }
+        };
+        tokio::join!(Box::pin(keeping), Box::pin(fetching));
+    }
+
+    fn current(&self) -> Result<(Option<Set>, Option<Stored<SetProgress>>)> {
+        self.local.look(|view| {
+            let set = self.set.get(view, || {
+                Ok(resource::get::<ImageSets>(view, &self.name)?.map(Arc::new))
+            })?;
+            Ok((set, resource::get::<Progress>(view, &self.name)?))
+        })
+    }
+
+    async fn keep(&self, count_at: &mut Instant) -> Result<()> {
+        let (Some(set), progress) = self.current()? else {
+            return self.clear().await;
+        };
+        if progress.is_none() {
+            self.update_progress(|_| ()).await?;
+        }
+        let is_new = progress.is_none_or(|progress| progress.body.kept_revision != set.revision.0);
+        if is_new && set.body.signer.is_empty() {
+            let mut images = BTreeSet::from_iter(set.body.images.iter().cloned());
+            images.extend(self.images().await?);
+            // The new ones first, so that what has only changed its name is kept throughout.
+            let (named, others): (Vec<_>, Vec<_>) = images
+                .into_iter()
+                .partition(|image| set.body.images.binary_search(image).is_ok());
+            self.change(&named, |view, image, before| {
+                placed(&self.cache, view, &set.body, image, before).map(Some)
+            })
+            .await?;
+            self.change(&others, |_, _, _| Ok(None)).await?;
+        } else if !is_new && Instant::now() < *count_at {
+            return Ok(());
+        }
+        let spent = self
+            .recount(&set, |progress| {
+                (progress.kept_revision, progress.by_owner) =
+                    (set.revision.0, !set.body.team.is_empty())
+            })
+            .await?;
+        *count_at = Instant::now() + COUNT_INTERVAL.max(spent * DUTY);
+        Ok(())
+    }
+
+    async fn images(&self) -> Result<Vec<String>> {
+        let name = self.name.clone();
+        self.local
+            .scan(move |view| {
+                Ok(imageset::members(view, &name)?
+                    .into_iter()
+                    .map(|member| member.name)
+                    .collect())
+            })
+            .await
+    }
+
+    /// Of a set that was removed.
+    async fn clear(&self) -> Result<()> {
+        self.change(&self.images().await?, |view, _, before| {
+            // An import may have brought the set back.
+            let is_back = resource::get::<SetVersions>(view, &self.name)?.is_some();
+            Ok(before.cloned().filter(|_| is_back))
+        })
+        .await?;
+        let deletes = self.local.look(|view| {
+            let reports = resource::list::<Reports>(
+                view,
+                &imageset::member_name(&self.name, ""),
+                None,
+                usize::MAX,
+            )?
+            .into_iter();
+            let progress = resource::get::<Progress>(view, &self.name)?.map(|stored| {
+                resource::delete_command::<Progress>(&self.name, Some(stored.revision))
+            });
+            Ok(Vec::from_iter(
+                reports
+                    .map(|report| resource::delete_command::<Reports>(&report.name, None))
+                    .chain(progress),
+            ))
+        })?;
+        if !deletes.is_empty() {
+            // After a rejection, the next round tries again.
+            drop(
+                self.local
+                    .propose(Command::ChangeResources(ChangeResources {
+                        puts: Vec::new(),
+                        deletes,
+                    }))
+                    .await?,
+            );
+        }
+        Ok(())
+    }
+
+    async fn change(
+        &self,
+        images: &[String],
+        update: impl Fn(&dyn MetadataView, &str, Option<&SetMember>) -> Result<Option<SetMember>>,
+    ) -> Result<()> {
+        self.local.change_members(&self.name, images, update).await
+    }
+
+    /// Returns how long the count took.
+    async fn recount(&self, set: &Set, update: impl Fn(&mut SetProgress)) -> Result<Duration> {
+        // Or the slower of two counts would be saved last.
+        let _turn = self.counting.lock().await;
+        let (counted, started) = (set.clone(), Instant::now());
+        let counted = self.local.scan(move |view| count(view, &counted)).await?;
+        let spent = started.elapsed();
+        self.update_progress(|progress| {
+            (progress.failed, progress.first_failed, progress.fingerprint) = (
+                counted.failed,
+                counted.first_failed.clone(),
+                counted.fingerprint.clone(),
+            );
+            update(progress);
+        })
+        .await?;
+        Ok(spent)
+    }
+
+    async fn update_progress(&self, update: impl Fn(&mut SetProgress)) -> Result<()> {
+        loop {
+            let before = self.current()?.1;
+            let mut after = before.clone().map(|stored| stored.body).unwrap_or_default();
+            update(&mut after);
+            let expected = Some(before.as_ref().map_or(ABSENT, |stored| stored.revision));
+            if before.is_some_and(|stored| stored.body == after)
+                || self
+                    .local
+                    .propose(resource::put::<Progress>(&self.name, after, expected)?)
+                    .await?
+                    .is_ok()
+            {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Local {
+    /// Replaces or deletes members of a set, in bounded entries. `update` runs again for one that has changed meanwhile.
+    pub async fn change_members(
+        &self,
+        set: &str,
+        images: &[String],
+        update: impl Fn(&dyn MetadataView, &str, Option<&SetMember>) -> Result<Option<SetMember>>,
+    ) -> Result<()> {
+        for images in images.chunks(MEMBERS_PER_ENTRY) {
+            loop {
+                let mut change = ChangeResources::default();
+                self.look(|view| {
+                    images.iter().try_for_each(|image| {
+                        let update = |before: Option<&SetMember>| {
+                            update(view, image, before).map_err(|error| ViewError(error.into()))
+                        };
+                        imageset::change_member(view, (set, image), update, &mut change)
+                    })
+                })?;
+                tokio::task::yield_now().await;
+                if change == ChangeResources::default()
+                    || self
+                        .propose(Command::ChangeResources(change))
+                        .await?
+                        .is_ok()
+                {
+                    break;
+                }
+                self.barrier().await?;
+            }
+        }
+        Ok(())
+    }
+}

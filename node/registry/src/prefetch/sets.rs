@@ -1,0 +1,307 @@
+//! An edge holds the image sets of its region whole, and reports how far it is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt as _, stream};
+use metadata::ids::{LogIndex, NodeId};
+use metadata::imageset::{self, ImageSets, Keepers, Progress, Reports, Standing};
+use metadata::profile::BlobDuty;
+use metadata::view::{MetadataView, ViewError};
+use metadata::{query, resource};
+use oci::{Digest, Platforms, Reference, RepositoryName};
+use proto::resource::SetReport;
+use proto::resource::set_report::State;
+use replication::cache::{Hold, Rank};
+use runtime::Job;
+
+use super::image::FetchError;
+use super::{EdgeImage, WarmState};
+use crate::{Registry, RegistryError, Result};
+
+type Read<T> = std::result::Result<T, ViewError>;
+
+/// This edge's region, and the name and fingerprint of each set.
+type Version = (String, Vec<(String, String)>);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Finds late signatures and lost files. Large sets are checked for at most one part in `DUTY` of the time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const DUTY: u32 = 100;
+const IMAGES_AT_ONCE: usize = 4;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// An edge that has not responded for this long is not counted.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// A set as this edge is to hold it.
+struct Wanted {
+    name: String,
+    fingerprint: String,
+    images: Vec<EdgeImage>,
+    blobs: BTreeMap<Digest, u64>,
+    fits: bool,
+}
+
+/// Changes whenever the wanted sets may have.
+fn version(view: &dyn MetadataView, me: NodeId) -> Read<Option<Version>> {
+    let Some(own) = query::node(view, me)?.filter(|own| own.profile.blobs == BlobDuty::Cache)
+    else {
+        return Ok(None);
+    };
+    let sets = resource::select::<Progress, _>(view, None, usize::MAX, |set| {
+        (!set.body.by_owner).then_some((set.name, set.body.fingerprint))
+    })?;
+    Ok(Some((own.profile.region, sets)).filter(|(_, sets)| !sets.is_empty()))
+}
+
+/// The oldest set first.
+fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
+    let (Some((region, sets)), mut all) = (
+        version(view, me)?,
+        BTreeMap::<(LogIndex, String), Wanted>::new(),
+    ) else {
+        return Ok(Vec::new());
+    };
+    for (name, fingerprint) in sets {
+        let Some(set) = resource::get::<ImageSets>(view, &name)?
+            .filter(|set| set.body.regions.contains(&region))
+        else {
+            continue;
+        };
+        let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
+        let (mut images, mut blobs) = (Vec::new(), BTreeMap::new());
+        for member in imageset::members(view, &name)? {
+            if let Some((repository, digest)) = imageset::image_of(&member.body)
+                && !matches!(
+                    imageset::standing(view, &member.body, &platforms)?,
+                    Standing::Missing(_)
+                )
+            {
+                let image = EdgeImage::new(repository, digest, platforms.clone());
+                for blob in image
+                    .closure(view)?
+                    .manifests
+                    .into_iter()
+                    .flat_map(|(.., named)| named.blobs)
+                {
+                    blobs.extend(query::blob(view, &blob)?.map(|record| (blob, record.size_bytes)));
+                }
+                images.push(image);
+            }
+        }
+        all.insert(
+            (set.created, name.clone()),
+            Wanted {
+                name,
+                fingerprint,
+                images,
+                blobs,
+                fits: true,
+            },
+        );
+    }
+    Ok(all.into_values().collect())
+}
+
+pub(super) fn start(registry: &Arc<Registry>) {
+    let edge = registry.clone();
+    registry.shutdown.background("hold image sets", async move {
+        let cache = edge.replication.cache();
+        let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
+        while !cache.is_open().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        loop {
+            let (seen, started) = (edge.sets_version(), Instant::now());
+            let held = edge.hold_sets(&mut hold).await;
+            drop(pause.take());
+            let work = async {
+                let interval = CHECK_INTERVAL.max(started.elapsed() * DUTY);
+                match held {
+                    Ok(sets) if sets.is_empty() => job = None,
+                    Ok(sets) => {
+                        let job = job.get_or_insert_with(|| {
+                            Job::new(
+                                &edge.shutdown,
+                                "imagesets",
+                                "fetch an image set",
+                                Duration::ZERO,
+                            )
+                        });
+                        while let Some(Err(_)) = job.run(edge.bring_sets(&sets)).await {}
+                    }
+                    Err(error) => tracing::warn!(%error, "failed to read the image sets"),
+                }
+                tokio::time::sleep(interval).await;
+            };
+            let changed = async {
+                while edge.sets_version() == seen {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            // Transfers go on when this stops waiting for them.
+            tokio::select! {
+                () = work => {}
+                () = changed => {}
+            }
+        }
+    });
+}
+
+impl Registry {
+    /// An image set that names this tag or manifest.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn keeper(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<String>> {
+        let keeper = self.look(|view| match reference {
+            Reference::Tag(tag) => Keepers::of(view, repository)?.tag(tag),
+            Reference::Digest(digest) => Keepers::of(view, repository)?.manifest(*digest),
+        });
+        Ok(keeper?.value)
+    }
+
+    /// Whether a node, this one or another, has responded lately.
+    pub fn has_contact(&self, node: NodeId) -> bool {
+        node == self.log.node_id()
+            || self
+                .replication
+                .downloads(node)
+                .is_some_and(|(_, silence)| silence < SILENCE_MAX)
+    }
+
+    fn sets_version(&self) -> Option<Version> {
+        self.look(|view| version(view, self.log.node_id()))
+            .ok()?
+            .value
+    }
+
+    /// A set that does not fit beside the older ones keeps what it has here, and gets no more.
+    async fn hold_sets<'r>(
+        self: &'r Arc<Self>,
+        hold: &mut Option<Hold<'r>>,
+    ) -> Result<Vec<Wanted>> {
+        if self.sets_version().is_none() {
+            *hold = None;
+            return Ok(Vec::new());
+        }
+        let (registry, cache) = (self.clone(), self.replication.cache());
+        let read = tokio::task::spawn_blocking(move || {
+            registry.look(|view| wanted(view, registry.log.node_id()))
+        })
+        .await;
+        let (mut sets, mut held) = (
+            read.map_err(|error| RegistryError::Internal(error.to_string()))??
+                .value,
+            BTreeMap::new(),
+        );
+        for set in &mut sets {
+            let added = set
+                .blobs
+                .iter()
+                .filter(|(blob, _)| !held.contains_key(*blob))
+                .map(|(_, size)| size);
+            let size_bytes = added.chain(held.values()).sum();
+            set.fits = cache.could_hold(size_bytes) && cache.could_fit_on_disk(size_bytes).await;
+            held.extend(
+                set.blobs
+                    .iter()
+                    .filter(|(blob, _)| set.fits || cache.contains(blob))
+                    .map(|(blob, size)| (*blob, *size)),
+            );
+        }
+        *hold = cache.hold(held.into_keys().collect());
+        Ok(sets)
+    }
+
+    /// One failing set does not keep the others away.
+    async fn bring_sets(self: &Arc<Self>, sets: &[Wanted]) -> std::result::Result<(), FetchError> {
+        let mut outcome = Ok(());
+        for set in sets {
+            let (state, detail) = if set.fits {
+                self.bring_set(set).await.unwrap_or_else(|error| {
+                    let detail = error.to_string();
+                    outcome = Err(error);
+                    (State::Fetching, detail)
+                })
+            } else {
+                (State::TooLarge, "with the older sets, it is larger than storage.cache_max_bytes or the free disk".to_owned())
+            };
+            let reported = self.report_set(set, state, detail).await;
+            outcome = outcome.and(reported.map_err(FetchError::from));
+        }
+        outcome
+    }
+
+    async fn bring_set(
+        self: &Arc<Self>,
+        set: &Wanted,
+    ) -> std::result::Result<(State, String), FetchError> {
+        let bring = async |image: EdgeImage| {
+            let mut state = self.survey(&image).await?.progress.state;
+            if state == WarmState::Fetching {
+                // An earlier report may say that the set is whole.
+                drop(self.report_set(set, State::Fetching, String::new()).await);
+                self.fetch_image(&image, Rank::Used).await?;
+                state = self.survey(&image).await?.progress.state;
+            }
+            Ok(match state {
+                WarmState::Ready => (State::Ready, String::new()),
+                WarmState::Fetching => (State::Fetching, String::new()),
+                WarmState::TooLarge => {
+                    (State::TooLarge, format!("the disk has no room for {image}"))
+                }
+                WarmState::Excluded => (
+                    State::Incomplete,
+                    format!("a placement rule keeps {image} out of this region"),
+                ),
+                WarmState::Incomplete => (
+                    State::Incomplete,
+                    format!("the cluster has lost a blob of {image}"),
+                ),
+            })
+        };
+        let (mut outcomes, mut worst) = (
+            stream::iter(set.images.clone())
+                .map(|image| Box::pin(bring(image)))
+                .buffered(IMAGES_AT_ONCE),
+            Ok((State::Ready, String::new())),
+        );
+        while let Some(outcome) = outcomes.next().await {
+            if matches!(worst, Ok((State::Ready, _))) || outcome.is_err() {
+                worst = outcome;
+            }
+        }
+        worst
+    }
+
+    async fn report_set(&self, set: &Wanted, state: State, detail: String) -> Result<()> {
+        let name = imageset::member_name(&set.name, &self.log.node_id().to_string());
+        let report = SetReport {
+            fingerprint: set.fingerprint.clone(),
+            state: state.into(),
+            size_bytes: set.blobs.values().sum(),
+            detail,
+        };
+        // Without a quorum, the next check reports it.
+        if self.log.has_quorum()
+            && self
+                .look(|view| resource::get::<Reports>(view, &name))?
+                .value
+                .is_none_or(|stored| stored.body != report)
+        {
+            let put = resource::put::<Reports>(&name, report, None)
+                .map_err(|error| RegistryError::Internal(error.0))?;
+            self.log
+                .propose(put, "", Instant::now() + REPORT_TIMEOUT)
+                .await
+                .map_err(RegistryError::Unavailable)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+"""Image sets within one cluster and at its edges."""
+
+import json
+import random
+from pathlib import Path
+
+import pytest
+
+from harness import artifacts
+from harness.cluster import Cluster, wait_for
+from harness.logins import add_user, caller, remote
+from harness.probes import admin, attempt, samples, wait_for_level
+from harness.regions import regions
+from harness.registry import expect, sha256
+from harness.remotes import client, distribution, tap
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with Cluster(3) as cluster:
+        wait_for_level(cluster.nodes[0], 5)
+        yield cluster.nodes
+
+
+@pytest.fixture
+def node(nodes):
+    """A follower, since the leader does the work."""
+    return next(node for node in nodes if not samples(node)["argosy_consensus_leader"])
+
+
+@pytest.fixture
+def origin(node, name, tmp_path):
+    """Docker's registry, known as NAME.test, and the proxy through which the cluster reaches it."""
+    with distribution(tmp_path) as url, tap(url) as proxy:
+        admin(node, "upstream", "add", name, proxy.url, "--namespace", f"{name}.test", "--max-size", "1kB")
+        yield client(url), proxy
+        attempt(node, "imageset", "remove", name)
+        admin(node, "upstream", "remove", name)
+
+
+def apply(node, name, images, *words):
+    Path("images.txt").write_text("\r\n".join(images))
+    return attempt(node, "imageset", "apply", name, "-f", "images.txt", *words)
+
+
+def applied(node, name, images, *words):
+    done = apply(node, name, images, *words)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done
+
+
+def status(node, name):
+    (found,) = admin(node, "imageset", "status", name)
+    return {one["image"]: (one["state"], one["digest"]) for one in found["images"]}
+
+
+def stored(node, repository):
+    done = attempt(node, "-o", "json", "manifest", "list", repository)
+    return {one["digest"] for one in json.loads(done.stdout)} if done.returncode == 0 else set()
+
+
+def test_a_set_is_fetched_whole_and_outlasts_eviction_and_its_upstream(node, name, origin):
+    (registry, proxy), image = origin, f"{name}.test/org/app:v1"
+    index = artifacts.index(registry, "org/app", "v1")
+    signature = f"{index['digest'].replace(':', '-')}.sig"
+    signed = registry.image("org/app", signature)
+    other = artifacts.image(registry, "org/other", "v1")
+    artifacts.chart(registry, "org/chart", "1.0.0+a")
+    images = ["# the plant", image, f"oci://{name}.test/org/chart:1.0.0+a"]
+    applied(node, name, images, "--platform", "linux/arm64", "--wait")
+    assert status(node, name)[image] == ("ready", index["digest"])
+    expect(node.registry().manifest(f"{name}/org/other", "v1"), 200)
+    deleted = ["manifest", "list-deleted", f"{name}/org/other"]
+    wait_for(lambda: other["digest"] in attempt(node, *deleted).stdout, "the eviction of another image", 30, 0.2)
+    proxy.fail(503)
+    amd, arm = node.registry().manifest("org/app", f"v1?ns={name}.test").json()["manifests"]
+    assert node.registry().manifest(f"{name}/org/app", signature).body == signed.body
+    for layer in node.registry().manifest(f"{name}/org/app", arm["digest"]).json()["layers"]:
+        expect(node.registry().blob(f"{name}/org/app", layer["digest"]), 200)
+    assert proxy.count("GET", amd["digest"]) == 0
+    assert "image sets keep 4 manifests" in attempt(node, "upstream", "list").stderr
+
+    assert apply(node, name, images, "--platform", "linux/arm64", "--wait").returncode == 1
+    assert status(node, name)[image] == ("stale", index["digest"])
+    assert f"the image set {name}" in str(admin(node, "health")["warnings"])
+    proxy.before = None
+    moved = artifacts.index(registry, "org/app", "v1")
+    applied(node, name, images, "--wait")
+    assert status(node, name)[image] == ("ready", moved["digest"])
+    assert node.registry().manifest(f"{name}/org/app", "v1").header("Docker-Content-Digest") == moved["digest"]
+    wait_for(lambda: index["digest"] not in stored(node, f"{name}/org/app"), "the eviction of the old digest", 30)
+    assert f"the image set {name} names images" in attempt(node, "upstream", "remove", name, "--dry-run").stderr
+
+
+def test_retention_leaves_what_is_deployed_and_a_delete_warns(node, name):
+    images = {tag: artifacts.image(node.registry(), name, tag)["digest"] for tag in ("v1", "v2", "v3", "v4")}
+    pod = {
+        "spec": {"containers": [{"image": f"{node.host}/{name}:v1"}]},
+        "status": {"containerStatuses": [{"imageID": f"{node.host}/{name}@{images['v2']}"}]},
+    }
+    Path("pods.json").write_text(json.dumps({"items": [pod]}))
+    admin(node, "imageset", "apply", name, "-f", "pods.json")
+    admin(node, "retention", "add", name, "--keep-last", 1)
+    done = attempt(node, "-o", "json", "retention", "run", name)
+    reasons = {one["tag"]: one["reason"] for one in json.loads(done.stdout)["tags"]}
+    assert reasons["v1"] == f"in the image set {name}"
+    assert f"{images['v2']} stays, because it is in the image set {name}" in done.stderr
+    assert stored(node, name) == {images[tag] for tag in ("v1", "v2", "v4")}
+
+    for words in (["tag", "delete", f"{name}:v1"], ["repo", "delete", name, "--yes"]):
+        done = attempt(node, *words, "--strict")
+        assert (done.returncode, f"the image set {name} names" in done.stderr) == (1, True), done
+    deleted = expect(node.registry().request("DELETE", f"/v2/{name}/manifests/{images['v2']}"), 202)
+    assert f"the image set {name}" in deleted.header("Warning")
+    assert status(node, name)[f"{node.host}/{name}@{images['v2']}"][0] == "missing"
+    admin(node, "imageset", "remove", name)
+    admin(node, "retention", "run", name)
+    assert stored(node, name) == {images["v4"]}
+
+
+def test_a_following_rule_does_not_prune_a_set(node, name, near):
+    near.registry.image(name, "v1")
+    near.registry.image(name, "v2")
+    admin(node, "sync", "add", name, "--from", near.cluster.nodes[0].url, "--repos", name, "--prune")
+    admin(node, "sync", "run", name)
+    applied(node, name, [f"{name}:v1"])
+    near.admin("tag", "delete", f"{name}:v1")
+    done = attempt(node, "sync", "run", name)
+    assert (done.returncode, f"it is in the image set {name}" in done.stdout + done.stderr) == (0, True), done
+    assert node.registry().tag_names(name) == ["v1", "v2"]
+
+
+def test_bad_input_changes_nothing_and_no_pod_chooses_an_upstream(node, name):
+    node.registry().image(name, "v1")
+    applied(node, name, [f"{name}:v1"])
+    for images, problem in [([f"{name}:v2", "", "Bad Name"], "line 3"), ([], "no image"), (["items: []"], "no image")]:
+        done = apply(node, name, images)
+        assert (done.returncode, problem in done.stderr) == (2, True), done
+    assert apply(node, name, [f"a:{number}" for number in range(10_001)]).returncode == 1
+    assert list(status(node, name)) == [f"{name}:v1"]
+
+    with tap(node.url) as listener:
+        host = listener.url.removeprefix("http://")
+        done = apply(node, name, [f"{host}/app:v1"], "--wait")
+        assert (done.returncode, "--add-upstreams" in done.stderr) == (1, True), done
+        assert not listener.seen
+        node.registry().image(f"{host.replace(':', '_')}/own", "v1")
+        assert "is in use" in apply(node, name, [f"{host}/app:v1"], "--add-upstreams").stderr
+    admin(node, "imageset", "remove", name)
+
+
+def test_a_set_is_a_document(node, name):
+    node.registry().image(name, "v1")
+    applied(node, name, [f"{name}:v1"], "--platform", "linux/amd64")
+    Path("sets.toml").write_text(attempt(node, "get", "imageset").stdout)
+    admin(node, "imageset", "remove", name)
+    assert attempt(node, "diff", "-f", "sets.toml").returncode == 1
+    admin(node, "apply", "-f", "sets.toml")
+    assert status(node, name)[f"{name}:v1"][0] == "ready"
+
+
+def test_an_owners_set_reaches_only_the_owners_pattern(name):
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        registry = caller(add_user(node, "root", "admin"), node)
+        add_user(node, "ann", "owner", "shop/*")
+        admin(node, "auth", "enable")
+        token = admin(node, "token", "create", "ann")["token"]
+        for repository in ("shop/app", "bank/app"):
+            registry.image(repository, "v1")
+            registry.image(repository, "v2")
+        Path("images.txt").write_text("shop/app:v1\nbank/app:v1\n")
+
+        def ann(*words):
+            return remote(node.url, token, *words)
+
+        for words in (["live"], ["shop.live", "--region", "far"], ["shop.live", "--add-upstreams"]):
+            assert ann("imageset", "apply", "-f", "images.txt", *words).returncode == 1, words
+        done = ann("-o", "json", "imageset", "apply", "shop.live", "-f", "images.txt", "--wait")
+        outside, own = json.loads(done.stdout)["images"]
+        assert (done.returncode, outside["state"], outside["digest"], own["state"]) == (0, "outside", "", "ready")
+        assert ann("retention", "add", "shop/*", "--keep-last", 1).returncode == 0
+        admin(node, "retention", "add", "bank/*", "--keep-last", 1)
+        admin(node, "retention", "run")
+        assert [registry.tag_names(one) for one in ("shop/app", "bank/app")] == [["v1", "v2"], ["v2"]]
+        admin(node, "retention", "add", "*", "--keep-last", 1)
+        admin(node, "retention", "run")
+        assert (registry.tag_names("shop/app"), len(stored(node, "shop/app"))) == (["v2"], 1)
+
+
+def test_edges_hold_a_set_through_pressure_a_restart_and_an_outage(name):
+    with regions(["hub"], ["far", "far"], '[storage]\ncache_max_bytes = "4MiB"\n') as cluster:
+        hub, edge, other = cluster.nodes
+        layer = random.randbytes(MIB)
+        image = hub.registry().image(name, "v1", [layer])
+        subject = {"mediaType": image.media_type, "digest": image.digest, "size": len(image.body)}
+        signature = hub.registry().image(name, None, subject=subject)
+        assert "2 of 2 edges" in applied(hub, name, [f"{name}:v1"], "--region", "far", "--wait").stdout
+        other.stop()
+        edge.restart()
+        for number in range(5):
+            build = random.randbytes(MIB)
+            hub.registry().image("builds", f"v{number}", [build])
+            assert edge.registry().blob("builds", sha256(build)).body == build
+        assert samples(edge)["argosy_cache_evictions_total"] > 0
+
+        hub.registry().image("large", "v1", [random.randbytes(3 * MIB)])
+        Path("images.txt").write_text("large:v1")
+        admin(hub, "imageset", "apply", "large", "-f", "images.txt", "--region", "far")
+        wait_for(lambda: f"does not fit node {edge.id}" in attempt(hub, "health").stdout, "a finding", 30, 0.2)
+        cluster.network.cut(edge)
+        for data in (layer, image.config, *signature.layers):
+            assert edge.registry().blob(name, sha256(data)).body == data
+        cluster.network.heal()
+        wait_for(lambda: "1 of 2 edges" in attempt(hub, "imageset", "status", name).stdout, "the count", 40, 0.5)

@@ -1,0 +1,164 @@
+"""Downloads that routes send to the nearest node."""
+
+import random
+import shutil
+from urllib.parse import urlsplit
+
+import pytest
+
+from harness import pki
+from harness.cluster import wait_for
+from harness.engine import isolated_machine
+from harness.fleet import Fleet
+from harness.images import tar_of, write_layout
+from harness.logins import add_user, caller
+from harness.probes import admin, attempt
+from harness.regions import regions
+from harness.registry import expect, in_parallel, sha256
+
+LAYER = random.randbytes(1 << 20)
+CLIENT = {"X-Forwarded-For": "10.4.0.9"}
+
+
+@pytest.fixture(scope="module")
+def routed():
+    with regions(["hub"], ["asia", "asia"]) as cluster:
+        hub = cluster.nodes[0]
+        hub.stop()
+        hub.environment["ARGOSY__HTTP__TRUSTED_PROXIES"] = '["127.0.0.1"]'
+        hub.start()
+        hub.wait_ready()
+        registry = caller(add_user(hub, "ann", "push"), hub)
+        admin(hub, "auth", "enable")
+        admin(hub, "route", "add", "10.4.0.0/16", "--region", "asia")
+        image = registry.image("app", "v1", [LAYER])
+        wait_for(lambda: all(not node["obstacle"] for node in explain(hub)["nodes"]), "both edges", 20)
+        yield cluster, registry, image
+
+
+def explain(node, address="10.4.0.9"):
+    return admin(node, "route", "explain", address)
+
+
+def download(registry, data=LAYER, name="app", headers=CLIENT):
+    return registry.blob(name, sha256(data), headers=headers)
+
+
+def target(cluster, response):
+    url = urlsplit(expect(response, 307).header("Location"))
+    return next(node for node in cluster.nodes if node.host == url.netloc), f"{url.path}?{url.query}"
+
+
+def test_a_crowd_gets_a_layer_from_the_edge_and_it_crosses_once(routed):
+    cluster, registry, image = routed
+    before = cluster.crossed()
+
+    def pull(_):
+        edge, path = target(cluster, download(registry))
+        return caller("Bearer for-another-host", edge).request("GET", path).body
+
+    assert in_parallel(pull, range(20)) == [LAYER] * 20
+    assert cluster.crossed() - before < 1.5 * len(LAYER)
+    assert download(registry, image.config).body == image.config
+    assert download(registry, headers={"X-Forwarded-For": "10.4.0.9, 10.9.0.1"}).body == LAYER
+    assert explain(cluster.nodes[0], "10.9.0.1")["network"] == ""
+    expect(download(caller(None, cluster.nodes[0])), 401)
+    expect(download(registry, name="other"), 404)
+
+
+def test_the_url_opens_one_blob_and_stays_out_of_the_logs(routed):
+    cluster, registry, image = routed
+    edge, path = target(cluster, download(registry))
+    signature, stranger = path.partition("=")[2], caller(None, edge)
+    assert stranger.request("GET", path, {"Range": "bytes=5-9"}).body == LAYER[5:10]
+    for other in (path.replace(sha256(LAYER), sha256(image.config)), path.replace("/app/", "/b/"), path[:-4]):
+        expect(stranger.request("GET", other), 403)
+    expect(stranger.request("GET", path.replace(signature, "open")), 403)
+    expect(stranger.request("DELETE", path), 401)
+    expect(stranger.request("GET", f"/v2/app/manifests/v1?{path.partition('?')[2]}"), 401)
+    expect(caller(f"Bearer {signature}", edge).manifest("app", "v1"), 401)
+    wait_for(lambda: "user:ann" in edge.log.read_text(), "the principal in the log", 10)
+    assert not any(signature[-20:] in node.log.read_text() for node in cluster.nodes)
+
+
+def test_no_redirect_leaves_https_or_the_regions_of_a_rule(routed, tmp_path):
+    cluster, registry, _ = routed
+    assert download(registry, headers={**CLIENT, "X-Forwarded-Proto": "https"}).body == LAYER
+    (tmp_path / "rules.toml").write_text('[[rule]]\nrepositories = "bound"\nregions = ["hub"]\n')
+    admin(cluster.nodes[0], "placement", "set", tmp_path / "rules.toml")
+    layer = random.randbytes(1 << 20)
+    registry.image("bound", "v1", [layer])
+    assert download(registry, layer, "bound").body == layer
+
+
+def test_mistakes_in_routes_are_named(routed):
+    hub = routed[0].nodes[0]
+    assert "you may mean 10.5.0.0/16" in attempt(hub, "route", "add", "10.5.0.1/16", "--region", "asia").stderr
+    assert "no node" in attempt(hub, "route", "add", "10.5.0.1", "--region", "Asia").stderr
+    assert "the region Asia" in str(admin(hub, "health")["warnings"])
+    admin(hub, "route", "remove", "10.5.0.1")
+    assert admin(hub, "route", "list") == [{"network": "10.4.0.0/16", "region": "asia"}]
+
+
+def test_redirects_leave_a_node_that_hangs(routed):
+    cluster, registry, _ = routed
+    first, _ = target(cluster, download(registry))
+    first.pause()
+    try:
+        wait_for(lambda: target(cluster, download(registry))[0] is not first, "the other edge", 30)
+        assert "it is unreachable" in str(explain(cluster.nodes[0]))
+    finally:
+        first.resume()
+
+
+def test_logged_in_clients_get_their_layers_from_the_edge_until_it_is_dead(tmp_path):
+    with Fleet(tmp_path) as fleet, isolated_machine() as machine:
+        main = fleet.init("--region", "main")
+        main.start()
+        main.wait_ready()
+        edge = fleet.join("--edge", "--region", "asia")
+        main.admin("route", "add", "127.0.0.0/8", "--region", "asia")
+        main.says("gets downloads at https://", "route", "explain", "127.0.0.1")
+        login, hosts = f"admin:{fleet.password}", tmp_path / "hosts" / main.host
+        hosts.mkdir(parents=True)
+        (hosts / "hosts.toml").write_text(f'[host."https://{main.host}"]\nca = "{fleet.ca}"\n')
+        (machine.directory / "etc/certs.d" / main.host).mkdir(parents=True)
+        shutil.copy(fleet.ca, machine.directory / "etc/certs.d" / main.host)
+        machine.docker("login", "-u", "admin", "--password-stdin", main.host, stdin=fleet.password)
+        podman = ["podman", "--root", tmp_path / "store", "--storage-driver=vfs", "pull", "--cert-dir", fleet.ca.parent]
+        ctr = ["ctr", "--address", machine.directory / "containerd.sock", "content", "fetch"]
+        clients = [
+            lambda image: machine.docker("pull", image),
+            lambda image: machine.run(*podman, "--creds", login, image),
+            lambda image: machine.run(*ctr, "--hosts-dir", hosts.parent, "--user", login, image),
+        ]
+
+        def pull_all(prefix):
+            for number, pull in enumerate(clients):
+                layout, image = tmp_path / f"{prefix}{number}", f"{main.host}/app:{prefix}{number}"
+                write_layout(layout, [tar_of({"data": random.randbytes(300_000)})])
+                fleet.copy("dest", f"oci:{layout}:v1", f"docker://{image}")
+                pull(image)
+
+        pull_all("near")
+        wait_for(lambda: edge.log.read_text().count("user:admin") == 3, "three downloads at the edge", 10)
+        edge.kill()
+        main.says("it is unreachable", "route", "explain", "127.0.0.1")
+        pull_all("far")
+
+
+def test_health_names_a_node_whose_certificate_lacks_its_host(tmp_path):
+    with regions(["hub"], ["asia"]) as cluster:
+        hub, edge = cluster.nodes
+        server = pki.issue(tmp_path, "server", pki.issue(tmp_path, "ca"), ("elsewhere.test",))
+        edge.stop()
+        edge.environment |= {
+            "ARGOSY__TLS__CERTIFICATE_FILE": str(server.file),
+            "ARGOSY__TLS__KEY_FILE": str(server.key_file),
+        }
+        edge.environment["ARGOSY__HTTP__ADVERTISE"] = "edge.test:5000"
+        edge.start()
+        admin(hub, "route", "add", "127.0.0.0/8", "--region", "asia")
+        wait_for(lambda: "its certificate is not valid" in attempt(hub, "health").stdout, "a warning", 30, 0.2)
+        hub.registry().image("app", "v1", [LAYER])
+        assert download(hub.registry()).body == LAYER
