@@ -125,7 +125,14 @@ pub(crate) const ROOMS: &[Room] = &[
     },
     room(
         "registry",
-        &["oci", "metadata", "storage", "replication", "runtime"],
+        &[
+            "oci",
+            "metadata",
+            "storage",
+            "replication",
+            "runtime",
+            "proto",
+        ],
     ),
     room(
         "access",

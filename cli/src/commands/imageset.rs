@@ -1,6 +1,6 @@
 //! `clusterctl imageset`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -114,15 +114,20 @@ async fn fetch(
             .into_inner()
             .sets)
     };
-    client::insist_through_election(endpoints, list).await
+    match endpoints.server() {
+        Some(_) => {
+            client::insist(
+                endpoints,
+                tokio::time::Instant::now() + client::ELECTION_TIME,
+                list,
+            )
+            .await
+        }
+        None => client::insist_through_election(endpoints, list).await,
+    }
 }
 
-async fn apply(
-    endpoints: &Endpoints,
-    format: Format,
-    arguments: Apply,
-) -> Result<(), CommandError> {
-    let Apply { name, file, .. } = &arguments;
+fn read_list(file: &Path) -> Result<image_list::ImageList, CommandError> {
     let source = if file.as_os_str() == "-" {
         "standard input".to_owned()
     } else {
@@ -133,6 +138,15 @@ async fn apply(
     list.skipped
         .iter()
         .for_each(|reason| output::remark("warning", &format!("left out: {reason}")));
+    Ok(list)
+}
+
+async fn apply(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Apply,
+) -> Result<(), CommandError> {
+    let (name, list) = (&arguments.name, read_list(&arguments.file)?);
     let done = format!(
         "applied the image set {name} with {} images",
         list.images.len()
@@ -168,7 +182,11 @@ async fn apply(
         Format::Json => println!("{:#}", json!(set)),
         Format::Table => print(&set),
     }
-    if set.is_finished && set.failed == 0 && ready_edges(&set) == set.edges.len() {
+    if set.is_finished
+        && set.failed == 0
+        && ready_edges(&set) == set.edges.len()
+        && empty_regions(&set).next().is_none()
+    {
         return Ok(());
     }
     Err(CommandError::Refused(format!(
@@ -213,6 +231,12 @@ fn ready_edges(set: &ImageSetStatus) -> usize {
         .count()
 }
 
+fn empty_regions(set: &ImageSetStatus) -> impl Iterator<Item = &String> {
+    set.regions
+        .iter()
+        .filter(|region| !set.edges.iter().any(|edge| edge.region == **region))
+}
+
 fn edges(set: &ImageSetStatus) -> Option<String> {
     (!set.regions.is_empty()).then(|| format!("{} of {} edges", ready_edges(set), set.edges.len()))
 }
@@ -237,6 +261,7 @@ fn summary(set: &ImageSetStatus) -> String {
             .map(|state| format!("{} {state}", count(state)))
             .chain(edges(set)),
     );
+    parts.extend(empty_regions(set).map(|region| format!("no edge in {}", printable(region))));
     parts.extend((!set.is_finished).then(|| "still resolving".to_owned()));
     parts.join(", ")
 }

@@ -86,29 +86,7 @@ impl Client {
         let has_ca = target.ca(String::new()).is_some();
         match self {
             Client::Containerd => {
-                let ca = if has_ca {
-                    "  ca = \"argosy-ca.crt\"\n"
-                } else {
-                    ""
-                };
-                let mut hosts = Vec::from_iter(mirrors.iter().map(|mirror| {
-                    (
-                        &mirror.host,
-                        format!("[host.\"{url}\"]\n  capabilities = [\"pull\", \"resolve\"]\n{ca}"),
-                    )
-                }));
-                hosts.retain(|(host, _)| *host != own);
-                hosts.push((
-                    own,
-                    format!(
-                        "server = \"{url}\"\n{}\n[host.\"{url}\"]\n{ca}",
-                        ca.trim_start()
-                    ),
-                ));
-                for (host, text) in hosts {
-                    files.push((format!("{host}/hosts.toml"), text));
-                    files.extend(target.ca(format!("{host}/argosy-ca.crt")));
-                }
+                files = containerd_files(target, mirrors);
             }
             Client::Podman => {
                 let insecure = if target.is_https {
@@ -155,6 +133,34 @@ impl Client {
         }
         files
     }
+}
+
+fn containerd_files(target: &Target, mirrors: &[Mirror]) -> Vec<(String, String)> {
+    let (url, own, mut files) = (target.url(), &target.host, Vec::new());
+    let ca = if target.ca(String::new()).is_some() {
+        "  ca = \"argosy-ca.crt\"\n"
+    } else {
+        ""
+    };
+    let mut hosts = Vec::from_iter(mirrors.iter().map(|mirror| {
+        (
+            &mirror.host,
+            format!("[host.\"{url}\"]\n  capabilities = [\"pull\", \"resolve\"]\n{ca}"),
+        )
+    }));
+    hosts.retain(|(host, _)| *host != own);
+    hosts.push((
+        own,
+        format!(
+            "server = \"{url}\"\n{}\n[host.\"{url}\"]\n{ca}",
+            ca.trim_start()
+        ),
+    ));
+    for (host, text) in hosts {
+        files.push((format!("{host}/hosts.toml"), text));
+        files.extend(target.ca(format!("{host}/argosy-ca.crt")));
+    }
+    files
 }
 
 /// All of them, or none if one would replace somebody's own file.

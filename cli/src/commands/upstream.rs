@@ -95,27 +95,7 @@ pub(crate) async fn run(
                 .await?
                 .into_inner()
                 .upstreams;
-            let columns = [
-                "NAME",
-                "URL",
-                "NAMESPACE",
-                "DEFAULT",
-                "TTL",
-                "MANIFESTS",
-                "SIZE",
-                "MAX SIZE",
-                "MAX IDLE",
-            ];
-            output::list(format, &listed, columns, row, |one| json!(one));
-            for one in listed.iter().filter(|one| one.kept_manifests > 0) {
-                output::remark(
-                    "note",
-                    &format!(
-                        "image sets keep {} manifests of {} from eviction",
-                        one.kept_manifests, one.name
-                    ),
-                );
-            }
+            print(format, &listed);
         }
         Command::Remove { name } => {
             let done = format!("removed upstream {name} and its cache");
@@ -131,6 +111,31 @@ pub(crate) async fn run(
         }
     }
     Ok(())
+}
+
+fn print(format: Format, listed: &[UpstreamStatus]) {
+    let columns = [
+        "NAME",
+        "URL",
+        "NAMESPACE",
+        "DEFAULT",
+        "TTL",
+        "MANIFESTS",
+        "SIZE",
+        "MAX SIZE",
+        "MAX IDLE",
+    ];
+    output::list(format, listed, columns, row, |one| json!(one));
+
+    for one in listed.iter().filter(|one| one.kept_manifests > 0) {
+        output::remark(
+            "note",
+            &format!(
+                "image sets keep {} manifests of {} from eviction",
+                one.kept_manifests, one.name
+            ),
+        );
+    }
 }
 
 fn row(one: &UpstreamStatus) -> [String; 9] {

@@ -102,18 +102,11 @@ fn add_upstreams(
     Ok(())
 }
 
-/// Checks the sets of a document against the state, and says what they will lack.
-pub(crate) fn complete(
-    view: &dyn MetadataView,
-    cache: &Cache,
-    authority: &Authority,
-    options: SetOptions,
-    changes: &mut Changes,
-) -> Result<()> {
+fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
     for listed in changes
         .listed
         .iter_mut()
-        .filter(|one| options.renews && one.kind == ImageSets::NAME && one.action == "keep")
+        .filter(|one| one.kind == ImageSets::NAME && one.action == "keep")
     {
         if let Some(stored) = resource::get::<ImageSets>(view, &listed.name)? {
             changes
@@ -126,6 +119,20 @@ pub(crate) fn complete(
                 )?);
             "update".clone_into(&mut listed.action);
         }
+    }
+    Ok(())
+}
+
+/// Checks the sets of a document against the state, and says what they will lack.
+pub(crate) fn complete(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    authority: &Authority,
+    options: SetOptions,
+    changes: &mut Changes,
+) -> Result<()> {
+    if options.renews {
+        renew(view, changes)?;
     }
     let puts = Vec::from_iter(
         changes

@@ -69,9 +69,13 @@ bookkeeping! {
     /// By the name of the set. It is deleted last.
     pub Progress(SetProgress) = "imageset-progress"
 }
-bookkeeping! {
+
+crate::plain_kind! {
     /// By [`member_name`] with the ID of an edge.
-    pub Reports(SetReport) = "imageset-report"
+    pub Reports(SetReport) = "imageset-report",
+    const FEATURE_LEVEL: u32 = SITES_LEVEL;
+    const IS_BOOKKEEPING: bool = true;
+    const IN_BACKUPS: bool = false;
 }
 
 /// The name of something within a set.
@@ -229,6 +233,16 @@ pub fn image_of(member: &SetMember) -> Option<(RepositoryName, Digest)> {
     RepositoryName::parse(&member.repository)
         .ok()
         .zip(Digest::parse(&member.digest).ok())
+}
+
+/// Where a member's tag points, if a push or a pull has moved it since it was resolved.
+pub fn moved_to(view: &dyn MetadataView, member: &SetMember) -> Result<Option<Digest>, ViewError> {
+    let (Some((name, digest)), Ok(tag)) = (image_of(member), oci::Tag::parse(&member.tag)) else {
+        return Ok(None);
+    };
+    Ok(query::tag(view, &name, &tag)?
+        .map(|record| record.digest)
+        .filter(|current| *current != digest))
 }
 
 /// Judges a member by what the repository has now.

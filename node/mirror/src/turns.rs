@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::{Mutex as Lock, OwnedMutexGuard};
 
@@ -17,14 +17,26 @@ impl<K> Default for Turns<K> {
 }
 
 impl<K: Eq + Hash> Turns<K> {
+    fn locks(&self) -> MutexGuard<'_, HashMap<K, Weak<Lock<()>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Marks the key as in use until the result is dropped, without taking a turn.
+    pub(crate) fn enter(&self, key: K) -> Arc<Lock<()>> {
+        let mut locks = self.locks();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key, Arc::downgrade(&lock));
+        lock
+    }
+
+    pub(crate) fn is_in_use(&self, key: &K) -> bool {
+        self.locks()
+            .get(key)
+            .is_some_and(|lock| lock.strong_count() > 0)
+    }
+
     pub(crate) async fn take(&self, key: K) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(key, Arc::downgrade(&lock));
-            lock
-        };
-        lock.lock_owned().await
+        self.enter(key).lock_owned().await
     }
 }

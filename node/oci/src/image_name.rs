@@ -55,6 +55,29 @@ pub fn is_host(text: &str) -> bool {
             .is_ok_and(|number| number.to_string() == port)
 }
 
+fn split_host(named: &str) -> (Option<String>, &str) {
+    match named.split_once('/') {
+        Some((first, path))
+            if first.contains(['.', ':']) || first.eq_ignore_ascii_case("localhost") =>
+        {
+            let host = first
+                .strip_suffix(":443")
+                .filter(|name| name.contains('.'))
+                .unwrap_or(first)
+                .to_ascii_lowercase();
+            (
+                Some(if HUB_ALIASES.contains(&&*host) {
+                    DOCKER_HUB.to_owned()
+                } else {
+                    host
+                }),
+                path,
+            )
+        }
+        _ => (None, named),
+    }
+}
+
 fn parse(text: &str) -> Result<ImageName, String> {
     let (scheme, rest) = text
         .split_once("://")
@@ -78,26 +101,7 @@ fn parse(text: &str) -> Result<ImageName, String> {
     let (named, digest) = rest
         .split_once('@')
         .map_or((rest, None), |(named, digest)| (named, Some(digest)));
-    let (host, path) = match named.split_once('/') {
-        Some((first, path))
-            if first.contains(['.', ':']) || first.eq_ignore_ascii_case("localhost") =>
-        {
-            let host = first
-                .strip_suffix(":443")
-                .filter(|name| name.contains('.'))
-                .unwrap_or(first)
-                .to_ascii_lowercase();
-            (
-                Some(if HUB_ALIASES.contains(&&*host) {
-                    DOCKER_HUB.to_owned()
-                } else {
-                    host
-                }),
-                path,
-            )
-        }
-        _ => (None, named),
-    };
+    let (host, path) = split_host(named);
     if host.as_deref().is_some_and(|host| !is_host(host)) {
         return Err("its registry is no DNS name or IPv4 address".to_owned());
     }

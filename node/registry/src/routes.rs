@@ -97,6 +97,8 @@ enum Obstacle {
     Unreachable,
     #[error("it is not ready")]
     NotReady,
+    #[error("it is drained")]
+    Drained,
     #[error("its certificate is not valid for the host of http.advertise")]
     Certificate,
     #[error("it serves plain HTTP, and clients of HTTPS are not sent there")]
@@ -115,6 +117,13 @@ fn obstacle(offer: Option<&(Downloads, Duration)>, needs_tls: bool) -> Option<Ob
         Some((downloads, _)) if needs_tls && !is_https(downloads) => Some(Obstacle::PlainHttp),
         Some(_) => None,
     }
+}
+
+fn is_draining(topology: &Topology, node: NodeId) -> bool {
+    topology
+        .nodes
+        .get(&node)
+        .is_some_and(|node| node.state.is_draining)
 }
 
 /// A witness would relay every download across the link.
@@ -151,7 +160,12 @@ impl Registry {
 
     /// Tells the other nodes whether and where this one takes redirected downloads.
     pub fn offer_downloads(&self, downloads: Downloads) {
-        self.replication.offer_downloads(downloads);
+        // One that is cut off is ready for pulls, but only of what it has.
+        let is_ready = downloads.is_ready && self.log.has_quorum();
+        self.replication.offer_downloads(Downloads {
+            is_ready,
+            ..downloads
+        });
     }
 
     /// The URL, up to `/v2/`, of the node from which a client should get a blob; `None`: this one.
@@ -181,7 +195,12 @@ impl Registry {
         // Each blob has one node of the region, so that the caches there add up.
         let mut nodes =
             replication::placement::order(&digest.to_key(), &Topology::default(), &nodes);
-        nodes.retain(|node| topology.may_store(&blob.rule_ids(), *node));
+        // The blob learns of a new rule later than its repository.
+        let rules = [blob.rule_ids(), vec![topology.rule_of(repository)]];
+        nodes.retain(|node| {
+            !is_draining(&topology, *node)
+                && rules.iter().all(|rules| topology.may_store(rules, *node))
+        });
         nodes.sort_by_key(|node| !blob.holders.contains(node));
         let mut offers = nodes
             .into_iter()
@@ -206,7 +225,8 @@ impl Registry {
             .is_some_and(|(own, _)| is_https(&own));
         let target = |node| {
             let offer = self.replication.downloads(node);
-            let obstacle = obstacle(offer.as_ref(), needs_tls);
+            let obstacle = obstacle(offer.as_ref(), needs_tls)
+                .or(is_draining(topology, node).then_some(Obstacle::Drained));
             (node, offer.unwrap_or_default().0.url, obstacle)
         };
         nodes_in(topology, region).map(target).collect()

@@ -149,7 +149,12 @@ pub(crate) fn may_store(log: &dyn MetadataLog, digest: &Digest) -> Result<bool, 
             return Ok(true);
         };
         let topology = Topology::load(view)?;
-        Ok(topology.may_store(&record.rule_ids(), log.node_id()))
+        let allows = |rules: &[_]| topology.may_store(rules, log.node_id());
+        // Until its links are counted anew, a blob still has its former rules.
+        let is_withdrawn = topology.rules.recount.is_some()
+            && query::linked_by(view, digest, |_| true)?.is_some()
+            && query::linked_by(view, digest, |name| allows(&[topology.rule_of(name)]))?.is_none();
+        Ok(allows(&record.rule_ids()) && !is_withdrawn)
     })
 }
 

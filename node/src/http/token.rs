@@ -55,10 +55,12 @@ impl Front {
                 .take(ALIASED_MAX)
                 .collect();
             for name in names {
+                let aliases = [cache.default_alias(&name)?, cache.imported(&name, None)?];
                 requested.extend(
-                    cache
-                        .default_alias(&name)?
-                        .map(|alias| Scope::for_role(&alias, Role::Pull)),
+                    aliases
+                        .iter()
+                        .flatten()
+                        .map(|alias| Scope::for_role(alias, Role::Pull)),
                 );
             }
         }

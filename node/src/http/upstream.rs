@@ -265,9 +265,13 @@ async fn head_through(
     target: &Target,
     (repository, reference): (&RepositoryName, &oci::Reference),
 ) -> Result<Response, HttpError> {
+    // Helm asks with a token for pulls alone.
     let may_push = target.is_default
         && front.registry.require_writable().is_ok()
-        && head.may(Some(repository), access::Role::Create);
+        && head
+            .session
+            .as_ref()
+            .is_none_or(|session| session.is_granted(repository, access::Role::Create));
     match manifest_through(front, head, cache, target, reference).await {
         Err(error)
             if may_push

@@ -88,6 +88,43 @@ def test_a_delta_asks_for_an_image_that_the_far_side_has_lost(near, far, key, na
     expect(far.registry.manifest(f"{name}/app", "v1"), 200)
 
 
+def test_a_failed_import_leaves_the_former_images_kept(near, far, name, carry):
+    old = near.registry.image(name, "v1")
+    near.registry.image(name, "v2")
+    carry([f"{name}@{old.digest}", f"{name}:v2"])
+    far.admin("quota", "set", name, "100kB")
+    near.registry.image(name, "v2", [bytes(200_000)])
+    with pytest.raises(AssertionError, match="quota"):
+        carry([f"{name}:v2"])
+    (imported,) = far.admin("imageset", "status", f"hq.{name}")
+    assert [one["state"] for one in imported["images"]] == ["ready", "ready"]
+    expect(far.registry.manifest(f"docker.io/library/{name}", old.digest), 200)
+
+
+def test_an_older_snapshot_does_not_undo_a_set_that_others_share(near, far, key, name, carry):
+    near.registry.image(name, "v1")
+    near.admin("snapshot", "export", "--key", key, "--to", "old.tar", "--repos", name)
+    near.registry.image(name, "v1")
+    carry([f"{name}:v1"])
+    for number in range(6):
+        far.admin("imageset", "apply", f"{name}{number}", "-f", "images.txt")
+    assert "is older than" in far.refusal("snapshot", "import", "old.tar")
+    report = far.admin("snapshot", "import", "old.tar", "--allow-older")
+    assert f"this changes {name}:v1, which the image set" in str(report["warnings"])
+
+
+def test_a_set_under_another_map_does_not_stop_pruning(near, far, key, name, carry):
+    for repository in (name, f"{name}/a", f"{name}/b"):
+        image = near.registry.image(repository, "v1")
+    carry([f"{name}:v1"])
+    for file in ("a.tar", "b.tar"):
+        near.admin("snapshot", "export", "--key", key, "--to", file, "--repos", f"{name}/*")
+        far.admin("snapshot", "import", file, "--map", f"{name}=to{name}", "--prune")
+        assert far.registry.manifest(f"to{name}/b", image.digest).status == (200 if file == "a.tar" else 404)
+        if file == "a.tar":
+            near.admin("repo", "delete", f"{name}/b", "--yes")
+
+
 def test_an_incomplete_set_is_not_exported(near, key, name, outside):
     Path("images.txt").write_text(f"{name}.test/absent:v1")
     assert "not complete" in near.refusal("imageset", "apply", name, "-f", "images.txt", "--wait")

@@ -2,6 +2,7 @@
 
 import json
 import random
+import threading
 from pathlib import Path
 
 import pytest
@@ -94,11 +95,56 @@ def test_a_set_is_fetched_whole_and_outlasts_eviction_and_its_upstream(node, nam
     assert f"the image set {name} names images" in attempt(node, "upstream", "remove", name, "--dry-run").stderr
 
 
+def test_a_tag_that_the_upstream_withdraws_is_still_served(node, name, tmp_path):
+    with distribution(tmp_path) as url, tap(url) as proxy:
+        admin(node, "upstream", "add", name, proxy.url, "--ttl", "1ms")
+        for tag in ("kept", "other"):
+            client(url).image("app", tag)
+        applied(node, name, [f"{name}/app:kept"], "--wait")
+        expect(node.registry().manifest(f"{name}/app", "other"), 200)
+        wait_for(lambda: len(stored(node, f"{name}/app")) == 2, "the cached image", 30)
+        proxy.fail(404)
+        assert [node.registry().manifest(f"{name}/app", tag).status for tag in ("kept", "other")] == [200, 404]
+    admin(node, "imageset", "remove", name)
+    admin(node, "upstream", "remove", name)
+
+
+def test_a_tag_that_a_pull_moves_gets_the_platforms_of_the_set(node, name, tmp_path):
+    with distribution(tmp_path) as url:
+        admin(node, "upstream", "add", name, url, "--ttl", "1ms")
+        artifacts.index(client(url), "app", "v1")
+        applied(node, name, [f"{name}/app:v1"], "--platform", "linux/arm64", "--wait")
+        artifacts.index(client(url), "app", "v1")
+        amd, arm = node.registry().manifest(f"{name}/app", "v1").json()["manifests"]
+        wait_for(lambda: arm["digest"] in stored(node, f"{name}/app"), "the set's platform", 60, 0.2)
+        assert amd["digest"] not in stored(node, f"{name}/app")
+    admin(node, "imageset", "remove", name)
+    admin(node, "upstream", "remove", name)
+
+
+def test_a_download_that_hangs_does_not_block_the_next_list(node, name, origin):
+    (registry, proxy), hangs, ends = origin, threading.Event(), threading.Event()
+    registry.image("app", "v1")
+    node.registry().image(f"own{name}", "v1")
+
+    def hang(*_):
+        hangs.set()
+        ends.wait(120)
+
+    proxy.before = hang
+    try:
+        applied(node, name, [f"{name}/app:v1"])
+        assert hangs.wait(30)
+        applied(node, name, [f"own{name}:v1"], "--wait", "--timeout", "20s")
+    finally:
+        ends.set()
+
+
 def test_retention_leaves_what_is_deployed_and_a_delete_warns(node, name):
     images = {tag: artifacts.image(node.registry(), name, tag)["digest"] for tag in ("v1", "v2", "v3", "v4")}
     pod = {
         "spec": {"containers": [{"image": f"{node.host}/{name}:v1"}]},
-        "status": {"containerStatuses": [{"imageID": f"{node.host}/{name}@{images['v2']}"}]},
+        "status": {"containerStatuses": [{"imageID": f"docker.io/library/{name}@{images['v2']}"}]},
     }
     Path("pods.json").write_text(json.dumps({"items": [pod]}))
     admin(node, "imageset", "apply", name, "-f", "pods.json")
@@ -114,7 +160,7 @@ def test_retention_leaves_what_is_deployed_and_a_delete_warns(node, name):
         assert (done.returncode, f"the image set {name} names" in done.stderr) == (1, True), done
     deleted = expect(node.registry().request("DELETE", f"/v2/{name}/manifests/{images['v2']}"), 202)
     assert f"the image set {name}" in deleted.header("Warning")
-    assert status(node, name)[f"{node.host}/{name}@{images['v2']}"][0] == "missing"
+    assert status(node, name)[f"docker.io/library/{name}@{images['v2']}"][0] == "missing"
     admin(node, "imageset", "remove", name)
     admin(node, "retention", "run", name)
     assert stored(node, name) == {images["v4"]}
@@ -179,8 +225,9 @@ def test_an_owners_set_reaches_only_the_owners_pattern(name):
         for words in (["live"], ["shop.live", "--region", "far"], ["shop.live", "--add-upstreams"]):
             assert ann("imageset", "apply", "-f", "images.txt", *words).returncode == 1, words
         done = ann("-o", "json", "imageset", "apply", "shop.live", "-f", "images.txt", "--wait")
+        assert done.returncode == 0, done.stderr
         outside, own = json.loads(done.stdout)["images"]
-        assert (done.returncode, outside["state"], outside["digest"], own["state"]) == (0, "outside", "", "ready")
+        assert (outside["state"], outside["digest"], own["state"]) == ("outside", "", "ready")
         assert ann("retention", "add", "shop/*", "--keep-last", 1).returncode == 0
         admin(node, "retention", "add", "bank/*", "--keep-last", 1)
         admin(node, "retention", "run")
@@ -200,18 +247,28 @@ def test_edges_hold_a_set_through_pressure_a_restart_and_an_outage(name):
         assert "2 of 2 edges" in applied(hub, name, [f"{name}:v1"], "--region", "far", "--wait").stdout
         other.stop()
         edge.restart()
+        edge.wait_ready()
         for number in range(5):
             build = random.randbytes(MIB)
             hub.registry().image("builds", f"v{number}", [build])
             assert edge.registry().blob("builds", sha256(build)).body == build
-        assert samples(edge)["argosy_cache_evictions_total"] > 0
+        assert samples(edge)["argosy_cache_evictions"] > 0
+
+        cached = samples(edge)["argosy_cache_blobs"] + samples(edge)["argosy_cache_evictions"]
+        moved = hub.registry().image(name, "v1", [b"moved"])
+        assert f"its tag now points to {moved.digest}" in attempt(hub, "imageset", "status", name).stdout
+        counts = ("argosy_cache_blobs", "argosy_cache_evictions")
+        wait_for(lambda: sum(map(samples(edge).get, counts)) >= cached + 2, "the moved tag at the edge", 60, 0.2)
+        done = apply(hub, "typo", [f"{name}:v1"], "--region", "fra", "--wait")
+        assert (done.returncode, "no edge in fra" in done.stderr) == (1, True), done
+        assert "the region fra, which has no edge" in attempt(hub, "health").stdout
 
         hub.registry().image("large", "v1", [random.randbytes(3 * MIB)])
         Path("images.txt").write_text("large:v1")
         admin(hub, "imageset", "apply", "large", "-f", "images.txt", "--region", "far")
         wait_for(lambda: f"does not fit node {edge.id}" in attempt(hub, "health").stdout, "a finding", 30, 0.2)
         cluster.network.cut(edge)
-        for data in (layer, image.config, *signature.layers):
+        for data in (layer, image.config, *signature.layers, b"moved"):
             assert edge.registry().blob(name, sha256(data)).body == data
         cluster.network.heal()
         wait_for(lambda: "1 of 2 edges" in attempt(hub, "imageset", "status", name).stdout, "the count", 40, 0.5)

@@ -15,6 +15,7 @@ from harness.logins import add_user, caller
 from harness.probes import admin, attempt
 from harness.regions import regions
 from harness.registry import expect, in_parallel, sha256
+from harness.shell import run
 
 LAYER = random.randbytes(1 << 20)
 CLIENT = {"X-Forwarded-For": "10.4.0.9"}
@@ -85,9 +86,9 @@ def test_no_redirect_leaves_https_or_the_regions_of_a_rule(routed, tmp_path):
     cluster, registry, _ = routed
     assert download(registry, headers={**CLIENT, "X-Forwarded-Proto": "https"}).body == LAYER
     (tmp_path / "rules.toml").write_text('[[rule]]\nrepositories = "bound"\nregions = ["hub"]\n')
-    admin(cluster.nodes[0], "placement", "set", tmp_path / "rules.toml")
     layer = random.randbytes(1 << 20)
     registry.image("bound", "v1", [layer])
+    admin(cluster.nodes[0], "placement", "set", tmp_path / "rules.toml")
     assert download(registry, layer, "bound").body == layer
 
 
@@ -98,6 +99,15 @@ def test_mistakes_in_routes_are_named(routed):
     assert "the region Asia" in str(admin(hub, "health")["warnings"])
     admin(hub, "route", "remove", "10.5.0.1")
     assert admin(hub, "route", "list") == [{"network": "10.4.0.0/16", "region": "asia"}]
+
+
+def test_redirects_leave_a_drained_node(routed):
+    cluster, registry, _ = routed
+    first, _ = target(cluster, download(registry))
+    admin(cluster.nodes[0], "member", "drain", first.id)
+    assert target(cluster, download(registry))[0] is not first
+    assert "it is drained" in str(explain(cluster.nodes[0]))
+    admin(cluster.nodes[0], "member", "drain", first.id, "--undo")
 
 
 def test_redirects_leave_a_node_that_hangs(routed):
@@ -129,7 +139,7 @@ def test_logged_in_clients_get_their_layers_from_the_edge_until_it_is_dead(tmp_p
         ctr = ["ctr", "--address", machine.directory / "containerd.sock", "content", "fetch"]
         clients = [
             lambda image: machine.docker("pull", image),
-            lambda image: machine.run(*podman, "--creds", login, image),
+            lambda image: run(*podman, "--creds", login, image),
             lambda image: machine.run(*ctr, "--hosts-dir", hosts.parent, "--user", login, image),
         ]
 

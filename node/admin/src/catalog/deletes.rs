@@ -209,9 +209,8 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
     }
     let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;
     let keeper = Keepers::of(&trial.state, name)?.digest(root)?;
-    trial
-        .planner
-        .warn(keeper.map(|set| format!("the image set {set} names {name}@{root}")));
+    let warning = keeper.map(|set| format!("the image set {set} names {name}@{root}"));
+    trial.planner.warn(warning);
     let delete = |digest| DeleteManifest {
         repository: name.clone(),
         digest,

@@ -107,20 +107,7 @@ pub(super) fn one<K: Described>(
     let fields = keys
         .into_iter()
         .filter(|key| old[key] != new[key])
-        .map(|key| {
-            let side = |own: &Value, other: &Value| {
-                if key == "images" {
-                    shown(&without(own, other))
-                } else {
-                    shown(own)
-                }
-            };
-            FieldChange {
-                name: key.clone(),
-                before: side(&old[key], &new[key]),
-                after: side(&new[key], &old[key]),
-            }
-        });
+        .map(|key| field(key, &old[key], &new[key]));
     let action = match (before, after) {
         (None, _) => "create",
         (_, None) => "delete",
@@ -133,6 +120,21 @@ pub(super) fn one<K: Described>(
         fields: fields.collect(),
     });
     Ok(())
+}
+
+fn field(key: &str, old: &Value, new: &Value) -> FieldChange {
+    let side = |own: &Value, other: &Value| {
+        if key == "images" {
+            shown(&without(own, other))
+        } else {
+            shown(own)
+        }
+    };
+    FieldChange {
+        name: key.to_owned(),
+        before: side(old, new),
+        after: side(new, old),
+    }
 }
 
 /// Of a list that is too long to compare by eye, the items that `other` lacks.

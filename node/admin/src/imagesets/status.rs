@@ -24,7 +24,12 @@ fn image(
         .map(|stored| stored.body)
         .unwrap_or_default();
     let (state, detail) = match imageset::standing(view, &member, platforms)? {
-        Standing::Ready => ("ready", String::new()),
+        Standing::Ready => (
+            "ready",
+            imageset::moved_to(view, &member)?
+                .map(|digest| format!("its tag now points to {digest}"))
+                .unwrap_or_default(),
+        ),
         Standing::Fetching => ("fetching", String::new()),
         Standing::Stale(reason) => ("stale", reason),
         Standing::Missing(reason) => ("missing", reason),
@@ -123,14 +128,30 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
         ..
     } in resource::list::<Progress>(view, "", None, usize::MAX)?
     {
-        if progress.failed > 0 && !progress.by_owner {
+        let set = (!progress.by_owner)
+            .then(|| resource::get::<ImageSets>(view, &name))
+            .transpose()?;
+        let Some(regions) = set.flatten().map(|set| set.body.regions) else {
+            continue;
+        };
+        if progress.failed > 0 {
             findings.cluster_warnings.push(format!(
                 "the image set {name} is missing or cannot resolve {}, such as {}; see `clusterctl imageset status {name}`",
                 counted(progress.failed, "image"),
                 progress.first_failed
             ));
         }
-        for node in query::nodes(view)? {
+        let mut edges = query::nodes(view)?;
+        edges.retain(|node| {
+            node.profile.blobs == BlobDuty::Cache && regions.contains(&node.profile.region)
+        });
+        let empty = regions
+            .iter()
+            .filter(|region| !edges.iter().any(|node| node.profile.region == **region));
+        findings.cluster_warnings.extend(empty.map(|region| {
+            format!("the image set {name} names the region {region}, which has no edge")
+        }));
+        for node in edges {
             let report = resource::get::<Reports>(
                 view,
                 &imageset::member_name(&name, &node.node.to_string()),

@@ -35,7 +35,7 @@ impl Snapshots {
                 return Ok(ImportReport::of(job, verdict, status));
             }
             if let Some(set) = unstored.take() {
-                self.store_set(set, &verdict.subject()).await?;
+                self.stage_set(set, &verdict).await?;
                 continue;
             }
             let command = Publish {
@@ -62,11 +62,13 @@ impl Snapshots {
             match published {
                 Err(AdminError::Conflict) => {}
                 published => {
-                    let (mut verdict, revision) = self.prune(job, verdict, published?).await?;
-                    self.forget_old_imports().await;
+                    let published = published?;
                     if let Some(set) = &job.set {
-                        self.put_set(set, &verdict.subject()).await?;
+                        self.store_set(set, &verdict.subject()).await?;
                     }
+                    let (mut verdict, revision) = self.prune(job, verdict, published).await?;
+                    self.forget_old_imports().await;
+
                     let lagging = self.admin.peers.await_revision(revision).await.into_iter();
                     verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
                     return Ok(ImportReport {

@@ -82,6 +82,14 @@ pub(super) struct Cut<'a> {
     certain: BTreeSet<Digest>,
 }
 
+fn by_repository(set: &airgap::ImageSet) -> BTreeMap<&RepositoryName, Vec<&SetImage>> {
+    let mut images = BTreeMap::<_, Vec<_>>::new();
+    for image in &set.images {
+        images.entry(&image.repository).or_default().push(image);
+    }
+    images
+}
+
 impl<'a> Cut<'a> {
     /// Fills the repositories and files of `inventory`, and returns what the far side will have.
     pub(super) fn run(
@@ -93,13 +101,7 @@ impl<'a> Cut<'a> {
     ) -> Result<(State, Notes)> {
         let missing = inventory.resent.iter().copied().collect();
         let mut names: BTreeSet<RepositoryName> = base.repositories.keys().cloned().collect();
-        let images = inventory.imageset.as_ref().map(|set| {
-            let mut images = BTreeMap::<_, Vec<_>>::new();
-            set.images
-                .iter()
-                .for_each(|image| images.entry(&image.repository).or_default().push(image));
-            images
-        });
+        let images = inventory.imageset.as_ref().map(by_repository);
         if let Some(images) = &images {
             names.extend(images.keys().copied().cloned());
         } else {
@@ -138,19 +140,15 @@ impl<'a> Cut<'a> {
                     .is_none_or(|held| held.manifests.is_empty())
         });
         cut.notes.added = added.map(|one| one.name.to_string()).collect();
-        let repositories = cut
-            .unmatched
-            .repositories
-            .iter()
-            .map(|pattern| format!("--repos {pattern}"));
-        cut.notes.unmatched = repositories
-            .chain(
-                cut.unmatched
-                    .tags
-                    .iter()
-                    .map(|pattern| format!("--tags {pattern}")),
-            )
-            .collect();
+        let flags = [
+            ("--repos", &cut.unmatched.repositories),
+            ("--tags", &cut.unmatched.tags),
+        ];
+        for (flag, patterns) in flags {
+            cut.notes
+                .unmatched
+                .extend(patterns.iter().map(|one| format!("{flag} {one}")));
+        }
         inventory.repositories = cut.repositories;
         inventory.files = cut
             .files

@@ -183,16 +183,9 @@ impl Snapshots {
                 }
                 tokio::task::coop::consume_budget().await;
             }
-            let required = job
-                .set
-                .iter()
-                .flat_map(|set| set.required.get(&name))
-                .flatten();
-            let tagged = repository
-                .tags
-                .iter()
-                .map(|tag| &tag.digest)
-                .chain(required);
+            let required = job.set.iter().flat_map(|set| set.required.get(&name));
+            let tagged = repository.tags.iter().map(|tag| &tag.digest);
+            let tagged = tagged.chain(required.flatten());
             self.admin
                 .look(|view| content.finish_repository(view, &name, tagged))?;
         }

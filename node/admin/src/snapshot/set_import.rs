@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, Inventory, PrefixMap, Repository, Selection, SetImage, TagEntry};
 use metadata::feature_level::{self, SITES_LEVEL};
-use metadata::imageset::{self, ImageSets};
+use metadata::imageset::{self, ImageSets, SetVersions};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
@@ -14,6 +14,7 @@ use oci::{Digest, Platforms, RepositoryName, Tag, host_prefix};
 use proto::resource::{ImageSet, SetMember};
 
 use super::Snapshots;
+use super::verdict::Verdict;
 use crate::{AdminError, Result};
 
 pub(super) fn local_name(signer: &str, set: &str) -> String {
@@ -210,6 +211,16 @@ impl Importer<'_> {
             }
         }
         import.is_new |= same != import.body.images.len();
+        self.list_deletions(import, dropped, listed, tags)
+    }
+
+    fn list_deletions(
+        &self,
+        import: &SetImport,
+        dropped: BTreeMap<RepositoryName, Vec<(Option<Tag>, Digest)>>,
+        listed: &mut BTreeMap<RepositoryName, Repository>,
+        tags: &BTreeSet<(RepositoryName, Tag)>,
+    ) -> Result<()> {
         for (name, images) in dropped {
             let Some(source) = self
                 .map
@@ -265,30 +276,73 @@ impl Importer<'_> {
 }
 
 impl Snapshots {
-    /// Before the tags change: until then the former members are kept, also from this import.
+    /// Before the tags change. In case that fails, the former members stay kept, except those whose tags are pruned.
+    pub(super) async fn stage_set(&self, import: &SetImport, verdict: &Verdict) -> Result<()> {
+        let subject = verdict.subject();
+        if self
+            .admin
+            .look(|view| Ok(resource::get::<SetVersions>(view, &import.name)?))?
+            .is_none()
+        {
+            self.put_set(import, &subject).await?;
+        }
+        let pruned = verdict
+            .tags
+            .iter()
+            .filter(|change| change.wanted.is_none() && change.is_applied);
+        let pruned = BTreeSet::from_iter(
+            pruned.map(|change| (change.repository.as_str(), change.tag.as_str())),
+        );
+        self.change_set(import, &subject, |image, before| match before {
+            Some(member) => Some(SetMember {
+                is_dropped: member.is_dropped
+                    || pruned.contains(&(&member.repository, &member.tag)),
+                ..member.clone()
+            }),
+            None => import.members.get(image).cloned(),
+        })
+        .await
+    }
+
+    /// After the tags have changed.
     pub(super) async fn store_set(&self, import: &SetImport, subject: &str) -> Result<()> {
+        self.change_set(import, subject, |image, _| {
+            import.members.get(image).cloned()
+        })
+        .await?;
+        self.put_set(import, subject).await
+    }
+
+    async fn change_set(
+        &self,
+        import: &SetImport,
+        subject: &str,
+        update: impl Fn(&str, Option<&SetMember>) -> Option<SetMember>,
+    ) -> Result<()> {
         let local = mirror::Local {
             log: self.admin.log.clone(),
             registry: self.registry.clone(),
             subject: subject.to_owned(),
         };
-        self.put_set(import, subject).await?;
         let mut images = Vec::from_iter(import.members.keys().cloned());
         let former = self
             .admin
-            .look(|view| Ok(imageset::members(view, &import.name)?))?
-            .into_iter()
-            .map(|member| member.name);
-        images.extend(former.filter(|image| !import.members.contains_key(image)));
+            .look(|view| Ok(imageset::members(view, &import.name)?))?;
+        images.extend(
+            former
+                .into_iter()
+                .map(|member| member.name)
+                .filter(|image| !import.members.contains_key(image)),
+        );
         Ok(local
-            .change_members(&import.name, &images, |_, image, _| {
-                Ok(import.members.get(image).cloned())
+            .change_members(&import.name, &images, |_, image, before| {
+                Ok(update(image, before))
             })
             .await?)
     }
 
     /// Each time the leader counts its images again.
-    pub(super) async fn put_set(&self, import: &SetImport, subject: &str) -> Result<()> {
+    async fn put_set(&self, import: &SetImport, subject: &str) -> Result<()> {
         let revision = self
             .admin
             .propose(

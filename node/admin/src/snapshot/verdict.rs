@@ -164,7 +164,11 @@ impl Job {
         if self.inventory.base.is_some() || self.key.is_none() {
             return Ok(covered);
         }
-        for record in otherwise {
+        // An image set has no patterns, and keeps what it names by itself.
+        for record in otherwise
+            .iter()
+            .filter(|record| kinds::selection_of(record).imageset.is_empty())
+        {
             let other = (kinds::selection_of(record), PrefixMap::parse(&record.maps)?);
             others.extend(Some(other).filter(|other| !others.contains(other)));
         }
@@ -189,28 +193,48 @@ impl Job {
         Ok(covered)
     }
 
+    fn moves_tag_of(
+        &self,
+        view: &dyn MetadataView,
+        set: &str,
+        changes: &[TagChange],
+    ) -> Result<bool> {
+        for change in changes.iter().filter(|change| change.wanted.is_some()) {
+            let keepers = Keepers::of(view, &change.repository)?.except(self.set_name());
+            if keepers.only(set).tag(&change.tag)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn set_name(&self) -> &str {
         self.set.as_ref().map_or("", |set| &set.name)
     }
 
     fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
-        let mut spared = Vec::new();
+        let (mut spared, mut moved) = (Vec::new(), Vec::new());
         for change in std::mem::take(&mut verdict.tags) {
-            let is_deleted =
-                change.wanted.is_none() && change.is_applied && verdict.signer.is_some();
-            match is_deleted
-                .then(|| {
-                    Keepers::of(view, &change.repository)?
-                        .except(self.set_name())
-                        .tag(&change.tag)
-                })
-                .transpose()?
-                .flatten()
+            let (name, tag) = (&change.repository, &change.tag);
+            match Keepers::of(view, name)?
+                .except(self.set_name())
+                .tag(tag)?
+                .filter(|_| change.is_applied)
             {
-                Some(set) => spared.push((format!("{}:{}", change.repository, change.tag), set)),
-                None => verdict.tags.push(change),
+                Some(set) if change.wanted.is_none() && verdict.signer.is_some() => {
+                    spared.push((format!("{name}:{tag}"), set));
+                    continue;
+                }
+                Some(set) if query::tag(view, name, tag)?.is_some() => moved.push(format!(
+                    "this changes {name}:{tag}, which the image set {set} names"
+                )),
+                _ => {}
             }
+            verdict.tags.push(change);
         }
+        verdict
+            .warnings
+            .extend(moved.into_iter().take(WARNINGS_MAX));
         let Pruning {
             doomed,
             kept,
@@ -379,14 +403,9 @@ impl Job {
                     .any(|origin| covered.has_repository(origin))
             };
             // Another image set covers only the tags that it names.
-            let mut undoes_set = false;
-            for change in changes.iter().filter(|_| !covered.imageset.is_empty()) {
-                let keeper = Keepers::of(view, &change.repository)?
-                    .except(self.set_name())
-                    .tag(&change.tag)?;
-                undoes_set |= change.wanted.is_some()
-                    && keeper == Some(set_import::local_name(&record.signer, &covered.imageset));
-            }
+            let set = set_import::local_name(&record.signer, &covered.imageset);
+            let undoes_set =
+                !covered.imageset.is_empty() && self.moves_tag_of(view, &set, changes)?;
             if undoes_set
                 || is_superseded
                 || listed.any(has_tag)

@@ -27,6 +27,7 @@ pub struct Keepers<'a> {
     with_owners: bool,
     with_attachments: bool,
     except: &'a str,
+    only: Option<&'a str>,
 }
 
 impl<'a> Keepers<'a> {
@@ -42,6 +43,7 @@ impl<'a> Keepers<'a> {
             with_owners: true,
             with_attachments: false,
             except: "",
+            only: None,
         })
     }
 
@@ -77,6 +79,15 @@ impl<'a> Keepers<'a> {
         }
     }
 
+    /// Of one set.
+    #[must_use]
+    pub fn only(self, set: &'a str) -> Self {
+        Keepers {
+            only: Some(set),
+            ..self
+        }
+    }
+
     fn naming(&self, reference: &dyn std::fmt::Display) -> Found {
         if self.is_empty {
             return Ok(None);
@@ -87,7 +98,10 @@ impl<'a> Keepers<'a> {
             None,
             usize::MAX,
         )?;
-        let mut keeps = keeps.into_iter().map(|keep| keep.body);
+        let mut keeps = keeps
+            .into_iter()
+            .map(|keep| keep.body)
+            .filter(|keep| self.only.is_none_or(|set| keep.set == set));
         Ok(keeps
             .find(|keep| (self.with_owners || !keep.by_owner) && keep.set != self.except)
             .map(|keep| keep.set))

@@ -190,7 +190,7 @@ impl Cache {
             {
                 self.local.now(self.now_ms()).await?;
             }
-            items.retain(|item| item.exceeds(limits));
+            items.retain(|item| item.exceeds(limits) && !self.copying.is_in_use(&item.repository));
             self.evict_all(&self.writer(&entry.name), items).await?;
         }
         Ok(())

@@ -66,11 +66,23 @@ impl Cache {
     pub fn locate(&self, view: &dyn MetadataView, image: &ImageName) -> Result<(Location, String)> {
         let (table, name) = (self.table()?, &image.repository);
         if let Some(host) = &image.host {
+            // The runtime reports a pod's `team/app` as `docker.io/team/app`. The digest proves that it is the same image.
+            if let Some(digest) = image.reference.digest().filter(|_| host == DOCKER_HUB) {
+                let short = name
+                    .as_str()
+                    .strip_prefix("library/")
+                    .and_then(|short| RepositoryName::parse(short).ok());
+                for local in short.into_iter().chain([name.clone()]) {
+                    if query::manifest(view, &local, digest)?.is_some() {
+                        return Ok((Location::Local(local), original(host, name)));
+                    }
+                }
+            }
             return self.locate_at(view, &table, host, name);
         } else if let Some(target) = table.by_prefix(name) {
             return of_target(view, target);
         } else if query::repository_exists(view, name)? {
-            return Ok((Location::Local(name.clone()), String::new()));
+            return Ok((Location::Local(name.clone()), original(DOCKER_HUB, name)));
         }
         match (
             self.locate_at(view, &table, DOCKER_HUB, name)?,

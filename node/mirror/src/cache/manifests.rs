@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::ids::LogIndex;
+use metadata::imageset::Keepers;
 use metadata::policy::{self, Immutables};
 use metadata::resource;
 use oci::{Digest, MediaType, Reference, RepositoryName};
@@ -49,6 +50,8 @@ impl Weighter<Key, Document> for BySize {
 pub(super) struct State {
     /// What a tag pointed to upstream, and until when that is believed.
     tags: Lru<Key, (Digest, Instant)>,
+    /// Where each tag of an image set was last seen stored.
+    kept: Lru<Key, Digest>,
     pending: Lru<Key, Document, BySize>,
     /// When storing a reference began, and for which digest.
     storing: Lru<Key, (Digest, Instant)>,
@@ -61,6 +64,7 @@ impl Default for State {
     fn default() -> State {
         State {
             tags: Lru::new(REMEMBERED),
+            kept: Lru::new(REMEMBERED),
             pending: Lru::with_weighter(64, PENDING_BYTES as u64, BySize),
             storing: Lru::new(REMEMBERED),
             uses: Lru::new(REMEMBERED),
@@ -86,6 +90,7 @@ impl Cache {
         target: &Target,
         reference: &Reference,
     ) -> Result<Seen<(ManifestInfo, bytes::Bytes)>> {
+        self.follow_sets(target, reference)?;
         let tag = key(target, reference);
         let fresh = || {
             self.manifests
@@ -190,6 +195,7 @@ impl Cache {
         let (digest, until) = match reference {
             Reference::Digest(digest) => (*digest, Instant::now()),
             Reference::Tag(_) => {
+                self.follow_sets(target, reference)?;
                 let tag = key(target, reference);
                 let expired = self
                     .manifests
@@ -245,9 +251,25 @@ impl Cache {
             .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
     }
 
-    /// Pulls serve what an image set has just resolved.
-    pub(super) fn forget_tag(&self, target: &Target, tag: &Reference) {
-        self.manifests.tags.remove(&key(target, tag));
+    /// Every node serves what an image set has just resolved, although the tag's time to live has not passed.
+    fn follow_sets(&self, target: &Target, reference: &Reference) -> Result<()> {
+        let Some(tag) = reference.tag() else {
+            return Ok(());
+        };
+        let kept = self
+            .local
+            .look(|view| match Keepers::of(view, &target.local)?.tag(tag)? {
+                Some(_) => metadata::query::tag(view, &target.local, tag),
+                None => Ok(None),
+            })?;
+        let (state, slot) = (&self.manifests, key(target, reference));
+        if let Some(record) = kept.filter(|record| state.kept.get(&slot) != Some(record.digest)) {
+            state
+                .tags
+                .remove_if(&slot, |(digest, _)| *digest != record.digest);
+            state.kept.insert(slot, record.digest);
+        }
+        Ok(())
     }
 
     /// Checks a tag upstream whatever its time to live, and never falls back to a stale one.
@@ -319,12 +341,17 @@ impl Cache {
                 LOOKUPS.add([name, "stale"], 1);
                 Ok((stale, Instant::now() + ttl.min(RETRY_INTERVAL)))
             }
-            // It was allowed before, so the login has probably expired.
-            Err(error @ MirrorError::Denied(_)) => {
-                self.warn(&target.upstream, &error);
-                Err(error)
+            Err(error) => {
+                // It was allowed before, so the login has probably expired.
+                if matches!(error, MirrorError::Denied(_)) {
+                    self.warn(&target.upstream, &error);
+                }
+                // An image set keeps a tag that the upstream has withdrawn.
+                match stored.zip(self.local.registry.keeper(&target.local, tag)?) {
+                    Some((digest, _)) => Ok((digest, Instant::now() + ttl)),
+                    None => Err(error),
+                }
             }
-            Err(error) => Err(error),
         }
     }
 

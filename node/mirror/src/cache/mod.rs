@@ -22,7 +22,7 @@ use futures::stream::BoxStream;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog;
 use metadata::placement::Topology;
-use oci::{Algorithm, Digest};
+use oci::{Algorithm, Digest, RepositoryName};
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use proto::resource::{RemoteSecret, Upstream};
 use registry::Registry;
@@ -37,6 +37,7 @@ use self::upstreams::{Entry, Table};
 use crate::Result;
 use crate::local::Local;
 use crate::remote::Connector;
+use crate::turns::Turns;
 
 static LOOKUPS: LazyLock<Counter<2>> = LazyLock::new(|| {
     Counter::new(
@@ -98,6 +99,8 @@ pub struct Cache {
     configured: Option<Arc<Entry>>,
     configured_secret: RemoteSecret,
     own_names: OwnNames,
+    /// Repositories that an image set is copying to. A platform or signature is kept only once the whole image is there.
+    copying: Turns<RepositoryName>,
     table: RwLock<Arc<Table>>,
     manifests: manifests::State,
     blobs: blobs::State,
@@ -122,6 +125,7 @@ impl Cache {
             configured,
             configured_secret: secret.unwrap_or_default(),
             own_names: parts.own_names,
+            copying: Turns::default(),
             table: RwLock::default(),
             manifests: manifests::State::default(),
             blobs: blobs::State::new(parts.spool_directory),

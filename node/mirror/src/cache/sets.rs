@@ -198,7 +198,12 @@ fn count(
     {
         let standing = imageset::standing(view, &member.body, &platforms)?;
         if !matches!(standing, Standing::Missing(_)) {
-            hasher.update(format!("{}{}", member.body.repository, member.body.digest).as_bytes());
+            let moved = imageset::moved_to(view, &member.body)?
+                .map(|digest| digest.to_string())
+                .unwrap_or_default();
+            hasher.update(
+                format!("{}{}{moved}", member.body.repository, member.body.digest).as_bytes(),
+            );
         }
         if matches!(standing, Standing::Missing(_) | Standing::Stale(_)) {
             progress.failed += 1;

@@ -16,6 +16,7 @@ use crate::{MirrorError, Result};
 
 /// Without a new byte in between.
 const RESUMES_MAX: u32 = 3;
+const REDIRECT_DELAY: Duration = Duration::from_secs(2);
 /// The same for background copies, where no client waits and starting over may cost hours.
 const FAILING_MAX: Duration = Duration::from_secs(120);
 /// While the whole registry is down. An upload into this cluster lasts no longer.
@@ -156,11 +157,16 @@ impl Remote {
         digest: &Digest,
         scopes: &str,
     ) -> Result<Response> {
-        http::success(
-            self.send(request, scopes).await?,
-            &format!("the blob {digest}"),
-        )
-        .await
+        let again = request.try_clone().filter(|_| self.waits_for_rate_limits);
+        let response = match (self.send(request, scopes).await, again) {
+            // The registry is up, so it probably redirected to a node that it will soon find dead.
+            (Err(MirrorError::Unavailable(_)), Some(again)) if !self.is_down().await => {
+                tokio::time::sleep(REDIRECT_DELAY).await;
+                self.send(again, scopes).await?
+            }
+            (response, _) => response?,
+        };
+        http::success(response, &format!("the blob {digest}")).await
     }
 
     pub(super) async fn probe_blob(

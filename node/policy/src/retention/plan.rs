@@ -182,15 +182,9 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
         };
         // Both keeping and deleting more would weaken an administrator's rule.
         let is_administered = rules.iter().any(|rule| !rule.body.by_owner && covers(rule));
-        let mut kept = policy::immutable_by(
-            if is_administered {
-                &binding
-            } else {
-                &immutable
-            },
-            tag,
-        )
-        .map(|rule| format!("immutable by the rule {rule}"));
+        let locks = [&immutable, &binding][usize::from(is_administered)];
+        let lock = policy::immutable_by(locks, tag);
+        let mut kept = lock.map(|rule| format!("immutable by the rule {rule}"));
         let mut deleted = None;
         if let Some((subject, _)) = tag.attachment() {
             // While its image can be restored, so must its signature be.
@@ -212,17 +206,10 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
                 deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
             }
         }
-        let (binding_sets, mut overrides_owners) = (
-            keepers.with_owners(!is_administered),
-            is_administered && policy::immutable_by(&immutable, tag).is_some(),
-        );
-        if kept.is_none() && deleted.is_some() && !keepers.is_empty() {
-            kept = binding_sets
-                .tag(tag)?
-                .map(|set| format!("in the image set {set}"));
-            overrides_owners |= keepers.tag(tag)? != binding_sets.tag(tag)?
-                || keepers.digest(aged.record.digest)?
-                    != binding_sets.digest(aged.record.digest)?;
+        let mut overrides_owners =
+            is_administered && policy::immutable_by(&immutable, tag).is_some();
+        if kept.is_none() && deleted.is_some() {
+            kept = kept_by_set(keepers, is_administered, &aged, &mut overrides_owners)?;
         }
         decisions.push(Decision {
             overrides_owners,
@@ -243,6 +230,20 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
     };
     leave_kept_images(&mut plan, name, keepers)?;
     Ok(plan)
+}
+
+/// Owners' sets yield to an administrator's rule.
+fn kept_by_set(
+    keepers: Keepers<'_>,
+    is_administered: bool,
+    aged: &age::Aged,
+    overrides_owners: &mut bool,
+) -> Read<Option<String>> {
+    let (binding, digest) = (keepers.with_owners(!is_administered), aged.record.digest);
+    let set = binding.tag(&aged.tag)?;
+    *overrides_owners |=
+        keepers.tag(&aged.tag)? != set || keepers.digest(digest)? != binding.digest(digest)?;
+    Ok(set.map(|set| format!("in the image set {set}")))
 }
 
 /// An image that a set names by digest outlasts its tags.

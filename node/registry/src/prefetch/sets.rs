@@ -78,16 +78,25 @@ fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
                     Standing::Missing(_)
                 )
             {
-                let image = EdgeImage::new(repository, digest, platforms.clone());
-                for blob in image
-                    .closure(view)?
-                    .manifests
+                // Pulls by the tag must work in an outage too.
+                let digests = imageset::moved_to(view, &member.body)?
                     .into_iter()
-                    .flat_map(|(.., named)| named.blobs)
-                {
-                    blobs.extend(query::blob(view, &blob)?.map(|record| (blob, record.size_bytes)));
-                }
-                images.push(image);
+                    .chain([digest]);
+                images.extend(
+                    digests.map(|digest| {
+                        EdgeImage::new(repository.clone(), digest, platforms.clone())
+                    }),
+                );
+            }
+        }
+        for image in &images {
+            for blob in image
+                .closure(view)?
+                .manifests
+                .into_iter()
+                .flat_map(|(.., named)| named.blobs)
+            {
+                blobs.extend(query::blob(view, &blob)?.map(|record| (blob, record.size_bytes)));
             }
         }
         all.insert(
@@ -262,7 +271,7 @@ impl Registry {
                 ),
                 WarmState::Incomplete => (
                     State::Incomplete,
-                    format!("the cluster has lost a blob of {image}"),
+                    format!("the cluster lacks a part of {image}"),
                 ),
             })
         };

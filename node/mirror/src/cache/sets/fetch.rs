@@ -19,11 +19,14 @@ use crate::{Destination as _, MirrorError, Result, Source as _};
 
 const IMAGES_AT_ONCE: usize = 8;
 const ERROR_MAX_CHARS: usize = 400;
+const STALL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When the failed images are tried again.
 pub(super) struct Retry {
     backoff: Backoff,
     due: Instant,
+    /// The fingerprint at which no moved tag lacked a platform.
+    completed: String,
 }
 
 impl Default for Retry {
@@ -31,6 +34,7 @@ impl Default for Retry {
         Retry {
             backoff: Backoff::new(Duration::from_secs(5), Duration::from_secs(900)),
             due: Instant::now(),
+            completed: String::new(),
         }
     }
 }
@@ -51,11 +55,13 @@ impl Worker {
             return Ok(());
         };
         let is_new = progress.body.finished_revision != set.revision.0;
+        let is_due = Instant::now() >= retry.due;
+        let has_moved = progress.body.fingerprint != retry.completed;
         if progress.body.kept_revision != set.revision.0
-            || !(is_new || (progress.body.failed > 0 && Instant::now() >= retry.due))
+            || !(is_new || (is_due && (progress.body.failed > 0 || has_moved)))
         {
             return Ok(());
-        } else if is_new {
+        } else if is_new || !(retry.completed.is_empty() || progress.body.failed > 0) {
             retry.backoff.reset();
         }
         let name = self.name.clone();
@@ -66,6 +72,8 @@ impl Worker {
         // What somebody has deleted returns only when the set is applied again.
         members
             .retain(|member| !member.body.is_imported && (is_new || !member.body.error.is_empty()));
+        // New images first, so that frequent changes of the list do not starve its end.
+        members.sort_by_key(|member| !member.body.digest.is_empty());
         let pass = &Pass {
             worker: self,
             set: &set,
@@ -80,12 +88,62 @@ impl Worker {
             .await?;
         self.recount(&set, |progress| progress.finished_revision = set.revision.0)
             .await?;
+        let completed = tokio::select! {
+        completed = pass.complete_moved() => completed?,
+        replaced = pass.replaced() => replaced.map(|()| false)?,
+        };
+        retry.completed = if completed {
+            progress.body.fingerprint
+        } else {
+            String::new()
+        };
         retry.due = Instant::now() + retry.backoff.next_delay();
         Ok(())
     }
 }
 
 impl Pass<'_> {
+    async fn replaced(&self) -> Result<()> {
+        while self
+            .worker
+            .current()?
+            .0
+            .is_some_and(|set| set.revision == self.set.revision)
+        {
+            tokio::time::sleep(STALL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// A pull that moves a tag brings only its own platform. Returns whether each such image now has those of the set.
+    async fn complete_moved(&self) -> Result<bool> {
+        let (cache, name, mut is_complete) = (&self.worker.cache, self.set.name.clone(), true);
+        let moved = self.worker.local.scan(move |view| {
+            let mut moved = Vec::new();
+            for member in imageset::members(view, &name)? {
+                let to = imageset::moved_to(view, &member.body)?;
+                moved.extend(
+                    imageset::image_of(&member.body)
+                        .map(|(repository, _)| repository)
+                        .zip(to),
+                );
+            }
+            Ok(moved)
+        });
+        for (repository, digest) in moved.await? {
+            if let Some(target) = cache.cached_target(&repository)?
+                && self.require_whole(&repository, digest).is_err()
+            {
+                let copy = async {
+                    self.copy_digest(&target, &*cache.remote(&target.upstream)?, digest)
+                        .await
+                };
+                is_complete &= copy.await.inspect_err(|error| tracing::warn!(%repository, %digest, %error, "failed to fetch the platforms of a moved tag")).is_ok();
+            }
+        }
+        Ok(is_complete)
+    }
+
     /// Unless the image has left the set meanwhile.
     async fn update(&self, image: &String, update: impl Fn(&mut SetMember)) -> Result<()> {
         let changed = |before: Option<&SetMember>| {
@@ -168,19 +226,9 @@ impl Pass<'_> {
             return Err(error.clone());
         }
         let remote = Remote::clone(&*cache.remote(upstream)?).waiting_for_rate_limits();
-        let mut stalls = remote.stall.subscribe();
-        let show_stalls = async {
-            while stalls.changed().await.is_ok() {
-                let stall = stalls.borrow_and_update().clone();
-                stall
-                    .into_iter()
-                    .for_each(|error| cache.warn(upstream, &MirrorError::Unavailable(error)));
-            }
-            std::future::pending().await
-        };
         let outcome = tokio::select! {
             outcome = self.copy(image, target, &remote, reference) => outcome,
-            never = show_stalls => never,
+            outcome = self.watch_stalls(image, target, &remote) => outcome,
         };
         match &outcome {
             Err(error @ MirrorError::RateLimited(_)) => {
@@ -192,6 +240,52 @@ impl Pass<'_> {
             _ => {}
         }
         outcome
+    }
+
+    /// Shows why a download waits. Gives it up for a newer list or upstream, whose pass it would block.
+    async fn watch_stalls(
+        &self,
+        image: &String,
+        target: &Target,
+        remote: &Remote,
+    ) -> Result<Digest> {
+        let mut shown = None;
+        loop {
+            tokio::time::sleep(STALL_INTERVAL).await;
+            if self
+                .worker
+                .current()?
+                .0
+                .is_none_or(|set| set.body.images.binary_search(image).is_err())
+            {
+                return Err(MirrorError::Invalid("it has left the set".to_owned()));
+            }
+            let stall = remote.stall.borrow().clone();
+            if stall != shown {
+                let error = format!("{:.ERROR_MAX_CHARS$}", stall.as_deref().unwrap_or_default());
+                self.update(image, |member| member.error.clone_from(&error))
+                    .await?;
+                shown.clone_from(&stall);
+            }
+            let Some(error) = stall.map(MirrorError::Unavailable) else {
+                continue;
+            };
+            self.worker.cache.warn(&target.upstream, &error);
+            let upstream = self
+                .worker
+                .cache
+                .target(target.local.as_str())?
+                .map(|target| target.upstream.revision);
+            if upstream != Some(target.upstream.revision)
+                || self
+                    .worker
+                    .current()?
+                    .0
+                    .is_none_or(|set| set.revision != self.set.revision)
+            {
+                return Err(error);
+            }
+        }
     }
 
     async fn copy(
@@ -224,6 +318,22 @@ impl Pass<'_> {
             }
         })
         .await?;
+        let _copying = cache.copying.enter(target.local.clone());
+        self.copy_digest(target, remote, digest).await?;
+        if let Some(tag) = reference.tag().filter(|_| here != Some(digest)) {
+            let document = local
+                .manifest(&target.local, &Reference::Digest(digest))
+                .await?;
+            local
+                .put_manifest(&target.local, &document, Some(tag))
+                .await?;
+        }
+        Ok(digest)
+    }
+
+    async fn copy_digest(&self, target: &Target, remote: &Remote, digest: Digest) -> Result<()> {
+        let cache = &self.worker.cache;
+        let local = cache.writer(&target.upstream.name);
         let mut copier = Copier::new(remote, &local);
         (copier.platforms, copier.turns, copier.cache) = (
             self.platforms.clone(),
@@ -238,21 +348,7 @@ impl Pass<'_> {
             overwrites: true,
         };
         copier.untagged(&pair, digest).await?;
-        // Until its index is stored, a platform is not kept from eviction.
-        if self.require_whole(&target.local, digest).is_err() {
-            copier.untagged(&pair, digest).await?;
-            self.require_whole(&target.local, digest)?;
-        }
-        if let Some(tag) = reference.tag().filter(|_| here != Some(digest)) {
-            let document = local
-                .manifest(&target.local, &Reference::Digest(digest))
-                .await?;
-            local
-                .put_manifest(&target.local, &document, Some(tag))
-                .await?;
-            cache.forget_tag(target, reference);
-        }
-        Ok(digest)
+        self.require_whole(&target.local, digest)
     }
 
     fn require_whole(&self, name: &RepositoryName, digest: Digest) -> Result<()> {
