@@ -105,8 +105,8 @@ impl Worker {
             none => none.insert(self.connect()?),
         };
         tokio::select! {
-        outcome = Box::pin(self.advance(remote, progress)) => outcome,
-        outcome = self.show_stalls(remote) => outcome,
+            outcome = Box::pin(self.advance(remote, progress)) => outcome,
+            outcome = self.show_stalls(remote) => outcome,
         }
     }
 

@@ -89,8 +89,8 @@ impl Worker {
         self.recount(&set, |progress| progress.finished_revision = set.revision.0)
             .await?;
         let completed = tokio::select! {
-        completed = pass.complete_moved() => completed?,
-        replaced = pass.replaced() => replaced.map(|()| false)?,
+            completed = pass.complete_moved() => completed?,
+            replaced = pass.replaced() => replaced.map(|()| false)?,
         };
         retry.completed = if completed {
             progress.body.fingerprint
@@ -138,7 +138,10 @@ impl Pass<'_> {
                     self.copy_digest(&target, &*cache.remote(&target.upstream)?, digest)
                         .await
                 };
-                is_complete &= copy.await.inspect_err(|error| tracing::warn!(%repository, %digest, %error, "failed to fetch the platforms of a moved tag")).is_ok();
+                if let Err(error) = copy.await {
+                    tracing::warn!(%repository, %digest, %error, "failed to fetch the platforms of a moved tag");
+                    is_complete = false;
+                }
             }
         }
         Ok(is_complete)
