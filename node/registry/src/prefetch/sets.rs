@@ -13,7 +13,7 @@ use metadata::{query, resource};
 use oci::{Digest, Platforms, Reference, RepositoryName};
 use proto::resource::SetReport;
 use proto::resource::set_report::State;
-use replication::cache::{Hold, Rank};
+use replication::cache::{Cache, Hold, Rank};
 use runtime::Job;
 
 use super::image::FetchError;
@@ -114,16 +114,16 @@ fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
 }
 
 pub(super) fn start(registry: &Arc<Registry>) {
-    let edge = registry.clone();
+    let (owner, replication) = (Arc::downgrade(registry), registry.replication.clone());
     registry.shutdown.background("hold image sets", async move {
-        let cache = edge.replication.cache();
+        let cache = replication.cache();
         let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
-        while !cache.is_open().await {
+        while owner.strong_count() > 0 && !cache.is_open().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        loop {
+        while let Some(edge) = owner.upgrade() {
             let (seen, started) = (edge.sets_version(), Instant::now());
-            let held = edge.hold_sets(&mut hold).await;
+            let held = edge.hold_sets(cache, &mut hold).await;
             drop(pause.take());
             let work = async {
                 let interval = CHECK_INTERVAL.max(started.elapsed() * DUTY);
@@ -142,10 +142,14 @@ pub(super) fn start(registry: &Arc<Registry>) {
                     }
                     Err(error) => tracing::warn!(%error, "failed to read the image sets"),
                 }
+                drop(edge);
                 tokio::time::sleep(interval).await;
             };
             let changed = async {
-                while edge.sets_version() == seen {
+                while owner
+                    .upgrade()
+                    .is_some_and(|edge| edge.sets_version() == seen)
+                {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
@@ -192,14 +196,15 @@ impl Registry {
 
     /// A set that does not fit beside the older ones keeps what it has here, and gets no more.
     async fn hold_sets<'r>(
-        self: &'r Arc<Self>,
+        self: &Arc<Self>,
+        cache: &'r Cache,
         hold: &mut Option<Hold<'r>>,
     ) -> Result<Vec<Wanted>> {
         if self.sets_version().is_none() {
             *hold = None;
             return Ok(Vec::new());
         }
-        let (registry, cache) = (self.clone(), self.replication.cache());
+        let registry = self.clone();
         let read = tokio::task::spawn_blocking(move || {
             registry.look(|view| wanted(view, registry.log.node_id()))
         })
