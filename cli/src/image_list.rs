@@ -57,6 +57,11 @@ pub(crate) fn parse(bytes: Vec<u8>) -> Result<ImageList, String> {
         decoded(bytes).ok_or("it is not UTF-8 text")?,
         ImageList::default(),
     );
+    let text = if text.contains('\n') {
+        text
+    } else {
+        text.replace('\r', "\n")
+    };
     if is_yaml(&text) {
         yaml::collect(&text, &mut list)?;
     } else {
@@ -163,5 +168,10 @@ mod tests {
                 assert_eq!(ImageName::parse(&image).unwrap().to_string(), image);
             }
         }
+    }
+
+    #[test]
+    fn a_carriage_return_alone_ends_a_line() {
+        assert_eq!(images("# list\ra:1\rb:2\r"), ["a:1", "b:2"]);
     }
 }
