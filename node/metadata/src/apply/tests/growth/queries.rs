@@ -56,6 +56,7 @@ fn lookups(state: &State) -> Costs {
         deleted_tags(view, Default::default(), 0, &mut None, PAGE),
         was_purged(view, a, gone),
         is_linked_by(view, base, |_| true),
+        linked_by(view, base, |_| true),
         is_referenced(view, base),
         placement_status(view),
         blobs_of_image(view, a, popular, PAGE),
