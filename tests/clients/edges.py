@@ -15,7 +15,7 @@ from leaving import ctl, refused
 from operating import clusterctl, complete, status
 from scenarios import scenario
 
-MANUAL = Path(__file__).resolve().parents[2] / "deploy/docs/edges.md"
+MANUAL = Path(__file__).resolve().parents[2] / "deploy/docs"
 ONE_WAY_SECONDS = 0.025
 MIB = 1 << 20
 CACHE_BYTES = 12 * MIB
@@ -23,9 +23,9 @@ CLIENTS = 30
 LOCAL = {"Argosy-Read": "local"}
 
 
-def documented(title):
+def documented(page, title):
     """The settings in a section of the manual, in their order."""
-    section = MANUAL.read_text().split(f"## {title}\n", 1)[1].split("\n## ", 1)[0]
+    section = (MANUAL / page).read_text().split(f"## {title}\n", 1)[1].split("\n## ", 1)[0]
     return re.findall(r"```toml\n(.*?)```", section, re.S)
 
 
@@ -42,7 +42,7 @@ class WithEdge(Cluster):
             members = "".join(f'    {{ id = {one.id}, grpc = "{one.grpc}" }},\n' for one in near)
             return (f'[node]\nid = {node.id}\ndata_dir = "{node.directory}/data"\n\n[http]\nlisten = "{node.host}"\n\n'
                     f'[grpc]\nlisten = "{node.grpc}"\n\n[cluster]\nmembers = [\n{members}]\n')
-        text, = documented("Add an edge")
+        text, = documented("manual-setup.md", "Add an edge")
         members = ", ".join(f'{{ id = {one.id}, grpc = "{one.grpc if one is edge else self.far.link(edge, one)}" }}'
                             for one in self.nodes)
         for key, value in (("secret_file", f"members = [{members}]"), ("cache_max_bytes", f"cache_max_bytes = {CACHE_BYTES}"),
@@ -159,7 +159,8 @@ def cut_off(network, far, kept, gone):
 
 @scenario("witness", "a third node becomes a witness; with one of two sites lost pulls go on, and pushes as the manual says")
 def witness():
-    duty, weak = documented("Add a witness")
+    duty, = documented("manual-setup.md", "Add a witness")
+    weak = documented("edges.md", "Add a witness")[-1]
     with Cluster(3, start=False) as cluster:
         first, second, third = cluster.nodes
         for node in cluster.nodes:
