@@ -307,7 +307,10 @@ pub(crate) async fn insist_through_election<T>(
     endpoints: &Endpoints,
     attempt: impl AsyncFnMut() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    status(endpoints).await?;
+    // A login may not ask for the status.
+    if endpoints.server().is_none() {
+        status(endpoints).await?;
+    }
     insist(endpoints, Instant::now() + ELECTION_TIME, attempt).await
 }
 

@@ -60,7 +60,7 @@ enum Command {
     Recover(Recover),
     /// Send blobs that a cluster has lost from this node's data directory to a running node. Safe to retry.
     ///
-    /// Run it after `argosy recover`, for every other surviving data directory, including those of edges. The directory
+    /// Run it after `argosy recover`, for every surviving data directory, including those of edges. The directory
     /// is only read, and may be damaged. Exits with 1 if a blob that it may hold could not be sent.
     Salvage(Salvage),
     /// Check the data directories of stopped nodes, individually and against each other. Read-only.

@@ -19,7 +19,7 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     println!("start the node.");
     for rule in &recovered.paused_rules {
         println!(
-            "the sync {rule} is paused. Compare both sides with `clusterctl sync verify {rule}` before `sync run` resumes it."
+            "the sync rule {rule} is paused. Compare both sides with `clusterctl sync verify {rule}` before `sync run` resumes it."
         );
     }
     let elsewhere = recovered.elsewhere;

@@ -114,17 +114,7 @@ async fn fetch(
             .into_inner()
             .sets)
     };
-    match endpoints.server() {
-        Some(_) => {
-            client::insist(
-                endpoints,
-                tokio::time::Instant::now() + client::ELECTION_TIME,
-                list,
-            )
-            .await
-        }
-        None => client::insist_through_election(endpoints, list).await,
-    }
+    client::insist_through_election(endpoints, list).await
 }
 
 fn read_list(file: &Path) -> Result<image_list::ImageList, CommandError> {

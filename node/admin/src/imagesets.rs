@@ -19,7 +19,7 @@ use serde_json::json;
 
 pub(crate) use self::status::note_findings;
 use crate::documents::{self, Changes, parse};
-use crate::plan::counted;
+use crate::plan::some_images;
 use crate::teams::Authority;
 use crate::{AdminError, Governance, Principal, Result};
 
@@ -176,15 +176,12 @@ pub(crate) fn complete(
             let hint = if host == DOCKER_HUB { "; a name without a host is Docker Hub's unless that repository is here" } else { "" };
             format!("the image set {name} names {host}, which has no upstream; add one, or use --add-upstreams{hint}")
         }));
-        let some = |images: &[String]| {
-            images
-                .first()
-                .map(|first| format!("{}, such as {first}", counted(images.len() as u64, "image")))
-        };
+
         changes.warnings.extend(
-            some(&absent).map(|some| format!("the cluster lacks {some}, of the image set {name}")),
+            some_images(&absent)
+                .map(|some| format!("the cluster lacks {some}, of the image set {name}")),
         );
-        changes.notes.extend(some(&outside).map(|some| {
+        changes.notes.extend(some_images(&outside).map(|some| {
             format!(
                 "the image set {name} covers only {}, and leaves out {some}",
                 set.team

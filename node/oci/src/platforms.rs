@@ -266,9 +266,12 @@ mod tests {
         ];
         let digest = |name: &str| Digest::of(crate::Algorithm::Sha256, name.as_bytes());
         let children = offered.map(|name| {
-        let (architecture, variant) = name.split_once('/').unwrap();
-        serde_json::json!({ "mediaType": crate::media_type::OCI_MANIFEST, "digest": digest(name), "size": 1, "platform": { "os": "linux", "architecture": architecture, "variant": variant } })
-    });
+            let (architecture, variant) = name.split_once('/').unwrap();
+            serde_json::json!({
+                "mediaType": crate::media_type::OCI_MANIFEST, "digest": digest(name), "size": 1,
+                "platform": { "os": "linux", "architecture": architecture, "variant": variant },
+            })
+        });
         let body = serde_json::json!({ "schemaVersion": 2, "mediaType": crate::media_type::OCI_INDEX, "manifests": children });
         let index = Manifest::parse(None, body.to_string().as_bytes()).unwrap();
         for (wanted, taken) in [

@@ -12,6 +12,7 @@ from harness.cluster import Cluster, binary
 from harness.engine import isolated_machine
 from harness.fleet import Fleet
 from harness.images import root_file_system, write_layout
+from harness.logins import basic, bearer, caller
 from harness.registry import expect
 from harness.remotes import distribution
 from harness.shell import run
@@ -139,6 +140,20 @@ def test_a_key_claims_only_the_names_that_it_may_write(key, name, outside, carry
         report = carry([f"{name}.test/app:v1"], target=plant)
         assert f"may not write {name}.test/*" in str(report["warnings"])
         expect(plant.registry.manifest("app", f"v1?ns={name}.test"), 404)
+
+
+def test_a_token_for_the_original_name_pulls_the_imported_image(key, name, outside, carry):
+    image = artifacts.image(outside, "org/app", "v1")
+    with site(1) as plant:
+        plant.admin("snapshot", "trust", "add", "hq", f"{key}.pub")
+        carry([f"{name}.test/org/app:v1"], target=plant)
+        token = plant.admin("robot", "add", "puller")["token"]
+        plant.admin("grant", "add", "robot:puller", "pull", "*")
+        plant.admin("auth", "enable")
+        (node,) = plant.cluster.nodes
+        client = caller(bearer(basic("puller", token), node, "repository:org/app:pull"), node)
+        response = expect(client.manifest("org/app", f"v1?ns={name}.test"), 200)
+        assert response.header("Docker-Content-Digest") == image["digest"]
 
 
 def test_mirror_config_replaces_only_its_own_files(near, name, outside):

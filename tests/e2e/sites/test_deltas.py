@@ -8,6 +8,8 @@ import pytest
 
 from harness import artifacts
 from harness.cluster import Cluster, wait_for
+from harness.logins import add_user, bearer, caller
+from harness.probes import admin
 from harness.registry import OCI_INDEX, encode, expect
 from harness.remotes import tap
 from harness.shell import run
@@ -183,3 +185,14 @@ def test_a_first_push_does_not_need_the_default_upstream(near, far, name):
         assert [far.registry.manifest("local/web", "v1", method).status for method in ("HEAD", "GET")] == [404, 503]
         artifacts.chart(far.registry, "local/web", "1.0.0")
         far.admin("upstream", "remove", name)
+
+
+def test_a_first_push_may_probe_with_a_token_for_pulls_as_helm_does(near, name):
+    with Cluster(1) as cluster, tap(near.cluster.nodes[0].url) as upstream:
+        (node,) = cluster.nodes
+        upstream.fail(503)
+        admin(node, "upstream", "add", name, upstream.url, "--default")
+        logins = add_user(node, "ann", "push"), add_user(node, "bob", "pull")
+        admin(node, "auth", "enable")
+        clients = [caller(bearer(login, node, "repository:local/web:pull"), node) for login in logins]
+        assert [client.manifest("local/web", "v1", "HEAD").status for client in clients] == [404, 503]

@@ -140,6 +140,22 @@ def test_a_download_that_hangs_does_not_block_the_next_list(node, name, origin):
         ends.set()
 
 
+def test_a_new_image_is_fetched_before_the_others_are_resolved_again(node, name, origin):
+    (registry, proxy), ends = origin, threading.Event()
+    image, tags = registry.image("a", "v0"), [f"v{number}" for number in range(1, 13)]
+    for tag in tags:
+        registry.push_manifest("a", tag, image.body)
+    registry.image("z", "v1")
+    images = [f"{name}/a:{tag}" for tag in tags]
+    applied(node, name, images, "--wait")
+    proxy.before = lambda exchange: "/a/" in exchange.path and ends.wait(120)
+    try:
+        applied(node, name, [*images, f"{name}/z:v1"])
+        wait_for(lambda: stored(node, f"{name}/z"), "the new image", 20)
+    finally:
+        ends.set()
+
+
 def test_retention_leaves_what_is_deployed_and_a_delete_warns(node, name):
     images = {tag: artifacts.image(node.registry(), name, tag)["digest"] for tag in ("v1", "v2", "v3", "v4")}
     pod = {
@@ -270,5 +286,8 @@ def test_edges_hold_a_set_through_pressure_a_restart_and_an_outage(name):
         cluster.network.cut(edge)
         for data in (layer, image.config, *signature.layers, b"moved"):
             assert edge.registry().blob(name, sha256(data)).body == data
+        # The edge cannot withdraw its report, which is about the former list.
+        applied(hub, "large", [f"{name}:v1"], "--region", "far")
+        wait_for(lambda: "does not fit" not in attempt(hub, "health").stdout, "no finding", 30, 0.2)
         cluster.network.heal()
         wait_for(lambda: "1 of 2 edges" in attempt(hub, "imageset", "status", name).stdout, "the count", 40, 0.5)

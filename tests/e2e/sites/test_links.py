@@ -1,6 +1,7 @@
 """Transfers over links that are thin, or that break."""
 
 import random
+import socket
 import time
 
 import pytest
@@ -9,7 +10,7 @@ from harness import artifacts
 from harness.cluster import wait_for
 from harness.probes import admin, samples
 from harness.registry import in_parallel, sha256
-from harness.remotes import client, distribution
+from harness.remotes import client, distribution, tap
 from harness.thin_link import far_edge, thin_link
 
 MIB = 1 << 20
@@ -88,6 +89,24 @@ def test_a_push_rule_starts_over_where_the_registry_cannot_resume(near, name, tm
         arrives(client(url), name, "v1")
         assert client(url).blob(name, sha256(layer)).body == layer
         near.admin("sync", "remove", name)
+
+
+def test_a_rule_asks_again_after_a_redirect_to_a_dead_node(near, far, name):
+    layer = random.randbytes(MIB)
+    near.registry.image(name, "v1", [layer])
+    with tap(near.cluster.nodes[0].url) as source, socket.socket() as dead:
+        dead.bind(("127.0.0.1", 0))
+
+        def redirect(exchange):
+            if sha256(layer) in exchange.path and source.count("GET", sha256(layer)) == 1:
+                location = f"http://127.0.0.1:{dead.getsockname()[1]}{exchange.path}"
+                exchange.status, exchange.headers = 307, {"Content-Length": "0", "Location": location}
+
+        source.before = redirect
+        far.admin("sync", "add", name, "--from", source.url, "--repos", name, "--every", "1h")
+        arrives(far.registry, name, "v1")
+        assert source.count("GET", sha256(layer)) == 2
+        far.admin("sync", "remove", name)
 
 
 def test_a_follower_fetches_a_layer_once_and_does_not_wait_for_a_run(near, far, name):

@@ -176,7 +176,7 @@ def test_a_recovery_pauses_the_rules(origin):
         for one in cluster.nodes:
             one.stop()
         said = run(binary(), "recover", "--config", node.directory / "config.toml", "--without", "2")
-        assert "the sync out is paused" in said
+        assert "the sync rule out is paused" in said
         node.start()
         node.wait_ready()
         assert admin(node, "sync", "status")[0]["progress"] is None

@@ -19,7 +19,7 @@ pub(crate) enum Command {
     Enable,
     /// Let everybody pull, push and delete again. Accounts and grants are kept.
     Disable,
-    /// Show whether authentication is on, and the contacted node's login sources.
+    /// Show whether authentication is on, and the login sources of each node.
     Status,
     /// Show whether a subject may do an action, and why. Exits with 1 if not.
     CanI {

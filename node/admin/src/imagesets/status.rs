@@ -1,5 +1,6 @@
 //! Where the images and edges of image sets stand.
 
+use metadata::ids::NodeId;
 use metadata::imageset::{self, ImageSets, Members, Progress, Reports, Standing};
 use metadata::profile::BlobDuty;
 use metadata::query;
@@ -8,7 +9,7 @@ use metadata::view::MetadataView;
 use oci::Platforms;
 use proto::admin::{Findings, ImageSetStatus, ListImageSetsRequest, SetEdgeStatus, SetImageStatus};
 use proto::resource::set_report::State;
-use proto::resource::{ImageSet, SetProgress};
+use proto::resource::{ImageSet, SetProgress, SetReport};
 use registry::Registry;
 
 use crate::plan::counted;
@@ -44,6 +45,27 @@ fn image(
     })
 }
 
+/// The edges in `regions`, each with its report. One about an earlier state of the set counts as none.
+fn reports(
+    view: &dyn MetadataView,
+    name: &str,
+    regions: &[String],
+    progress: &SetProgress,
+) -> Result<Vec<(NodeId, String, SetReport)>> {
+    let mut reports = Vec::new();
+    for node in query::nodes(view)? {
+        if node.profile.blobs != BlobDuty::Cache || !regions.contains(&node.profile.region) {
+            continue;
+        }
+        let key = imageset::member_name(name, &node.node.to_string());
+        let report = resource::get::<Reports>(view, &key)?
+            .map(|stored| stored.body)
+            .filter(|report| report.fingerprint == progress.fingerprint);
+        reports.push((node.node, node.profile.region, report.unwrap_or_default()));
+    }
+    Ok(reports)
+}
+
 fn edges(
     view: &dyn MetadataView,
     registry: &Registry,
@@ -51,33 +73,21 @@ fn edges(
     progress: &SetProgress,
 ) -> Result<Vec<SetEdgeStatus>> {
     let mut edges = Vec::new();
-    for node in query::nodes(view)? {
-        if node.profile.blobs != BlobDuty::Cache || !set.body.regions.contains(&node.profile.region)
-        {
-            continue;
-        }
-        let report = resource::get::<Reports>(
-            view,
-            &imageset::member_name(&set.name, &node.node.to_string()),
-        )?;
-        let report = report
-            .map(|stored| stored.body)
-            .filter(|report| report.fingerprint == progress.fingerprint)
-            .unwrap_or_default();
+    for (node, region, report) in reports(view, &set.name, &set.body.regions, progress)? {
         let (state, detail) = match report.state() {
-            State::Ready if !registry.has_contact(node.node) => (
+            State::Ready if !registry.has_contact(node) => (
                 "unreachable",
                 "it held the set when it last reported".to_owned(),
             ),
-            _ if !registry.has_contact(node.node) => ("unreachable", report.detail),
+            _ if !registry.has_contact(node) => ("unreachable", report.detail),
             State::Ready => ("ready", report.detail),
             State::Fetching => ("fetching", report.detail),
             State::TooLarge => ("too large", report.detail),
             State::Incomplete => ("incomplete", report.detail),
         };
         edges.push(SetEdgeStatus {
-            node_id: node.node.0,
-            region: node.profile.region,
+            node_id: node.0,
+            region,
             state: state.to_owned(),
             detail,
         });
@@ -141,36 +151,23 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
                 progress.first_failed
             ));
         }
-        let mut edges = query::nodes(view)?;
-        edges.retain(|node| {
-            node.profile.blobs == BlobDuty::Cache && regions.contains(&node.profile.region)
-        });
+        let edges = reports(view, &name, &regions, &progress)?;
         let empty = regions
             .iter()
-            .filter(|region| !edges.iter().any(|node| node.profile.region == **region));
+            .filter(|region| !edges.iter().any(|(_, own, _)| own == *region));
         findings.cluster_warnings.extend(empty.map(|region| {
             format!("the image set {name} names the region {region}, which has no edge")
         }));
-        for node in edges {
-            let report = resource::get::<Reports>(
-                view,
-                &imageset::member_name(&name, &node.node.to_string()),
-            )?;
-            let Some(report) = report
-                .map(|stored| stored.body)
-                .filter(|report| report.fingerprint == progress.fingerprint)
-            else {
-                continue;
-            };
+        for (node, _, report) in edges {
             let size = bytesize::ByteSize(report.size_bytes).display().iec();
             match report.state() {
                 State::TooLarge => findings.cluster_problems.push(format!(
-                    "the image set {name} of {size} does not fit node {}: {}",
-                    node.node, report.detail
+                    "the image set {name} of {size} does not fit node {node}: {}",
+                    report.detail
                 )),
                 State::Incomplete => findings.cluster_warnings.push(format!(
-                    "node {} cannot hold the image set {name}: {}",
-                    node.node, report.detail
+                    "node {node} cannot hold the image set {name}: {}",
+                    report.detail
                 )),
                 State::Ready | State::Fetching => {}
             }

@@ -218,3 +218,9 @@ impl Planner {
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
+
+/// "3 images, such as X"; `None` for an empty list.
+pub(crate) fn some_images(images: &[String]) -> Option<String> {
+    let count = counted(images.len() as u64, "image");
+    Some(format!("{count}, such as {}", images.first()?))
+}

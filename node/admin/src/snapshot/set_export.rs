@@ -6,7 +6,7 @@ use metadata::resource;
 use metadata::view::MetadataView;
 use oci::{Platforms, Tag};
 
-use crate::plan::counted;
+use crate::plan::some_images;
 use crate::{AdminError, Result};
 
 /// Refuses a set that is not whole: nobody beyond the gap can fetch the rest. Also returns warnings.
@@ -50,17 +50,13 @@ pub(super) fn resolved(
             }),
         );
     }
-    let some = |images: &[String]| {
-        images
-            .first()
-            .map(|first| format!("{}, such as {first}", counted(images.len() as u64, "image")))
-    };
-    if let Some(some) = some(&missing) {
+
+    if let Some(some) = some_images(&missing) {
         return Err(refused(format!("lacks {some}")));
     }
     let warnings = [
-        some(&stale).map(|some| format!("the set has only an earlier digest of {some}")),
-        some(&outside).map(|some| {
+        some_images(&stale).map(|some| format!("the set has only an earlier digest of {some}")),
+        some_images(&outside).map(|some| {
             format!(
                 "the set covers only {}, and leaves out {some}",
                 set.body.team

@@ -96,7 +96,7 @@ impl Download {
 
     async fn is_worth_waiting(&self) -> bool {
         let idle = self.moved_at.elapsed();
-        self.remote.waits_for_rate_limits
+        self.remote.is_background
             && self.wanted.start >= 1 << 20
             && (idle < FAILING_MAX || (idle < OUTAGE_MAX && self.remote.is_down().await))
     }
@@ -157,7 +157,7 @@ impl Remote {
         digest: &Digest,
         scopes: &str,
     ) -> Result<Response> {
-        let again = request.try_clone().filter(|_| self.waits_for_rate_limits);
+        let again = request.try_clone().filter(|_| self.is_background);
         let response = match (self.send(request, scopes).await, again) {
             // The registry is up, so it probably redirected to a node that it will soon find dead.
             (Err(MirrorError::Unavailable(_)), Some(again)) if !self.is_down().await => {

@@ -77,8 +77,8 @@ pub(crate) struct Remote {
     is_pinged: Arc<AtomicBool>,
     manifest_max_bytes: usize,
     reads: Arc<Semaphore>,
-    /// False where a client waits, which is better served with the 429.
-    waits_for_rate_limits: bool,
+    /// No client waits, so rate limits and outages are waited out.
+    is_background: bool,
     /// Has an Argosy source include every acknowledged change, whatever its read level.
     pub(crate) is_linearizable: bool,
     /// The error of a download that waits to resume.
@@ -110,7 +110,7 @@ impl Remote {
             authenticator: Arc::new(Authenticator::new(login, base.clone())),
             others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
             is_pinged: Arc::default(),
-            waits_for_rate_limits: false,
+            is_background: false,
             is_linearizable: false,
             stall: tokio::sync::watch::Sender::new(None),
             uploads: Arc::new(Cache::new(UPLOADS_MAX)),
@@ -123,9 +123,9 @@ impl Remote {
     }
 
     /// After a 429 it waits, and repeats that request.
-    pub(crate) fn waiting_for_rate_limits(self) -> Remote {
+    pub(crate) fn in_background(self) -> Remote {
         Remote {
-            waits_for_rate_limits: true,
+            is_background: true,
             ..self
         }
     }

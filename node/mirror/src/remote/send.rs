@@ -59,7 +59,7 @@ impl Remote {
     pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
         let (request, mut throttle) = (request.build()?, Throttle::default());
         loop {
-            let Some(copy) = request.try_clone().filter(|_| self.waits_for_rate_limits) else {
+            let Some(copy) = request.try_clone().filter(|_| self.is_background) else {
                 return self.authorized(request, scopes).await;
             };
             match self.authorized(copy, scopes).await {

@@ -209,7 +209,7 @@ impl Worker {
             .connector()
             .connect_stored(&endpoint, &secret_name(&self.name))?;
         remote.is_linearizable = follows_source(&self.rule) || self.rule.prune;
-        Ok(remote.waiting_for_rate_limits())
+        Ok(remote.in_background())
     }
 
     pub(super) fn copier<'a>(&'a self, remote: &'a Remote) -> Copier<'a> {

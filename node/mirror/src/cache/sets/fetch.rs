@@ -228,7 +228,7 @@ impl Pass<'_> {
         if let Some(error) = outages().get(&upstream.name) {
             return Err(error.clone());
         }
-        let remote = Remote::clone(&*cache.remote(upstream)?).waiting_for_rate_limits();
+        let remote = Remote::clone(&*cache.remote(upstream)?).in_background();
         let outcome = tokio::select! {
             outcome = self.copy(image, target, &remote, reference) => outcome,
             outcome = self.watch_stalls(image, target, &remote) => outcome,

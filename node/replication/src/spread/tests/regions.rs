@@ -199,3 +199,22 @@ async fn a_push_fails_at_once_when_a_region_that_it_needs_is_full() {
     assert!(started.elapsed() < Duration::from_secs(1));
     stop(cluster).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_rule_forbids_new_copies_before_the_blob_is_recounted() {
+    let cluster = cluster(regions(&[], Acknowledgement::Majority));
+    let digest = cluster.put(&noise(1000, 1), &[NodeId(1), TWO]).await;
+    let may_store =
+        |node| crate::state::may_store(&cluster.log.on_node(NodeId(node)), &digest).unwrap();
+    assert_eq!([may_store(2), may_store(3)], [true, true]);
+
+    let pattern = RepositoryPattern::parse(crate::testing::repository().as_str()).unwrap();
+    let topology = metadata::log::read(&cluster.log, metadata::placement::Topology::load).unwrap();
+    let rules = SetPlacementRules {
+        expected_revision: topology.rules.revision,
+        rules: vec![(pattern, regions(&["eu"], Acknowledgement::Majority))],
+    };
+    let command = Command::SetPlacementRules(rules);
+    cluster.log.apply(command).unwrap();
+    assert_eq!([may_store(2), may_store(3)], [true, false]);
+}
