@@ -9,6 +9,12 @@ PAGE = Path(__file__).resolve().parents[3] / "deploy/docs/cli.md"
 MARK = "<!-- Generated from --help by tests/e2e/docs/cli_reference.py; edit only above this line. -->\n"
 
 
+def plan_options(section: re.Match[str]) -> str:
+    """plans.md explains them."""
+    flags = re.findall(r"^ +(--[\w-]+(?: <\w+>)?)", section[0], re.M)
+    return f"Plan options: {', '.join(flags)}\n\n"
+
+
 def render() -> str:
     parts = [PAGE.read_text().partition(MARK)[0], MARK]
     for command, page in help_pages().items():
@@ -18,7 +24,11 @@ def render() -> str:
             # What all commands share stands once, under the binary.
             text = re.sub(r"^Global options:\n(?: .*\n|\n)*", "", text, flags=re.M | re.I)
             text = re.sub(r"^  (?:-h, --help|help )\s+Print .*\n", "", text, flags=re.M)
-            text = text.rstrip().removesuffix("Options:")
+            # Each of its commands has a section.
+            text = re.sub(r"^Commands:\n(?: .*\n)*", "", text, flags=re.M)
+            text = re.sub(r"^Plan options:\n(?: .*\n|\n)*", plan_options, text, flags=re.M)
+            text = re.sub(r"^Options:\n+(?=\S|\Z)", "", text, flags=re.M)
+            text = re.sub(r"\n{3,}", "\n\n", text)
         parts.append(f"\n{'###' if is_subcommand else '##'} {command}\n\n```text\n{text.rstrip()}\n```\n")
     return "".join(parts)
 
