@@ -1,6 +1,7 @@
-# Two static programs and an empty data directory. Build it with deploy/build/image.
+# Two static programs, their licences and an empty data directory. Build it with deploy/build/image.
 FROM scratch
 COPY argosy clusterctl /
+COPY licences /usr/share/doc/argosy
 # Not root: a volume takes over this owner; a directory mounted from the host has to belong to 65532.
 COPY --chown=65532:65532 data /data
 # For the cluster's secret, on a volume that the nodes of one machine share or a mount of a file.

@@ -39,6 +39,11 @@ RELEASES = ("8d152b1", "f5bf4e7", "c304a02")
 FIRST = (
     Stage("format", "cargo fmt", "cargo fmt --all --check"),
     Stage("lint", "ruff, mypy and shellcheck", "tests/lint"),
+    Stage(
+        "dependencies",
+        "licences, sources and duplicates of crates",
+        'tools=$(deploy/build/tools cargo-deny); "$tools/cargo-deny" --locked check licenses sources bans',
+    ),
     Stage("build", "unoptimised binaries with failpoints, and the Rust tests", "build_for_tests unoptimised --tests"),
 )
 RUST = Stage("rust", "Rust tests", nextest(), ("build",))
@@ -100,6 +105,11 @@ def full(marks: str) -> tuple[Stage, ...]:
             "clippy-plain",
             "Rust lints without failpoints",
             "cargo clippy --workspace --all-targets --locked --quiet -- --deny warnings",
+        ),
+        Stage(
+            "workflows",
+            "actionlint",
+            "PATH=$(deploy/build/tools actionlint):$PATH; actionlint .github/workflows/*.yml",
         ),
         BEHAVIOURS,
         Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),

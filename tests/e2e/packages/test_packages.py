@@ -56,6 +56,8 @@ def assert_serves(machine, prefix):
         assert ".SH SYNOPSIS" in machine.type(f"zcat {prefix}/share/man/man1/{name}.1.gz")
         assert name in machine.type(f"source {prefix}/share/bash-completion/completions/{name}; complete -p {name}")
     machine.type(f"argosy config check --config {prefix}/share/doc/argosy/config.example.toml")
+    assert "Recover from" in machine.type(f"cat {prefix}/share/doc/argosy/manual/deploy/docs/recovery.html")
+    assert "glibc" in machine.type(f"head {prefix}/share/doc/argosy/THIRD-PARTY-NOTICES.txt")
     machine.type(START)
     wait_for(lambda: machine.answers("curl -fs http://127.0.0.1:5000/readyz", "ready"), "the node is ready", 30)
     digest = write_layout(machine.home / "pushed", [tar_of({"hello": b"world"})])
@@ -65,17 +67,26 @@ def assert_serves(machine, prefix):
     assert digest in machine.type("clusterctl --output json tag history team/app:v1")
 
 
-def test_deb_installs_upgrades_and_purges(machine):
-    machine.type("dpkg --install /mnt/*.deb")
+# Debian's RPM database is empty, so it knows no useradd.
+@pytest.mark.parametrize(
+    ("install", "remove"),
+    [
+        ("dpkg --install /mnt/*.deb", "dpkg --purge argosy"),
+        ("rpm --upgrade --replacepkgs --nodeps /mnt/*.rpm", "rpm --erase argosy"),
+    ],
+    ids=["deb", "rpm"],
+)
+def test_a_package_installs_upgrades_and_leaves_the_data(machine, install, remove):
+    machine.type(install)
     assert_serves(machine, "/usr")
 
     main_pid = "systemctl show argosy --property MainPID --value"
     before = machine.type(main_pid)
-    machine.type("dpkg --install /mnt/*.deb")
+    machine.type(install)
     assert machine.type(main_pid) == before, "an upgrade must not restart the node"
 
-    machine.type("dpkg --purge argosy")
-    machine.type(f"test ! -e /proc/{before} && test ! -e /usr/bin/argosy && test -s /var/lib/argosy/format")
+    machine.type(remove)
+    machine.type(f"test ! -e /proc/{before}; test ! -e /usr/bin/argosy; test -s /var/lib/argosy/format")
 
 
 def test_a_node_joins_inside_the_units_sandbox(machine):
@@ -98,4 +109,4 @@ def test_tarball_installs(machine):
 
 def test_checksums_hold_for_a_second_build(dist, tmp_path):
     run(*DIST, tmp_path)
-    assert run("sha256sum", "--check", dist / "SHA256SUMS", cwd=tmp_path).count(": OK") == 2
+    assert run("sha256sum", "--check", dist / "SHA256SUMS", cwd=tmp_path).count(": OK") == 3
