@@ -27,3 +27,10 @@ def test_http_reference_lists_every_header():
     served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
     assert served
     assert {name.lower() for name in re.findall(r"\bArgosy-[A-Z][\w-]+", page("http.md"))} == served
+
+
+def test_the_first_change_of_a_contributor_still_applies():
+    guide = (ROOT / ".github" / "CONTRIBUTING.md").read_text()
+    file, line, test = re.search(r"open `(\S+)`.*?```diff\n-(.*?)\n.*?::tests::(\w+)", guide, re.S).groups()
+    source = (ROOT / file).read_text()
+    assert (source.count(f"\n{line}\n"), source.count(f"fn {test}(")) == (1, 1)
