@@ -21,7 +21,8 @@ This package contains the server, argosy, and the admin tool, clusterctl.
 %install
 mkdir -p %{buildroot}
 cp -a %{argosy_tree} %{buildroot}/usr
-install -D -m 644 -t %{buildroot}/usr/share/licenses/argosy %{argosy_tree}/share/doc/argosy/{LICENSE,THIRD-PARTY-NOTICES.txt}
+cd %{argosy_tree}/share/doc/argosy
+install -D -m 644 -t %{buildroot}/usr/share/licenses/argosy LICENSE THIRD-PARTY-NOTICES.txt
 
 %files
 /usr/bin/*

@@ -66,7 +66,7 @@ def test_the_sboms_and_notices_name_what_is_linked(release):
         crates = [one for one in json.loads(text)["components"] if one["bom-ref"].startswith("registry+")]
         names = {crate["name"] for crate in crates}
         assert (linked - names, names & {"proptest", "testcontainers", "fail"}) == (set(), set())
-        assert not re.search(r"file://(?!/argosy/|\.)", text)
+        assert not re.search(r"file:///(?!argosy/)", text), "a path of the machine that built it"
         assert {name for name in linked if f"\n{name} " not in notices} == set()
     for holder in ("The LevelDB Authors", "Meta Platforms", "Daan Leijen", "GNU LESSER GENERAL PUBLIC LICENSE"):
         assert holder in notices
@@ -84,7 +84,8 @@ def test_the_image_serves_a_push_and_the_chart_names_it(release):
         assert "LevelDB" in run("docker", "cp", f"{container}:/usr/share/doc/argosy/THIRD-PARTY-NOTICES.txt", "-")
     finally:
         run("docker", "rm", "--force", "--volumes", container)
-    assert image in run("helm", "template", one(release, "*.tgz"), "--set", "image.repository=argosy")
+    helm = shutil.which("helm", path=f"{run(ROOT / 'deploy/build/tools', 'helm')}:{os.environ['PATH']}")
+    assert image in run(helm, "template", one(release, "*.tgz"), "--set", "image.repository=argosy")
 
 
 @pytest.mark.parametrize(("key", "passphrase"), [("secret", "wrong"), ("public", PASSPHRASE)])
