@@ -151,8 +151,8 @@ def test_a_token_for_the_original_name_pulls_the_imported_image(key, name, outsi
         plant.admin("grant", "add", "robot:puller", "pull", "*")
         plant.admin("auth", "enable")
         (node,) = plant.cluster.nodes
-        client = caller(bearer(basic("puller", token), node, "repository:org/app:pull"), node)
-        response = expect(client.manifest("org/app", f"v1?ns={name}.test"), 200)
+        client = caller(bearer(basic("puller", token), node, f"repository:{name}.test/org/app:pull"), node)
+        response = expect(client.manifest(f"{name}.test/org/app", "v1"), 200)
         assert response.header("Docker-Content-Digest") == image["digest"]
 
 
