@@ -20,10 +20,6 @@ PASSPHRASE = "two words"
 pytestmark = pytest.mark.full
 
 
-def unlocked(passphrase=PASSPHRASE):
-    return "env", f"ARGOSY_SIGNING_PASSPHRASE={passphrase}"
-
-
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory):
     run(ROOT / "deploy/build/packages", "gnupg", "rpm")
@@ -42,7 +38,7 @@ def keys(tmp_path_factory):
 @pytest.fixture(scope="module")
 def release(keys, tmp_path_factory):
     directory = tmp_path_factory.mktemp("release")
-    run(*unlocked(), *RELEASE, "--key", keys / "secret", directory, seconds=1800)
+    run(*RELEASE, "--key", keys / "secret", directory, seconds=1800, ARGOSY_SIGNING_PASSPHRASE=PASSPHRASE)
     return directory
 
 
@@ -84,18 +80,18 @@ def test_the_image_serves_a_push_and_the_chart_names_it(release):
         assert "LevelDB" in run("docker", "cp", f"{container}:/usr/share/doc/argosy/THIRD-PARTY-NOTICES.txt", "-")
     finally:
         run("docker", "rm", "--force", "--volumes", container)
-    helm = shutil.which("helm", path=f"{run(ROOT / 'deploy/build/tools', 'helm')}:{os.environ['PATH']}")
-    assert image in run(helm, "template", one(release, "*.tgz"), "--set", "image.repository=argosy")
+    assert image in run("helm", "template", one(release, "*.tgz"), "--set", "image.repository=argosy")
 
 
 @pytest.mark.parametrize(("key", "passphrase"), [("secret", "wrong"), ("public", PASSPHRASE)])
 def test_a_key_that_cannot_sign_leaves_no_release(keys, tmp_path, key, passphrase):
-    done = run(*unlocked(passphrase), *RELEASE, "--key", keys / key, tmp_path, check=False)
+    done = run(*RELEASE, "--key", keys / key, tmp_path, check=False, ARGOSY_SIGNING_PASSPHRASE=passphrase)
     assert (done.returncode, os.listdir(tmp_path)) == (2, []), done
 
 
 def test_files_that_are_there_are_neither_replaced_nor_published(keys, tmp_path):
     shutil.copy(keys / "secret", tmp_path)
     assert "not an empty directory" in run(*RELEASE, tmp_path, check=False).stderr
-    done = run(*unlocked(), ROOT / "deploy/build/sign", "--key", tmp_path / "secret", tmp_path, check=False)
+    sign = (ROOT / "deploy/build/sign", "--key", tmp_path / "secret")
+    done = run(*sign, tmp_path, check=False, ARGOSY_SIGNING_PASSPHRASE=PASSPHRASE)
     assert ("would be published" in done.stderr, os.listdir(tmp_path)) == (True, ["secret"])
