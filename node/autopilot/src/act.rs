@@ -10,8 +10,8 @@ use metadata::log::{self, MetadataLog};
 use runtime::Job;
 
 use crate::observe::History;
-use crate::plan::{Action, Cluster, list};
-use crate::{Autopilot, Platform, Result, deadline, lock, status};
+use crate::plan::{Action, Cluster, has_spare, list};
+use crate::{Autopilot, Platform, Report, Result, deadline, lock, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(4);
@@ -138,10 +138,11 @@ impl Pilot {
             &self.platform.connectivity(),
         )?;
         let plan = cluster.plan();
-        *lock(&self.autopilot.latest) = (
-            self.autopilot.raft.status().term,
-            status::of(&cluster, &plan),
-        );
+        *lock(&self.autopilot.latest) = Report {
+            term: self.autopilot.raft.status().term,
+            status: status::of(&cluster, &plan),
+            has_spare: has_spare(&cluster),
+        };
         Ok(plan.action.map(|action| (cluster, action)))
     }
 

@@ -72,12 +72,19 @@ pub trait Platform: Send + Sync + 'static {
     }
 }
 
+/// The leader's last plan.
+#[derive(Clone, Default)]
+struct Report {
+    term: u64,
+    status: AutopilotStatus,
+    has_spare: bool,
+}
+
 /// One node's autopilot.
 pub struct Autopilot {
     raft: Arc<RaftNode>,
     work: Shutdown,
-    /// The leader's last plan, with its term.
-    latest: Mutex<(u64, AutopilotStatus)>,
+    latest: Mutex<Report>,
     /// When an empty node last asked for an ID from a member's address.
     emptied: Mutex<BTreeMap<NodeId, Instant>>,
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use metadata::ids::NodeId;
 use metadata::profile::{BlobDuty, NodeProfile};
 use proto::resource::AutopilotSettings;
+pub(crate) use voters::has_spare;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Health {

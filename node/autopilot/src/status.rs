@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use metadata::log::MetadataLog as _;
+use metadata::ids::NodeId;
+use metadata::log::{self, MetadataLog as _};
 use metadata::profile::BlobDuty;
+use metadata::query;
 use proto::admin::{AutopilotNode, AutopilotStatus};
 
 use crate::plan::{Cluster, Node, Plan, list, tolerance};
-use crate::{Autopilot, Result, lock};
+use crate::{Autopilot, Report, Result, lock};
 
 /// Empty nodes ask more often than this.
 const EMPTY_FOR: Duration = Duration::from_secs(30);
@@ -58,9 +60,26 @@ impl Autopilot {
     }
 
     fn current_plan(&self) -> Option<AutopilotStatus> {
-        let (term, status) = lock(&self.latest).clone();
+        let Report { term, status, .. } = lock(&self.latest).clone();
         (self.raft.is_leader() && self.raft.has_quorum() && term == self.raft.status().term)
             .then_some(status)
+    }
+
+    /// On the leader, whether `node` is a draining voter whose vote is about to go to a spare.
+    pub fn is_moving_vote(&self, node: NodeId) -> Result<bool> {
+        let status = self.raft.status();
+        let has_spare = {
+            let latest = lock(&self.latest);
+            // A new leader reports within a second.
+            latest.has_spare || latest.term != status.term
+        };
+        let is_voter = status
+            .members
+            .iter()
+            .any(|member| member.node == node && member.is_voter);
+        let record = log::read(&*self.raft, |view| query::node(view, node))?;
+        let is_draining = record.is_some_and(|record| record.state.is_draining);
+        Ok(has_spare && is_voter && is_draining && self.settings()?.0.enabled)
     }
 
     /// On the leader, the reasons for waiting.

@@ -257,14 +257,21 @@ impl Admin for AdminFront {
         let auditor = Auditor::of(&request);
         let passed_on = was_forwarded(&request);
         let wanted = request.into_inner();
+        let (autopilot, node) = (&self.parts.autopilot, NodeId(wanted.node_id));
+        let mut is_moving_vote = false;
         if self.parts.raft.is_leader() {
-            let noted = self
-                .parts
-                .autopilot
-                .note_removal_by_operator(NodeId(wanted.node_id));
+            let noted = autopilot.note_removal_by_operator(node);
             noted.await.map_err(status::of_autopilot)?;
+            is_moving_vote = autopilot
+                .is_moving_vote(node)
+                .map_err(status::of_autopilot)?;
         }
         match self.remove(&wanted).await {
+            Err(MembershipError::TooFewVoters { .. } | MembershipError::Busy) if is_moving_vote => {
+                Err(Status::unavailable(format!(
+                    "autopilot has yet to give the vote of node {node} to a spare"
+                )))
+            }
             Ok(given_up) => {
                 let detail = if wanted.force { "forced" } else { "" };
                 auditor

@@ -34,6 +34,18 @@ def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
         spare.says(text, "audit", "list", "--principal=autopilot")
 
 
+def test_a_removal_waits_for_the_vote_to_move_only_if_there_is_a_spare(fleet):
+    _, second, _ = fleet.three()
+    second.admin("member", "drain", "1")
+    second.says("--allow-few", "member", "remove", "1")
+    # The new node then needs 10 s to become stable.
+    second.admin("autopilot", "enable", "--replace-after=10m")
+    fleet.join()
+    second.says("node 4 is not stable yet", "autopilot", "status")
+    assert second.admin("member", "remove", "1")["removed"] == 1
+    second.wait_members({2, 3, 4})
+
+
 @pytest.mark.full
 def test_an_empty_majority_waits_for_a_recovery(fleet):
     *lost, survivor = fleet.three()

@@ -107,6 +107,9 @@ fn clusters_settle_as_the_manual_says() {
         ("V V", "1, 2", 1, 2),
         ("V V V? V", "1, 2, 4", 1, 4),
         ("V V V? s", "1, 2, 3", 1, 4),
+        ("V V V? s s", "1, 2, 3", 1, 5),
+        ("V V V? s s s", "1, 2, 3, 4, 5", 1, 6),
+        ("V V V! s s", "1, 2, 4", 1, 4),
         ("V V V! s", "1, 2, 4", 1, 3),
         ("V V V!b s", "1, 2, 4", 1, 4),
         ("V V V! e e!", "1, 2, 3", 1, 5),
@@ -140,6 +143,30 @@ fn clusters_settle_as_the_manual_says() {
     }
 }
 
+#[test]
+fn only_a_reachable_spare_can_take_over_a_drained_vote() {
+    for (words, expected) in [
+        ("s", true),
+        ("s~", true),
+        ("sw", true),
+        ("s?", false),
+        ("sd", false),
+        ("e", false),
+        ("", false),
+    ] {
+        assert_eq!(
+            has_spare(&cluster(&format!("Vd V V {words}"))),
+            expected,
+            "{words}"
+        );
+    }
+    let after_an_election = Cluster {
+        is_changing: true,
+        ..cluster("V Vd V s?")
+    };
+    assert!(has_spare(&after_an_election));
+}
+
 const ANY: &str = "Vw?r?[1-3]?( (V|V|s|s|Vw|sw|e)r?[1-3]?[!=?~....][-dDb+....]{2}){0,8}";
 
 proptest! {
@@ -165,6 +192,21 @@ let after = tolerance(&Vec::from_iter(to.iter().map(node)));
                 Action::Drain(id) => prop_assert!(node(id).is_leaving || node(id).health.is_gone()),
                 Action::Remove(id) => prop_assert!(!node(id).is_voter && !node(id).health.is_reachable() && node(id).needed_blobs == 0),
                 Action::Reinstate(id) | Action::Rebalance(id) => prop_assert_eq!(node(id).health, Health::Stable),
+            }
+        }
+    }
+
+    #[test]
+    fn growth_leaves_a_spare_for_each_unreachable_voter(words in ANY, spreads_votes: bool) {
+        let words = words.replace('-', "");
+        let mut cluster = Cluster { spreads_votes, ..cluster(&words) };
+        for node in &mut cluster.nodes {
+            node.profile.region = node.profile.zone.clone();
+        }
+        for (before, action) in settle(&mut cluster) {
+            if let Action::SetVoters { from, to } = action {
+                let reachable = before.nodes.iter().filter(|node| node.health.is_reachable() && node.profile.blobs != BlobDuty::Cache);
+                prop_assert!(to.len() <= from.len().max(reachable.count()), "{from:?} to {to:?}");
             }
         }
     }

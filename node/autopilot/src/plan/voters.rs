@@ -78,9 +78,14 @@ fn is_unwanted(node: &Node) -> bool {
     node.health.is_gone() || node.is_draining
 }
 
+/// An unreachable voter may be dying. More voters on its account would use up the spare that is to replace it.
+fn supports_growth(node: &Node) -> bool {
+    node.health.is_reachable() && !node.is_draining
+}
+
 /// Failures never lower the number: the copy counts follow it, and a dead voter may come back.
 fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
-    let usable = candidates.iter().filter(|node| !is_unwanted(node));
+    let usable = candidates.iter().filter(|node| supports_growth(node));
     let holders = usable
         .clone()
         .filter(|node| node.profile.blobs == BlobDuty::Hold)
@@ -125,7 +130,11 @@ fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize
         seats(*minority, |_| true) > 2 * minority
             && seats(*minority, |node| node.profile.blobs == BlobDuty::Hold) > *minority
     };
-    let largest = usable.len().min(cluster.settings.max_voters as usize) / 2;
+    let present = usable.iter().filter(|node| supports_growth(node)).count();
+    let limit = present
+        .max(cluster.voters().len())
+        .min(cluster.settings.max_voters as usize);
+    let largest = limit.saturating_sub(1) / 2;
     (1..=largest)
         .rev()
         .find(is_possible)
@@ -134,6 +143,16 @@ fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize
 
 fn is_eligible(node: &Node) -> bool {
     node.profile.blobs != BlobDuty::Cache && !node.is_draining && !node.is_leaving
+}
+
+/// Whether a node could take over the vote of a draining one soon. A new leader does not know yet whom it reaches.
+pub(crate) fn has_spare(cluster: &Cluster) -> bool {
+    let is_there =
+        |node: &Node| node.health.is_reachable() || (cluster.is_changing && !node.is_down);
+    cluster
+        .nodes
+        .iter()
+        .any(|node| !node.is_voter && is_eligible(node) && is_there(node))
 }
 
 fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
