@@ -11,7 +11,6 @@ from e2e.web.conftest import CHROMIUM
 from harness.shell import run
 
 ROOT = Path(__file__).resolve().parents[3]
-pytestmark = pytest.mark.full
 
 
 class Page(HTMLParser):
@@ -47,6 +46,7 @@ def test_links_resolve_and_nothing_is_loaded_from_elsewhere(site):
     assert broken == []
 
 
+@pytest.mark.full
 def test_search_works_without_a_server(site):
     with sync_playwright() as playwright:
         page = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=CHROMIUM).new_page(offline=True)
