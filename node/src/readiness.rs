@@ -94,14 +94,16 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
                 "no quorum: leader {leader} is unreachable, or cannot reach a majority of the voters"
             )
         }
-        Some(_) if let Some(Behind::Stalled(lag)) = raft.behind() => format!(
-            "this node lags: a read has waited {} s for the entry after {} to be applied",
-            lag.as_secs(),
-            status.applied
-        ),
-        Some(_) => match status.committed.filter(|index| *index > status.applied) {
-            Some(committed) => format!("this node lags: applied {} of {committed}", status.applied),
-            None => "this node is catching up with the leader".to_owned(),
+        Some(_) => match (raft.behind(), status.committed) {
+            (Some(Behind::Stalled(lag)), _) => format!(
+                "this node lags: a read has waited {} s for the entry after {} to be applied",
+                lag.as_secs(),
+                status.applied
+            ),
+            (_, Some(committed)) if committed > status.applied => {
+                format!("this node lags: applied {} of {committed}", status.applied)
+            }
+            _ => "this node is catching up with the leader".to_owned(),
         },
     })
 }
