@@ -42,6 +42,7 @@ pub(crate) struct Checks {
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) tls_hosts: String,
     pub(crate) pending: Pending,
     /// For [`proto::admin::StatusReply`].
     pub(crate) raft_timeouts: String,
@@ -69,7 +70,7 @@ impl Checks {
     }
 
     fn note_authority(&self, findings: &mut Findings) {
-        if self.tls_hosts().is_empty() {
+        if self.tls_hosts.is_empty() {
             return;
         }
         let authority = tls::Authority(self.access.vault().clone());
@@ -84,15 +85,6 @@ impl Checks {
                 "the CA was rotated; clients must trust the one of `clusterctl certs ca` by {end}"
             ));
         }
-    }
-
-    pub(crate) fn tls_hosts(&self) -> String {
-        let mut hosts = self
-            .tls
-            .as_ref()
-            .map_or_else(Vec::new, |tls| tls.hosts().to_vec());
-        hosts.sort();
-        hosts.join(",")
     }
 
     /// A state that cannot be read shows in the findings.

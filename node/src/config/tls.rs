@@ -1,5 +1,6 @@
 //! `[tls]` and `[acme]`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -128,6 +129,14 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
         client_ca_file,
         client_certificate_required: section.client_certificate_required,
     }))
+}
+
+impl TlsSection {
+    /// `hosts` in a form that nodes can compare. The certificate also names the node's own address, which differs.
+    pub(crate) fn host_list(&self) -> String {
+        let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| normalized(host)));
+        Vec::from_iter(hosts).join(",")
+    }
 }
 
 fn normalized(name: &str) -> String {

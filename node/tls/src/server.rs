@@ -158,14 +158,6 @@ impl Tls {
         })
     }
 
-    /// The names for which the cluster's CA issues the certificate; empty if it does not.
-    pub fn hosts(&self) -> &[String] {
-        match &self.options.certificate {
-            CertificateSource::Cluster(hosts) => hosts,
-            CertificateSource::Files { .. } | CertificateSource::Acme(_) => &[],
-        }
-    }
-
     /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.
     pub fn awaits_authority(&self) -> bool {
         matches!(self.options.certificate, CertificateSource::Cluster(_))

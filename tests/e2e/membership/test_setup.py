@@ -34,6 +34,20 @@ def test_a_node_joins_before_the_first_has_started(fleet):
     wait_for(lambda: [n["zone"] for n in second.admin("autopilot", "status")["nodes"]] == ["", "b"], "the zones", 10)
 
 
+def test_health_compares_tls_hosts_without_each_nodes_own_address(fleet):
+    first, second = fleet.init(), fleet.machine()
+    first.start()
+    second.grpc = second.listen = second.grpc.replace("127.0.0.1", "127.0.0.2")
+    second.set_up("join", fleet.token)
+    second.start()
+    second.wait_ready()
+    assert "tls.hosts" not in str(wait_for(lambda: second.admin("health"), "the cluster is healthy", 20))
+    second.stop()
+    second.config.write_text(second.config.read_text().replace("Registry.Test", "other.test"))
+    second.start()
+    first.says("tls.hosts differs: node 2 has [other.test]", "health")
+
+
 def test_nothing_is_overwritten(fleet):
     first = fleet.init()
     for _ in ("with its configuration", "with only its data"):
