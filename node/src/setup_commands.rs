@@ -143,8 +143,11 @@ fn next_steps(machine: &Machine, config: &Config) -> String {
             ),
         )
     };
+    let warnings = String::from_iter(machine.blocked_paths(config).iter().map(|path| {
+        format!("Warning: the sandbox of argosy.service keeps the node from using {}. Before the start, move it and edit {file}, or relax the unit with `systemctl edit argosy`.\n", quoted(path))
+    }));
     format!(
-        "Wrote {file}. Peers reach this node at {address}. Start it, and watch the cluster form:\n\n    {start}\n    clusterctl{access} autopilot status\n"
+        "{warnings}Wrote {file}. Peers reach this node at {address}. Start it, and watch the cluster form:\n\n    {start}\n    clusterctl{access} autopilot status\n"
     )
 }
 
@@ -207,7 +210,7 @@ async fn join(machine: &Machine, token: String, is_edge: bool) -> Result<String,
     } = setup::join(machine, token.trim_start_matches('\u{feff}'), is_edge).await?;
     let mut report = unconfirmed.map_or_else(
         || "The cluster accepted the token.\n".to_owned(),
-        |why| format!("No member has accepted the token yet ({why}).\nThis node keeps trying once it runs, until the token expires.\n"),
+        |why| format!("No member has accepted the token yet ({why}).\nThis node keeps trying once it runs, until the token expires.\nIf the node that issued it is gone, remove this node's files, and join with a new token from `clusterctl member token`.\n"),
     );
     if config.tls.is_none() {
         report += "Warning: like the node that issued the token, this one serves plain HTTP.\n";

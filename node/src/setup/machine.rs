@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
+use std::{io, iter};
 
 use storage::layout::assigned;
 use toml::Table;
@@ -17,6 +18,13 @@ use crate::{preflight, security, seeds};
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
 const SERVICE_USER: &str = "argosy";
+/// What an empty data directory may contain.
+const SUBDIRECTORIES: [&str; 5] = ["raft", "blobs", "state", "local", "snapshots"];
+const LOCK: &str = "lock";
+/// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
+const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+/// What it makes read-only, with `ProtectSystem`.
+const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
 const CA_EXTENSION: &str = "ca.crt";
 const HEADER: &str = "# `argosy config show --config FILE` lists all settings.\n\n";
 
@@ -56,6 +64,25 @@ impl Machine {
     /// Whether the systemd unit will run the node.
     pub fn is_service(&self) -> bool {
         absolute(&self.config).is_ok_and(|path| path == Path::new(SERVICE_CONFIG))
+    }
+
+    /// The paths of `config` that the sandbox of the systemd unit keeps the node from using.
+    pub fn blocked_paths(&self, config: &Config) -> Vec<PathBuf> {
+        let is_under = |path: &Path, places: &[&str]| {
+            let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+            places
+                .iter()
+                .any(|place| path.starts_with(place) || real.starts_with(place))
+        };
+        let data = &config.raw.node.data_dir;
+        let files = config.tls.iter().flat_map(tls::TlsOptions::files);
+        let is_blocked = |path: &PathBuf| {
+            is_under(path, &HIDDEN) || (path == data && is_under(path, &READ_ONLY))
+        };
+        files
+            .chain([data.clone()])
+            .filter(|path| self.is_service() && is_blocked(path))
+            .collect()
     }
 
     fn add_to(&self, settings: &mut Table, peers: &[String]) -> Result<(), SetupError> {
@@ -184,8 +211,9 @@ impl<'a> Installation<'a> {
         ];
         let is_mount = |path: &Path| {
             path.is_dir()
-                && ["lost+found", "raft", "blobs", "state", "local", "snapshots"]
+                && SUBDIRECTORIES
                     .iter()
+                    .chain(&["lost+found"])
                     .any(|name| path.ends_with(name))
         };
         let entries = fs::read_dir(data)
@@ -196,7 +224,7 @@ impl<'a> Installation<'a> {
         let taken = files
             .into_iter()
             .cloned()
-            .chain(entries.filter(|path| !is_mount(path) && !path.ends_with("lock")));
+            .chain(entries.filter(|path| !is_mount(path) && !path.ends_with(LOCK)));
         if let Some(path) = taken
             .into_iter()
             .find(|path| path.symlink_metadata().is_ok())
@@ -218,11 +246,30 @@ impl<'a> Installation<'a> {
         })
     }
 
+    fn create_parents(&mut self, path: &Path) -> io::Result<()> {
+        let path = absolute(path)?;
+        let missing = path
+            .ancestors()
+            .skip(1)
+            .take_while(|parent| !parent.exists());
+        for parent in Vec::from_iter(missing).into_iter().rev() {
+            // A path with `..` names some of them twice.
+            if parent.exists() {
+                continue;
+            }
+            fs::create_dir(parent)?;
+            self.created.push(parent.to_owned());
+            if self.machine.is_service() {
+                // The service's user has to pass through, whatever the umask is.
+                fs::set_permissions(parent, Permissions::from_mode(0o755))?;
+            }
+        }
+        Ok(())
+    }
+
     fn write(&mut self, path: PathBuf, text: &str, mode: u32) -> Result<(), SetupError> {
         let in_file = |error| failed(format!("{}: {error}", path.display()));
-        path.parent()
-            .map_or(Ok(()), fs::create_dir_all)
-            .map_err(in_file)?;
+        self.create_parents(&path).map_err(in_file)?;
         trust::write_private(&path, text)?;
         self.created.push(path.clone());
         fs::set_permissions(&path, Permissions::from_mode(mode)).map_err(in_file)
@@ -235,12 +282,17 @@ impl<'a> Installation<'a> {
             &seeds::text(peers),
             0o644,
         )?;
-        let data = &self.config.raw.node.data_dir;
-        // The service's user has to pass through new parents.
-        data.parent()
-            .map_or(Ok(()), fs::create_dir_all)
+        let data = self.config.raw.node.data_dir.clone();
+        self.create_parents(&data)
             .map_err(|error| failed(format!("{}: {error}", data.display())))?;
-        storage::durable::create_dir(data)?;
+        let entries = SUBDIRECTORIES
+            .iter()
+            .chain(&[LOCK])
+            .map(|name| data.join(name));
+        let paths = iter::once(data.clone()).chain(entries);
+        self.created
+            .extend(paths.filter(|path| path.symlink_metadata().is_err()));
+        storage::durable::create_dir(&data)?;
         preflight::check(&self.config)?;
         self.owns_data = true;
         Ok(())
@@ -307,11 +359,11 @@ impl<'a> Installation<'a> {
 
 impl Drop for Installation<'_> {
     fn drop(&mut self) {
-        self.created
-            .iter()
-            .for_each(|path| drop(fs::remove_file(path)));
         if self.owns_data {
             drop(assigned::discard(&self.config.raw.node.data_dir));
+        }
+        for path in self.created.iter().rev() {
+            drop(fs::remove_file(path).or_else(|_| fs::remove_dir(path)));
         }
     }
 }
@@ -325,4 +377,77 @@ fn run(command: &mut Command) -> Result<(), SetupError> {
         .success()
         .then_some(())
         .ok_or_else(|| failed(String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    fn machine(config: &Path, data: &Path) -> Machine {
+        let places = format!(
+            "init --grpc 127.0.0.1:5100 --config {} --data {}",
+            config.display(),
+            data.display()
+        );
+        let flags = Machine::augment_args(clap::Command::new("init"));
+        Machine::from_arg_matches(&flags.get_matches_from(places.split(' '))).unwrap()
+    }
+
+    fn installation(machine: &Machine) -> Installation<'_> {
+        let mut settings = Table::new();
+        machine.add_to(&mut settings, &[]).unwrap();
+        Installation {
+            machine,
+            config: Config::try_from(settings.try_into::<RawConfig>().unwrap()).unwrap(),
+            text: String::new(),
+            created: Vec::new(),
+            owns_data: false,
+        }
+    }
+
+    #[test]
+    fn a_late_failure_removes_new_directories_and_keeps_old_ones() {
+        let home = tempfile::tempdir().unwrap();
+        let mount = home.path().join("old/blobs");
+        fs::create_dir_all(&mount).unwrap();
+        let entries = |path: &Path| fs::read_dir(path).unwrap().count();
+        for data in ["new/deep/data", "old"] {
+            let machine = machine(&home.path().join("etc/a.toml"), &home.path().join(data));
+            let mut installation = installation(&machine);
+            installation
+                .begin(&trust::ClusterSecret::generate().to_text(), &[])
+                .unwrap();
+            drop(crate::assemble::open_stores(&installation.config).unwrap());
+            drop(installation);
+            assert_eq!(
+                (
+                    entries(home.path()),
+                    entries(&home.path().join("old")),
+                    entries(&mount)
+                ),
+                (1, 1, 0),
+                "{data}"
+            );
+        }
+    }
+
+    #[test]
+    fn paths_that_the_unit_hides_are_named_only_for_the_service() {
+        for (config, data, count) in [
+            (SERVICE_CONFIG, "/home/registry", 1),
+            (SERVICE_CONFIG, "/usr/local/registry", 1),
+            (SERVICE_CONFIG, "/homes/registry", 0),
+            (SERVICE_CONFIG, "/var/lib/argosy", 0),
+            ("/home/a.toml", "/home/registry", 0),
+        ] {
+            let machine = machine(Path::new(config), Path::new(data));
+            assert_eq!(
+                machine.blocked_paths(&installation(&machine).config).len(),
+                count,
+                "{data}"
+            );
+        }
+    }
 }
