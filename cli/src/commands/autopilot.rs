@@ -72,7 +72,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn status(endpoints: &Endpoints) -> Result<AutopilotStatus, CommandError> {
+pub(super) async fn status(endpoints: &Endpoints) -> Result<AutopilotStatus, CommandError> {
     Ok(AutopilotClient::new(endpoints.channel().await?)
         .status(request(AutopilotStatusRequest {}))
         .await?

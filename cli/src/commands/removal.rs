@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use proto::admin::{DrainReply, DrainRequest, RemoveMemberReply, RemoveMemberRequest};
+use proto::admin::{DrainReply, DrainRequest, RemoveMemberReply, RemoveMemberRequest, StatusReply};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -14,6 +14,8 @@ use crate::voters;
 
 /// How often the cluster is asked how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time without progress, a drain looks for the reason.
+const STALL_TIME: Duration = Duration::from_secs(10);
 /// How long a removal may take.
 const REMOVE_TIME: Duration = Duration::from_secs(3_600);
 
@@ -48,25 +50,46 @@ pub(crate) struct RemoveArguments {
     allow_few: bool,
 }
 
-/// Runs `change`, and warns of each risk that it adds to the loss of a region.
+/// Runs `change`, and warns of each risk that it adds to the loss of a node or a region.
 pub(super) async fn warn_of_risks(
     endpoints: &Endpoints,
     change: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    let survival = async || client::status(endpoints).await.ok()?.survival;
-    let before = survival().await.unwrap_or_default();
-    for region in &before.lost_regions {
+    let status = async || client::status(endpoints).await.unwrap_or_default();
+    let before = status().await;
+    for region in before
+        .survival
+        .iter()
+        .flat_map(|survival| &survival.lost_regions)
+    {
         eprintln!(
             "clusterctl: region {} is lost; drains and removals wait until its holders are back, marked down or all draining",
             crate::output::printable(region)
         );
     }
     Box::pin(change).await?;
-    let now = survival().await.unwrap_or_default();
-    for risk in now.risks.iter().filter(|risk| !before.risks.contains(risk)) {
+    let known = risks(&before);
+    for risk in risks(&status().await)
+        .iter()
+        .filter(|risk| !known.contains(risk))
+    {
         eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
     }
     Ok(())
+}
+
+fn risks(status: &StatusReply) -> Vec<String> {
+    let mut risks = status.survival.clone().unwrap_or_default().risks;
+    let holders = status
+        .members
+        .iter()
+        .filter(|member| member.duty == "hold" && member.state == "up");
+    let needed = status.write_copies as usize;
+    // A witness keeps the quorum safe, but takes no copies.
+    if needed > 1 && holders.count() == needed {
+        risks.push(format!("a push needs all {needed} remaining nodes that store blobs, so pushes stop if one fails"));
+    }
+    risks
 }
 
 /// Lets a node drain, or takes that back.
@@ -104,9 +127,16 @@ async fn wait_until_drained(
     deadline: Option<Instant>,
 ) -> Result<DrainReply, CommandError> {
     let begun = Instant::now();
-    let (mut reply, mut said) = (first.clone(), String::new());
+    let (mut reply, mut said, mut progressed) = (first.clone(), String::new(), begun);
     while reply.needed_blobs > 0 {
-        let now = progress(&first, &reply, begun.elapsed());
+        let stall = match progressed.elapsed() >= STALL_TIME {
+            true => explain_stall(endpoints, node).await,
+            false => None,
+        };
+        let now = match stall {
+            Some(reason) => format!("{}; {reason}", progress(&reply, &reply, Duration::ZERO)),
+            None => progress(&first, &reply, begun.elapsed()),
+        };
         if now != said {
             eprintln!("node {node}: {now}");
             said = now;
@@ -118,9 +148,35 @@ async fn wait_until_drained(
             )));
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let needed = reply.needed_blobs;
         reply = look(endpoints, node, &reply).await?;
+        if reply.needed_blobs < needed {
+            progressed = Instant::now();
+        }
     }
     Ok(reply)
+}
+
+/// An unreachable node is owed its copies until it is marked down, which takes minutes.
+async fn explain_stall(endpoints: &Endpoints, draining: u64) -> Option<String> {
+    let members = client::status(endpoints).await.ok()?.members;
+    let takes_copies = |id| {
+        members
+            .iter()
+            .any(|member| member.id == id && member.duty == "hold" && member.state == "up")
+    };
+    let nodes = super::autopilot::status(endpoints).await.ok()?.nodes;
+    let id = nodes
+        .iter()
+        .find(|node| {
+            node.id != draining
+                && matches!(&*node.health, "unreachable" | "dead")
+                && takes_copies(node.id)
+        })?
+        .id;
+    Some(format!(
+        "node {id} is unreachable, so start it, drain it too, or wait until it is marked down"
+    ))
 }
 
 /// The second half of a replacement: the old node drains and goes.
@@ -323,6 +379,30 @@ mod tests {
             left,
             "6 blobs with 600 bytes have to be copied, about 1 min 30 s more"
         );
+    }
+
+    #[test]
+    fn it_is_a_risk_if_a_push_needs_every_holder() {
+        for (members, write_copies, count) in [
+            ("hold/up hold/up none/up hold/draining", 2, 1),
+            ("hold/up hold/up hold/up hold/draining", 2, 0),
+            ("hold/up cache/up", 1, 0),
+        ] {
+            let member = |word: &str| {
+                let (duty, state) = word.split_once('/').unwrap();
+                proto::admin::Member {
+                    duty: duty.to_owned(),
+                    state: state.to_owned(),
+                    ..Default::default()
+                }
+            };
+            let status = StatusReply {
+                members: members.split(' ').map(member).collect(),
+                write_copies,
+                ..StatusReply::default()
+            };
+            assert_eq!(risks(&status).len(), count, "{members}");
+        }
     }
 
     #[test]

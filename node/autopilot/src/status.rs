@@ -43,7 +43,9 @@ impl Autopilot {
     /// Complete only on the leader.
     pub fn status(&self) -> Result<AutopilotStatus> {
         let status = self.current_plan().unwrap_or_else(|| {
-            let reason = if self.raft.has_quorum() {
+            let reason = if self.raft.is_removed() {
+                "this node was removed from the cluster; ask a member".to_owned()
+            } else if self.raft.has_quorum() {
                 "the leader has not reported yet".to_owned()
             } else {
                 self.explain_no_quorum()

@@ -177,7 +177,7 @@ pub enum MembershipError {
     },
     /// A cluster of one or two voters stops with the first loss.
     #[error(
-        "only {left} voters would remain, too few to tolerate a failure; use --allow-few to proceed anyway"
+        "only {left} voters would remain, too few to tolerate a failure; add or promote another node first, or use --allow-few to proceed anyway"
     )]
     TooFewVoters {
         /// Voters without the node.

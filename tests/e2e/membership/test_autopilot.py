@@ -35,8 +35,8 @@ def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
 
 
 def test_a_removal_waits_for_the_vote_to_move_only_if_there_is_a_spare(fleet):
-    _, second, _ = fleet.three()
-    second.admin("member", "drain", "1")
+    first, second, _ = fleet.three()
+    assert "pushes stop if one fails" in second.attempt("member", "drain", "1").stderr
     second.says("--allow-few", "member", "remove", "1")
     # The new node then needs 10 s to become stable.
     second.admin("autopilot", "enable", "--replace-after=10m")
@@ -44,6 +44,20 @@ def test_a_removal_waits_for_the_vote_to_move_only_if_there_is_a_spare(fleet):
     second.says("node 4 is not stable yet", "autopilot", "status")
     assert second.admin("member", "remove", "1")["removed"] == 1
     second.wait_members({2, 3, 4})
+    first.says("this node was removed", "autopilot", "status")
+
+
+@pytest.mark.full
+def test_a_drain_names_the_unreachable_node_that_it_waits_for(fleet):
+    first, *_ = fleet.three()
+    fleet.push(first)
+    first.admin("autopilot", "disable")
+    wait_for(lambda: not first.admin("health")["warnings"], "every node has the blobs", 20)
+    fleet.join().kill()
+    stalled = first.attempt("member", "drain", "3", "--timeout=12")
+    assert (stalled.returncode, "node 4 is unreachable" in stalled.stderr) == (1, True), stalled.stderr
+    first.admin("member", "drain", "4")
+    assert first.admin("member", "drain", "3")["needed_blobs"] == 0
 
 
 @pytest.mark.full
