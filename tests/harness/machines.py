@@ -114,9 +114,7 @@ class InstalledMachines(Machines):
             self.file(number, "/usr/local/sbin/scp").write_text(SCP.format(home=self.home))
             for program in self.file(number, "/usr/local/sbin").iterdir():
                 program.chmod(0o755)
-            # As systemd has it: the second address stays when the first one goes.
-            script = ("set -e; echo 1 > /proc/sys/net/ipv4/conf/all/promote_secondaries\n"
-                      f"for own in {' '.join(OWN)}; do mount --bind '{self.home}/{number}'$own $own; done\n"
+            script = (f"set -e; for own in {' '.join(OWN)}; do mount --bind '{self.home}/{number}'$own $own; done\n"
                       "echo ready; exec sleep infinity")
             command = ["ip", "netns", "exec", name, "sh", "-c", script]
             shell = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
