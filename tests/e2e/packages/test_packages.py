@@ -58,6 +58,10 @@ def assert_serves(machine, prefix):
     machine.type(f"argosy config check --config {prefix}/share/doc/argosy/config.example.toml")
     assert "Recover from" in machine.type(f"cat {prefix}/share/doc/argosy/manual/deploy/docs/recovery.html")
     assert "glibc" in machine.type(f"head {prefix}/share/doc/argosy/THIRD-PARTY-NOTICES.txt")
+    notices = machine.type(f"head -n 30 {prefix}/share/doc/argosy/THIRD-PARTY-NOTICES.txt")
+    scripts = {name.split("-")[0] for name in machine.type(f"cd {prefix}/share/doc/argosy/manual; ls *.js").split()}
+    assert {name for name in scripts if name not in notices} <= {"book", "searcher", "searchindex", "toc"}
+    assert "mdBook" in notices
     machine.type(START)
     wait_for(lambda: machine.answers("curl -fs http://127.0.0.1:5000/readyz", "ready"), "the node is ready", 30)
     digest = write_layout(machine.home / "pushed", [tar_of({"hello": b"world"})])
