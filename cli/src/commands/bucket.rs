@@ -103,7 +103,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn status(endpoints: &Endpoints) -> Result<BucketStatus, CommandError> {
+pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, CommandError> {
     let mut client = BucketClient::new(endpoints.channel().await?);
     let status = client.status(request(BucketStatusRequest {})).await?;
     Ok(status.into_inner())

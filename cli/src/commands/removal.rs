@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use proto::admin::{DrainReply, DrainRequest, RemoveMemberReply, RemoveMemberRequest, StatusReply};
+use proto::admin::{
+    DrainReply, DrainRequest, Member, RemoveMemberReply, RemoveMemberRequest, StatusReply,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -68,28 +70,34 @@ pub(super) async fn warn_of_risks(
         );
     }
     Box::pin(change).await?;
+    let now = status().await;
+    let risks = |status: &StatusReply| status.survival.clone().unwrap_or_default().risks;
     let known = risks(&before);
-    for risk in risks(&status().await)
-        .iter()
-        .filter(|risk| !known.contains(risk))
-    {
+    for risk in risks(&now).iter().filter(|risk| !known.contains(risk)) {
         eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
+    }
+    let has_bucket = async || {
+        super::bucket::status(endpoints)
+            .await
+            .is_ok_and(|bucket| bucket.is_in_use)
+    };
+    if needs_every_holder(&now) && !needs_every_holder(&before) && !has_bucket().await {
+        eprintln!(
+            "clusterctl: warning: a push needs all {} remaining nodes that store blobs, so pushes stop if one fails",
+            now.write_copies
+        );
     }
     Ok(())
 }
 
-fn risks(status: &StatusReply) -> Vec<String> {
-    let mut risks = status.survival.clone().unwrap_or_default().risks;
-    let holders = status
-        .members
-        .iter()
-        .filter(|member| member.duty == "hold" && member.state == "up");
-    let needed = status.write_copies as usize;
-    // A witness keeps the quorum safe, but takes no copies.
-    if needed > 1 && holders.count() == needed {
-        risks.push(format!("a push needs all {needed} remaining nodes that store blobs, so pushes stop if one fails"));
-    }
-    risks
+/// A witness keeps the quorum safe, but takes no copies.
+fn needs_every_holder(status: &StatusReply) -> bool {
+    let holders = status.members.iter().filter(|member| is_holder(member));
+    status.write_copies > 1 && holders.count() == status.write_copies as usize
+}
+
+fn is_holder(member: &Member) -> bool {
+    member.duty == "hold" && member.state == "up"
 }
 
 /// Lets a node drain, or takes that back.
@@ -163,7 +171,7 @@ async fn explain_stall(endpoints: &Endpoints, draining: u64) -> Option<String> {
     let takes_copies = |id| {
         members
             .iter()
-            .any(|member| member.id == id && member.duty == "hold" && member.state == "up")
+            .any(|member| member.id == id && is_holder(member))
     };
     let nodes = super::autopilot::status(endpoints).await.ok()?.nodes;
     let id = nodes
@@ -383,14 +391,14 @@ mod tests {
 
     #[test]
     fn it_is_a_risk_if_a_push_needs_every_holder() {
-        for (members, write_copies, count) in [
-            ("hold/up hold/up none/up hold/draining", 2, 1),
-            ("hold/up hold/up hold/up hold/draining", 2, 0),
-            ("hold/up cache/up", 1, 0),
+        for (members, write_copies, expected) in [
+            ("hold/up hold/up none/up hold/draining", 2, true),
+            ("hold/up hold/up hold/up hold/draining", 2, false),
+            ("hold/up cache/up", 1, false),
         ] {
             let member = |word: &str| {
                 let (duty, state) = word.split_once('/').unwrap();
-                proto::admin::Member {
+                Member {
                     duty: duty.to_owned(),
                     state: state.to_owned(),
                     ..Default::default()
@@ -401,7 +409,7 @@ mod tests {
                 write_copies,
                 ..StatusReply::default()
             };
-            assert_eq!(risks(&status).len(), count, "{members}");
+            assert_eq!(needs_every_holder(&status), expected, "{members}");
         }
     }
 
