@@ -215,3 +215,22 @@ async fn an_upload_times_out_only_when_it_stops_moving() {
         assert_eq!(outcome, expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_buffers_take_at_once_has_time_to_leave_them() {
+    for (length, seconds, is_slow, expected) in [
+        (7 << 20, 74, false, Some(())),
+        (7 << 20, 490, false, None),
+        (7 << 20, 490, true, Some(())),
+        (1000, 61, false, None),
+    ] {
+        let (_note, moved) = watch::channel(Instant::now());
+        let limit = Duration::from_secs(60) + transport::drain_time(length, is_slow);
+        let upload = sleep(Duration::from_secs(seconds));
+        assert_eq!(
+            transport::while_moving(upload, moved, limit).await,
+            expected,
+            "{length} bytes in {seconds} s"
+        );
+    }
+}

@@ -24,6 +24,8 @@ use crate::{Profile, http_client};
 
 /// The progress of an upload is seen in pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
+/// One of eight uploads on a link of 6.4 Mbit/s.
+const SLOW_BYTES_PER_SECOND: u64 = 100_000;
 /// One of eight uploads on a link of 1 Mbit/s.
 const SLOWEST_BYTES_PER_SECOND: u64 = 15_000;
 /// As much as the kernel and a proxy may take at once, and then send slowly.
@@ -127,6 +129,16 @@ fn watched(body: HttpRequestBody, moved: watch::Sender<Instant>) -> reqwest::Bod
     reqwest::Body::wrap_stream(pieces.try_flatten().inspect(note))
 }
 
+/// How long buffers may take to send a body that they have swallowed at once.
+pub(crate) fn drain_time(length: u64, is_slow: bool) -> Duration {
+    let rate = if is_slow {
+        SLOWEST_BYTES_PER_SECOND
+    } else {
+        SLOW_BYTES_PER_SECOND
+    };
+    Duration::from_secs(length.min(BUFFERED_MAX_BYTES) / rate)
+}
+
 /// `None` once nothing has moved for `limit`. Buffers drain after the last piece, so the time until then is added.
 pub(crate) async fn while_moving<T>(
     request: impl Future<Output = T>,
@@ -156,17 +168,15 @@ async fn next_piece(
 impl Transport {
     async fn send(&self, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
         let (parts, body) = request.into_parts();
-        let buffered = (body.content_length() as u64).min(BUFFERED_MAX_BYTES);
-        let mut limit = self.read_timeout;
-        if self.profile == Profile::Command || self.is_slow.load(Ordering::Relaxed) {
-            limit += Duration::from_secs(buffered / SLOWEST_BYTES_PER_SECOND);
-        }
+        let length = body.content_length() as u64;
+        let is_slow = self.profile == Profile::Command || self.is_slow.load(Ordering::Relaxed);
+        let limit = self.read_timeout + drain_time(length, is_slow);
         let (started, (note, moved)) = (Instant::now(), watch::channel(Instant::now()));
         let request = self.client.request(parts.method, parts.uri.to_string());
         let request = request.headers(parts.headers).body(watched(body, note));
         let response = while_moving(request.send(), moved, limit).await;
         let was_fast = started.elapsed() < limit / 100;
-        if buffered > PIECE_BYTES as u64 && (response.is_none() || was_fast) {
+        if length > PIECE_BYTES as u64 && (response.is_none() || was_fast) {
             self.is_slow.store(response.is_none(), Ordering::Relaxed);
         }
         match response.ok_or_else(stalled)? {
