@@ -117,6 +117,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
             .map(|cluster| cluster.cluster_id.clone())
             .unwrap_or_default(),
         registry_id: facts.registry_id.clone(),
+        is_removed: parts.raft.is_removed(),
         tls_hosts: Some(parts.checks.tls_hosts.clone()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: crate::commit::get().to_owned(),

@@ -45,6 +45,7 @@ def test_a_removal_waits_for_the_vote_to_move_only_if_there_is_a_spare(fleet):
     assert second.admin("member", "remove", "1")["removed"] == 1
     second.wait_members({2, 3, 4})
     first.says("this node was removed", "autopilot", "status")
+    first.says("ask a member", "health")
 
 
 @pytest.mark.full

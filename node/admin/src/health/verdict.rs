@@ -6,6 +6,16 @@ use proto::admin::{HealthVerdict, StatusReply};
 
 /// `others` are the members that responded to the node whose status is `own`.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
+    if own.is_removed {
+        // The members refuse it, which would read as an outage.
+        return HealthVerdict {
+            problems: vec![format!(
+                "node {} was removed from the cluster; ask a member",
+                own.node_id
+            )],
+            ..HealthVerdict::default()
+        };
+    }
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
     let ours = all
@@ -225,6 +235,21 @@ mod tests {
             let verdict = verdict(&status(1, Findings::default()), &[other]);
             assert_eq!((verdict.healthy, verdict.warnings.len()), expected);
         }
+    }
+
+    #[test]
+    fn a_removed_node_does_not_judge_the_cluster() {
+        let own = StatusReply {
+            is_removed: true,
+            has_quorum: Some(false),
+            ..status(1, Findings::default())
+        };
+        let verdict = verdict(&own, &[]);
+        assert!(!verdict.healthy);
+        assert_eq!(
+            verdict.problems,
+            ["node 1 was removed from the cluster; ask a member"]
+        );
     }
 
     #[test]
