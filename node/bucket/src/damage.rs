@@ -187,6 +187,7 @@ impl Bucket {
 
     /// Uploads this node's copy, if it has one, as a new object.
     pub(crate) async fn replace_damaged(&self, digest: &Digest) -> Result<()> {
+        let _turn = self.replacing.take(*digest).await;
         if self.look(|view| bucket::is_damaged(view, digest))?
             && matches!(self.blobs.stat(digest).await, Ok(Some(_)))
         {

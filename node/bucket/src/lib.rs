@@ -201,6 +201,8 @@ pub struct Bucket {
     ownership: watch::Sender<Ownership>,
     journal: journal::State,
     suspects: damage::Suspects,
+    /// A check and the repair job may find the same damaged object.
+    replacing: runtime::Turns<oci::Digest>,
     wants_scrub: AtomicBool,
     wants_walk: AtomicBool,
     /// For the parts of all uploads, in bytes.
@@ -247,6 +249,7 @@ impl Bucket {
             ownership: watch::Sender::new(Ownership::Unconfirmed),
             journal: journal::State::default(),
             suspects: damage::Suspects::default(),
+            replacing: runtime::Turns::default(),
             wants_scrub: AtomicBool::new(false),
             wants_walk: AtomicBool::new(false),
             memory: Semaphore::new(upload::MEMORY_BYTES),

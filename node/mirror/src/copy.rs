@@ -10,11 +10,10 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
 use oci::{Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
 use quick_cache::sync::Cache;
-use runtime::Pacer;
+use runtime::{Pacer, Turns};
 
 use crate::error::optional;
 use crate::store::{Destination, Document, Source};
-use crate::turns::Turns;
 use crate::{MirrorError, Result};
 
 const BLOBS_AT_ONCE: usize = 4;

@@ -15,7 +15,6 @@ mod local;
 mod remote;
 mod store;
 pub mod sync;
-mod turns;
 
 pub use age::{TAG_TIME_HEADER, known_age, last_change};
 pub use error::{MirrorError, optional};

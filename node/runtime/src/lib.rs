@@ -17,6 +17,7 @@ mod request_scope;
 mod shutdown;
 mod supervise;
 pub mod trace;
+mod turns;
 
 pub use backoff::Backoff;
 pub use clients::{Clients, Visit};
@@ -26,3 +27,4 @@ pub use pacer::Pacer;
 pub use request_scope::{REQUEST_ID_HEADER, RequestScope};
 pub use shutdown::{Shutdown, StillInside};
 pub use supervise::supervise;
+pub use turns::Turns;

@@ -26,8 +26,8 @@ use oci::{Algorithm, Digest, RepositoryName};
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use proto::resource::{RemoteSecret, Upstream};
 use registry::Registry;
-use runtime::Shutdown;
 use runtime::metrics::Counter;
+use runtime::{Shutdown, Turns};
 
 pub use blobs::Blob;
 pub use locate::{Location, OwnNames};
@@ -37,7 +37,6 @@ use self::upstreams::{Entry, Table};
 use crate::Result;
 use crate::local::Local;
 use crate::remote::Connector;
-use crate::turns::Turns;
 
 static LOOKUPS: LazyLock<Counter<2>> = LazyLock::new(|| {
     Counter::new(

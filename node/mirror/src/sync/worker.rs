@@ -10,7 +10,7 @@ use metadata::log;
 use metadata::resource::{self, Stored};
 use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
 use proto::resource::{SyncProgress, SyncRule};
-use runtime::{Job, JobProgress, Pacer, Shutdown};
+use runtime::{Job, JobProgress, Pacer, Shutdown, Turns};
 
 use super::events::Followed;
 use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
@@ -18,7 +18,6 @@ use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
 use crate::remote::Remote;
-use crate::turns::Turns;
 use crate::{MirrorError, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,13 +8,12 @@ use metadata::imageset;
 use metadata::query;
 use oci::{Digest, ImageName, Platforms, Reference, RepositoryName};
 use proto::resource::SetMember;
-use runtime::Backoff;
+use runtime::{Backoff, Turns};
 
 use super::{Set, Worker, placed, stored};
 use crate::cache::{Location, Target};
 use crate::copy::{Copier, Pair};
 use crate::remote::Remote;
-use crate::turns::Turns;
 use crate::{Destination as _, MirrorError, Result, Source as _};
 
 const IMAGES_AT_ONCE: usize = 8;

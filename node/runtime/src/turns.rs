@@ -8,7 +8,7 @@ use tokio::sync::{Mutex as Lock, OwnedMutexGuard};
 
 /// Clones share the locks. Waiters are served in order.
 #[derive(Clone)]
-pub(crate) struct Turns<K>(Arc<Mutex<HashMap<K, Weak<Lock<()>>>>>);
+pub struct Turns<K>(Arc<Mutex<HashMap<K, Weak<Lock<()>>>>>);
 
 impl<K> Default for Turns<K> {
     fn default() -> Self {
@@ -22,7 +22,7 @@ impl<K: Eq + Hash> Turns<K> {
     }
 
     /// Marks the key as in use until the result is dropped, without taking a turn.
-    pub(crate) fn enter(&self, key: K) -> Arc<Lock<()>> {
+    pub fn enter(&self, key: K) -> Arc<Lock<()>> {
         let mut locks = self.locks();
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
@@ -30,13 +30,15 @@ impl<K: Eq + Hash> Turns<K> {
         lock
     }
 
-    pub(crate) fn is_in_use(&self, key: &K) -> bool {
+    /// Whether anybody holds the key, waits for it or has entered it.
+    pub fn is_in_use(&self, key: &K) -> bool {
         self.locks()
             .get(key)
             .is_some_and(|lock| lock.strong_count() > 0)
     }
 
-    pub(crate) async fn take(&self, key: K) -> OwnedMutexGuard<()> {
+    /// Holds the key until the result is dropped.
+    pub async fn take(&self, key: K) -> OwnedMutexGuard<()> {
         self.enter(key).lock_owned().await
     }
 }
