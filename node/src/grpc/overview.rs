@@ -111,6 +111,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let configured = parts.raft.wanted_copies();
     let configured = configured.map_err(|error| status::of_view(&error))?;
     let members = raft.members.iter();
+    let members = members.map(|member| facts.member(member, repair.as_ref()));
     Ok(wire::StatusReply {
         node_id: raft.node.0,
         cluster_id: cluster
@@ -130,9 +131,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         committed_index: index(raft.committed),
         applied_index: raft.applied.0,
         received_bytes: raft.received_bytes,
-        members: members
-            .map(|member| facts.member(member, repair.as_ref()))
-            .collect(),
+        members: members.collect(),
         ready: not_ready.is_none(),
         reason: not_ready.unwrap_or_default(),
         http_address: parts.http_address.clone(),

@@ -436,11 +436,11 @@ mod tests {
     #[test]
     fn paths_that_the_unit_hides_are_named_only_for_the_service() {
         for (config, data, count) in [
-            (SERVICE_CONFIG, "/home/registry", 1),
+            (SERVICE_CONFIG, "/var/tmp/registry", 1),
             (SERVICE_CONFIG, "/usr/local/registry", 1),
-            (SERVICE_CONFIG, "/homes/registry", 0),
+            (SERVICE_CONFIG, "/var/tmp2/registry", 0),
             (SERVICE_CONFIG, "/var/lib/argosy", 0),
-            ("/home/a.toml", "/home/registry", 0),
+            ("/var/tmp/a.toml", "/var/tmp/registry", 0),
         ] {
             let machine = machine(Path::new(config), Path::new(data));
             assert_eq!(

@@ -6,16 +6,20 @@ use proto::admin::{HealthVerdict, StatusReply};
 
 /// `others` are the members that responded to the node whose status is `own`.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
-    if own.is_removed {
-        // The members refuse it, which would read as an outage.
-        return HealthVerdict {
-            problems: vec![format!(
-                "node {} was removed from the cluster; ask a member",
-                own.node_id
-            )],
-            ..HealthVerdict::default()
-        };
+    if !own.is_removed {
+        return combine(own, others);
     }
+    // The members refuse it, which would read as an outage.
+    let id = own.node_id;
+    HealthVerdict {
+        problems: vec![format!(
+            "node {id} was removed from the cluster; ask a member"
+        )],
+        ..HealthVerdict::default()
+    }
+}
+
+fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
     let ours = all
