@@ -138,7 +138,7 @@ async fn wait_until_drained(
     let (mut reply, mut said, mut progressed) = (first.clone(), String::new(), begun);
     while reply.needed_blobs > 0 {
         let stall = match progressed.elapsed() >= STALL_TIME {
-            true => explain_stall(endpoints, node).await,
+            true => explain_stall(endpoints).await,
             false => None,
         };
         let now = match stall {
@@ -166,7 +166,7 @@ async fn wait_until_drained(
 }
 
 /// An unreachable node is owed its copies until it is marked down, which takes minutes.
-async fn explain_stall(endpoints: &Endpoints, draining: u64) -> Option<String> {
+async fn explain_stall(endpoints: &Endpoints) -> Option<String> {
     let members = client::status(endpoints).await.ok()?.members;
     let takes_copies = |id| {
         members
@@ -176,11 +176,7 @@ async fn explain_stall(endpoints: &Endpoints, draining: u64) -> Option<String> {
     let nodes = super::autopilot::status(endpoints).await.ok()?.nodes;
     let id = nodes
         .iter()
-        .find(|node| {
-            node.id != draining
-                && matches!(&*node.health, "unreachable" | "dead")
-                && takes_copies(node.id)
-        })?
+        .find(|node| matches!(&*node.health, "unreachable" | "dead") && takes_copies(node.id))?
         .id;
     Some(format!(
         "node {id} is unreachable, so start it, drain it too, or wait until it is marked down"

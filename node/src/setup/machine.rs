@@ -248,12 +248,7 @@ impl<'a> Installation<'a> {
 
     fn create_parents(&mut self, path: &Path) -> io::Result<()> {
         let path = absolute(path)?;
-        let missing = path
-            .ancestors()
-            .skip(1)
-            .take_while(|parent| !parent.exists());
-        for parent in Vec::from_iter(missing).into_iter().rev() {
-            // A path with `..` names some of them twice.
+        for parent in Vec::from_iter(path.ancestors().skip(1)).into_iter().rev() {
             if parent.exists() {
                 continue;
             }
