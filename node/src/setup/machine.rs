@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 use std::{io, iter};
 
-use storage::layout::assigned;
+use storage::layout::{LOCK, SUBDIRECTORIES, assigned};
 use toml::Table;
 
 use super::{SetupError, failed};
@@ -18,9 +18,6 @@ use crate::{preflight, security, seeds};
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
 const SERVICE_USER: &str = "argosy";
-/// What an empty data directory may contain.
-const SUBDIRECTORIES: [&str; 5] = ["raft", "blobs", "state", "local", "snapshots"];
-const LOCK: &str = "lock";
 /// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 /// What it makes read-only, with `ProtectSystem`.
@@ -303,39 +300,27 @@ impl<'a> Installation<'a> {
         self.write(path.clone(), pem, 0o644).map(|()| path)
     }
 
+    /// Checks first, because a failure would not give an existing data directory back to its owner.
+    fn give_to_service(&self) -> Result<(), SetupError> {
+        let (raw, data) = (&self.config.raw, &self.config.raw.node.data_dir);
+        for path in self.config.tls.iter().flat_map(tls::TlsOptions::files) {
+            test_as_service("-r", &path)?;
+        }
+        test_as_service("-e", data)?;
+        run(Command::new("chown")
+            .args(["-RH", &format!("{SERVICE_USER}:")])
+            .args([data, &raw.cluster.secret_file, &raw.cluster.peers_file]))?;
+        test_as_service("-r", data)
+    }
+
     /// The configuration comes last, so that an interrupted `init` leaves nothing that starts.
     pub(super) fn finish(mut self) -> Result<Config, SetupError> {
-        let raw = &self.config.raw;
         let is_for_service =
             self.machine.is_service() && run(Command::new("id").arg(SERVICE_USER)).is_ok();
         if is_for_service {
-            let own = [
-                &raw.node.data_dir,
-                &raw.cluster.secret_file,
-                &raw.cluster.peers_file,
-            ];
-            run(Command::new("chown")
-                .args(["-RH", &format!("{SERVICE_USER}:")])
-                .args(own))?;
-            for path in self
-                .config
-                .tls
-                .iter()
-                .flat_map(tls::TlsOptions::files)
-                .chain([raw.node.data_dir.clone()])
-            {
-                run(Command::new("setpriv")
-                    .args(["--reuid", SERVICE_USER, "--regid", SERVICE_USER])
-                    .args(["--init-groups", "test", "-r"])
-                    .arg(&path))
-                .map_err(|_| {
-                    failed(format!(
-                        "the user {SERVICE_USER}, who runs the service, cannot read {}",
-                        path.display()
-                    ))
-                })?;
-            }
+            self.give_to_service()?;
         }
+        let raw = &self.config.raw;
         let has_secret = !raw.bucket.secret_access_key.0.is_empty();
         self.write(
             self.machine.config.clone(),
@@ -361,6 +346,19 @@ impl Drop for Installation<'_> {
             drop(fs::remove_file(path).or_else(|_| fs::remove_dir(path)));
         }
     }
+}
+
+fn test_as_service(condition: &str, path: &Path) -> Result<(), SetupError> {
+    run(Command::new("setpriv")
+        .args(["--reuid", SERVICE_USER, "--regid", SERVICE_USER])
+        .args(["--init-groups", "test", condition])
+        .arg(path))
+    .map_err(|_| {
+        failed(format!(
+            "the user {SERVICE_USER}, who runs the service, cannot read {}",
+            path.display()
+        ))
+    })
 }
 
 fn run(command: &mut Command) -> Result<(), SetupError> {
@@ -425,6 +423,14 @@ mod tests {
                 (1, 1, 0),
                 "{data}"
             );
+        }
+    }
+
+    #[test]
+    fn the_unit_has_the_sandbox_that_the_lists_describe() {
+        let unit = include_str!("../../../deploy/argosy.service");
+        for setting in ["ProtectHome=yes", "PrivateTmp=yes", "ProtectSystem=full"] {
+            assert!(unit.lines().any(|line| line == setting), "{setting}");
         }
     }
 

@@ -105,6 +105,13 @@ def test_a_node_joins_inside_the_units_sandbox(machine):
     machine.type("grep -q ^argosy-secret- /etc/argosy.secret")
 
 
+def test_a_failed_init_leaves_an_existing_directory_to_its_owner(machine):
+    machine.type("dpkg --install /mnt/*.deb; mkdir -p /srv/closed/data; chmod 700 /srv/closed")
+    said = machine.type("argosy init --host a.test --data /srv/closed/data --grpc 127.0.0.1:5100 2>&1 || true")
+    assert "cannot read /srv/closed/data" in said
+    assert machine.type("stat --format %U /srv/closed/data").strip() == "root"
+
+
 def test_tarball_installs(machine):
     machine.type("tar -xf /mnt/*.tar.gz -C /usr/local --strip-components 1")
     machine.type("useradd --system argosy; systemctl daemon-reload")

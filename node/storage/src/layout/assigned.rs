@@ -5,8 +5,8 @@ use std::path::Path;
 use metadata::ids::NodeId;
 
 use super::{
-    BLOBS, DataDir, FORMAT_FILE, KEPT, RAFT, SNAPSHOTS, STATE, UPLOADS, has_format, lock,
-    read_identity,
+    BLOBS, DataDir, FORMAT_FILE, KEPT, RAFT, SNAPSHOTS, STATE, SUBDIRECTORIES, UPLOADS, has_format,
+    lock, read_identity,
 };
 use crate::durable;
 use crate::error::StorageError;
@@ -114,7 +114,7 @@ pub fn finish_discarding(root: &Path) -> Result<(), StorageError> {
 pub fn discard(root: &Path) -> Result<(), StorageError> {
     let _lock = lock(root)?;
     durable::remove_file(&root.join(FORMAT_FILE))?;
-    empty(root, &[&KEPT[..], &[SNAPSHOTS]].concat())?;
+    empty(root, &SUBDIRECTORIES)?;
     super::fence::lift(root)?;
     durable::remove_file(&root.join(DISCARD))
 }
