@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format, printable};
 use crate::values;
+use crate::voters;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -79,12 +80,22 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<AutopilotStatus, Com
         .into_inner())
 }
 
-/// After a manual change of the voters.
-pub(crate) async fn warn_if_enabled(endpoints: &Endpoints) {
-    if status(endpoints)
+async fn is_enabled(endpoints: &Endpoints) -> bool {
+    status(endpoints)
         .await
         .is_ok_and(|status| status.settings.is_some_and(|settings| settings.enabled))
-    {
+}
+
+/// Leaves an even number above two to autopilot, which makes it odd.
+pub(crate) async fn advise_on_voters(endpoints: &Endpoints, ids: &[u64]) {
+    if ids.len() <= 2 || (ids.len().is_multiple_of(2) && !is_enabled(endpoints).await) {
+        voters::advise(endpoints, ids);
+    }
+}
+
+/// After a manual change of the voters.
+pub(crate) async fn warn_if_enabled(endpoints: &Endpoints) {
+    if is_enabled(endpoints).await {
         eprintln!(
             "clusterctl: autopilot is on and may undo this; see `{}`",
             endpoints.command("autopilot status")

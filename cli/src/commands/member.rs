@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::{autopilot, removal, status};
 use crate::output::{self, Format};
-use crate::voters;
 
 /// How often the new node is asked how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,7 +112,7 @@ pub(crate) async fn run(
                 Format::Json => println!("{:#}", json!({ "added": id, "role": role })),
                 Format::Table => println!("node {id} is a {role} and is ready"),
             }
-            voters::advise(endpoints, &added.voters);
+            autopilot::advise_on_voters(endpoints, &added.voters).await;
             Ok(())
         }
         Command::Promote { node } => change_vote(endpoints, format, node, true, false).await,
@@ -206,7 +205,7 @@ async fn change_vote(
         (Format::Table, true) => println!("node {node} is a voter"),
         (Format::Table, false) => println!("node {node} is a learner"),
     }
-    voters::advise(endpoints, &reply.voters);
+    autopilot::advise_on_voters(endpoints, &reply.voters).await;
     autopilot::warn_if_enabled(endpoints).await;
     Ok(())
 }

@@ -12,7 +12,6 @@ use tonic::{Code, Status};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
-use crate::voters;
 
 /// How often the cluster is asked how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -263,7 +262,7 @@ async fn remove_until(
             println!("node {node} is removed; stop it, and never start it with this data again");
         }
     }
-    voters::advise(endpoints, &reply.voters);
+    super::autopilot::advise_on_voters(endpoints, &reply.voters).await;
     Ok(())
 }
 

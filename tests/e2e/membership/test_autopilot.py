@@ -62,6 +62,19 @@ def test_a_drain_names_the_unreachable_node_that_it_waits_for(fleet):
 
 
 @pytest.mark.full
+def test_an_even_number_of_voters_is_left_to_autopilot(fleet):
+    first, *_ = fleet.three()
+    first.admin("autopilot", "disable")
+    fleet.join()
+    first.wait_members({1, 2, 3}, (4,))
+    first.says("member demote 4", "member", "promote", "4")
+    first.admin("member", "demote", "4")
+    first.admin("autopilot", "enable")
+    promoted = first.attempt("member", "promote", "4")
+    assert (promoted.returncode, "member demote" in promoted.stderr) == (0, False), promoted.stderr
+
+
+@pytest.mark.full
 def test_an_empty_majority_waits_for_a_recovery(fleet):
     *lost, survivor = fleet.three()
     fleet.push(survivor)
