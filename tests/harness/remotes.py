@@ -46,6 +46,14 @@ class Store:
     def names(self, prefix: str = "") -> list[str]:
         return [one["Key"] for one in self.api.list_objects_v2(Bucket=BUCKET, Prefix=prefix).get("Contents", [])]
 
+    def contents(self, prefix: str) -> list[bytes]:
+        """Leaves out the objects that a node deletes after they were listed."""
+        found = []
+        for key in self.names(prefix):
+            with contextlib.suppress(self.api.exceptions.NoSuchKey):
+                found.append(self.api.get_object(Bucket=BUCKET, Key=key)["Body"].read())
+        return found
+
     def settings(self, endpoint: str = "", prefix: str = "") -> str:
         return (
             f'[bucket]\nurl = "s3://{BUCKET}/{prefix}"\nendpoint = "{endpoint or self.url}"\nregion = "us-east-1"\n'

@@ -189,8 +189,7 @@ def test_damaged_objects_count_as_lost_until_they_are_supplied(store, tmp_path):
         store.api.delete_object(Bucket=BUCKET, Key=keys[missing])
         assert admin(node, "backup", "fill", "--from", tmp_path / "backup")["restored_blobs"] == 2
         assert admin(node, "health")["healthy"]
-        stored = [store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read() for key in store.names("argosy/blobs/")]
-        assert set(layers) <= set(stored)
+        assert set(layers) <= set(store.contents("argosy/blobs/"))
 
 
 def test_a_cluster_leaves_its_bucket(store, stable_leader):

@@ -47,7 +47,8 @@ def test_an_empty_node_takes_over_once_the_owner_has_stopped(store, conditional)
             images = {"v1": first.registry().image("app", "v1")}
             second.start()
             says(second, "must stop first")
-            link.fail(500, lambda exchange: "/log-" in exchange.path)
+            # Only writes: after a failed read, the node would save the push in a new checkpoint.
+            link.fail(500, lambda exchange: exchange.method == "PUT" and "/log-" in exchange.path)
             expect(first.registry().put_manifest("app", "unsaved", images["v1"].body), 503)
             link.before = None
             images["v2"] = first.registry().image("app", "v2")
@@ -107,8 +108,7 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         images = {"v1": first.registry().image("app", "v1")}
 
         def saved():
-            keys = store.names("argosy/metadata/")
-            return any(images["v1"].body in store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read() for key in keys)
+            return any(images["v1"].body in content for content in store.contents("argosy/metadata/"))
 
         wait_for(saved, "the push is in the journal", 30)
         (node,) = new.nodes
@@ -129,6 +129,8 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         node.wait_ready()
         has(node, images)
         admin(node, "check")
+        # The recovered copy would fence whichever of the two starts first, before the bucket could.
+        third.stop()
         for one in old.nodes[:2]:
             one.start()
         says(first, "job bucket is failing on node 1: the bucket holds")
