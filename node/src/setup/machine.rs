@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 use std::{io, iter};
 
-use storage::layout::{LOCK, SUBDIRECTORIES, assigned};
+use storage::layout::LOCK;
+use storage::layout::assigned::{self, SUBDIRECTORIES};
 use toml::Table;
 
 use super::{SetupError, failed};

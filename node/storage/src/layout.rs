@@ -56,8 +56,6 @@ const FORMER_UPLOADS: &str = "uploads";
 const LOCAL: &str = "local";
 const SNAPSHOTS: &str = "snapshots";
 
-/// The directories that an empty data directory may contain, since they may be mounts.
-pub const SUBDIRECTORIES: [&str; 5] = [RAFT, STATE, BLOBS, LOCAL, SNAPSHOTS];
 /// Hold what was acknowledged, or what says where it is: never missing from a whole directory.
 const KEPT: [&str; 4] = [RAFT, STATE, BLOBS, LOCAL];
 /// Hold what may be lost: made again when they are missing.

@@ -5,12 +5,15 @@ use std::path::Path;
 use metadata::ids::NodeId;
 
 use super::{
-    BLOBS, DataDir, FORMAT_FILE, KEPT, RAFT, SNAPSHOTS, STATE, SUBDIRECTORIES, UPLOADS, has_format,
-    lock, read_identity,
+    BLOBS, DataDir, FORMAT_FILE, KEPT, LOCAL, RAFT, SNAPSHOTS, STATE, UPLOADS, has_format, lock,
+    read_identity,
 };
 use crate::durable;
 use crate::error::StorageError;
 use crate::identity::Identity;
+
+/// The directories that an empty data directory may contain, since they may be mounts.
+pub const SUBDIRECTORIES: [&str; 5] = [RAFT, STATE, BLOBS, LOCAL, SNAPSHOTS];
 
 /// The node found all listed members empty, and bootstraps the cluster with them.
 const FOUNDER: &str = "founder";
