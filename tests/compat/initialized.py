@@ -1,18 +1,18 @@
-"""A cluster that `init` and `join` made, with one of everything that feature level 4 stores. Nothing expires."""
+"""A cluster that `init` and `join` made, with one of everything that feature level 4 stores, and `sites`."""
 
 import random
 import shutil
 from pathlib import Path
 from typing import Any
 
-from compat import peer
+from compat import peer, sites
 from harness.cluster import wait_for
 from harness.fleet import Fleet, Member
 from harness.images import tar_of, write_layout
 from harness.repeatable import STABLE_LEADER
 
 # The nodes know each other by these. Whoever runs `peer` may use them.
-PORTS = range(9480, 9486)
+PORTS = range(9480, 9488)
 # Stands for the directory of the machines in their recorded configuration.
 HOME = "@HOME@"
 ENVIRONMENT = {**STABLE_LEADER, "ARGOSY__STORAGE__RESERVE_BYTES": "0", "ARGOSY__LIMITS__STOP_NOTICE_MS": "0"}
@@ -66,7 +66,6 @@ def push(fleet: Fleet, reference: str, layer: bytes) -> str:
 def add_snapshots(fleet: Fleet, home: Path) -> dict[str, str]:
     """A snapshot, and a delta in format 2 whose layer is a patch. Returns the digests by tag."""
     node, files = fleet.nodes[0], {f"file{number}": random.randbytes(6000).hex().encode() for number in range(10)}
-    home.mkdir()
     node.admin("snapshot", "keygen", "--out", home / "hq")
     export = ("snapshot", "export", "--key", home / "hq", "--repos", "patched", "--to")
     digests = {"v1": push(fleet, "patched:v1", tar_of({"version": b"1", **files}))}
@@ -79,25 +78,25 @@ def add_snapshots(fleet: Fleet, home: Path) -> dict[str, str]:
 
 def populate(fleet: Fleet) -> dict[str, Any]:
     """Leaves the nodes stopped, and everything to record in the fleet's directory. Returns what a test needs."""
-    first = fleet.init()
-    first.start()
-    first.wait_ready()
-    nodes = [first, fleet.join(), fleet.join()]
-    first.wait_members({1, 2, 3})
-    for node in nodes:
+    first = sites.init_restored(fleet)
+    for node in (first, fleet.join("--region=us"), fleet.join("--region=asia")):
         fleet.push(node)
+    fleet.join(*sites.EDGE)
+    first.wait_members({1, 2, 3}, (4,))
     push(fleet, "checked:v1", tar_of({"a": b"never scanned"}))
     facts = {
         "password": fleet.password,
         "digests": fleet.digests,
         "tokens": add_accounts_and_rules(first),
         "patched": add_snapshots(fleet, fleet.directory / "snapshots"),
-        "listings": listings(first),
         "cluster_id": first.admin("status")["cluster_id"],
     }
     wait_for(lambda: first.admin("status")["missing_copies"] == 0, "no copy is missing", 60)
+    facts["sites"] = sites.populate(fleet)
+    facts["listings"] = listings(first)
     first.admin("backup", "create", "--to", fleet.directory / "backups")
-    for node in nodes:
+    facts["backups"] = first.admin("backup", "list", "--from", fleet.directory / "backups")
+    for node in fleet.nodes:
         node.stop()
         node.config.write_text(node.config.read_text().replace(str(fleet.directory), HOME))
     return facts

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from compat import content, governed, initialized, surface
+from compat import content, governed, initialized, sites, surface
 from compat.peer import peer
 from harness import repeatable, secret
 from harness.cluster import wait_for
@@ -100,9 +100,11 @@ def record_bucket(release: Path, home: Path) -> dict[str, str]:
 
 
 def record_initialized(release: Path, home: Path) -> dict[str, Any]:
-    home.mkdir()
+    with peer():
+        index = sites.export_snapshots(home / "snapshots")
     with peer(), Fleet(home, initialized.PORTS) as fleet, patch.dict(os.environ, initialized.ENVIRONMENT):
         facts = initialized.populate(fleet)
+        facts["sites"]["index"] = index
         machines = [path for node in fleet.nodes for path in node.directory.iterdir() if path != node.log]
         paths = [*machines, fleet.ca, home / "backups", home / "snapshots"]
         pack(release / "initialized.tar.gz", {str(path.relative_to(home)): path for path in paths})

@@ -10,7 +10,7 @@ from typing import Any
 
 from compat import governed
 from compat.content import UPLOAD, admin, populate, stopped_cluster
-from compat.peer import peer
+from compat.peer import URL, peer
 from harness import interface, pki
 from harness.cluster import Cluster, Node, binary, wait_for
 from harness.images import tar_of, write_layout
@@ -18,6 +18,7 @@ from harness.logins import PASSWORD
 from harness.probes import samples
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.remotes import object_store
+from harness.secret import NO_SECRET
 from harness.shell import run
 from healing import blob_files
 from operating import clusterctl
@@ -134,12 +135,18 @@ class Tour:
         self.call("placement set", self.node.directory / "rules.toml")
         self.call("tag history", "team/app", "latest")
         self.call("member token", 9)
+        self.call("route add", "10.4.0.0/16", "--region", "eu")
+        self.call("route list")
+        self.call("route explain", "10.4.0.9")
+        self.call("route remove", "10.4.0.0/16")
+        self.call("debug bundle", "--out", self.cluster.directory / "bundle.tar.gz")
         for command in (
             *("status", "check", "member list", "certs status", "placement rules", "placement status"),
             *("gc dry-run", "gc run", "gc pause", "gc status", "gc resume"),
             *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
             *("health", "bucket status", "rebalance start", "rebalance status", "rebalance stop"),
             *("job list", "edge list", "autopilot status", "backup schedule status", "skipped list"),
+            *("upgrade hold", "upgrade status", "upgrade finalize", "placement goal", "whoami"),
         ):
             self.call(command)
         self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
@@ -222,8 +229,23 @@ class Tour:
             call("import", home / "layout", "--repository", "imported")
             call("apply", "-f", "-", stdin='[[quota]]\nrepositories = "other/*"\nlimit = "1GiB"\n')
             call("get", *governed.DOCUMENTS, "user", "token", "webhook")
+            call("diff", "-f", "-", stdin='[[quota]]\nrepositories = "other/*"\nlimit = "1GiB"\n')
+            call("imageset apply", "plant", "-f", "-", "--wait", stdin="fixed/app:v1")
+            call("upstream add", "named", URL, "--namespace", "peer.test")
+            call("mirror-config", "containerd", "--to", home / "mirrors")
             call("user passwd", "ann", "--password-stdin", stdin=PASSWORD)
             call("user import", "-", stdin=run("htpasswd", "-Bbn", "bob", "secret"))
+            login = ("login", cluster.nodes[0].url, "--username", "ann", "--password-stdin")
+            for words in (login, ("logout",)):
+                output = run(
+                    binary("clusterctl"),
+                    "--output=json",
+                    *words,
+                    stdin=PASSWORD,
+                    XDG_CONFIG_HOME=str(home),
+                    **NO_SECRET,
+                )
+                self.note(words[0], json.loads(output))
             for command in (
                 *governed.LISTS,
                 *(f"{kind} list" for kind in (*governed.RULES, "webhook", "upstream", "snapshot", "snapshot trust")),
@@ -252,6 +274,11 @@ class Tour:
                 "backup schedule remove": "",
                 "scan show": "scanned/app:bad",
                 "scan find": governed.CVE,
+                "scan wait": "scanned/app:good",
+                "imageset list": "",
+                "imageset status": "plant",
+                "imageset remove": "plant",
+                "retention resume": "",
                 "signature verify": "signed/app:good",
                 "retention run": "ci/*",
                 "release rollback": "shop-1",

@@ -1,17 +1,18 @@
 """What a cluster of `init` and `join` stored still opens and acts."""
 
 import json
+import time
 from pathlib import Path
 
 import pytest
 
-from compat import initialized
+from compat import initialized, sites
 from compat.content import admin, assert_contains
 from compat.initialized import PASSWORD
-from compat.peer import peer
-from harness.cluster import Cluster, binary
+from compat.peer import MANIFEST, peer
+from harness.cluster import Cluster, binary, wait_for
 from harness.fleet import Fleet
-from harness.registry import expect, sha256
+from harness.registry import ALL_MANIFESTS, OCI_INDEX, expect, sha256
 from harness.shell import run
 
 ARCHIVES = sorted(Path(__file__).with_name("releases").glob("*/initialized.tar.gz"))
@@ -31,7 +32,7 @@ def fleet(facts, tmp_path, monkeypatch):
     with peer(), Fleet(tmp_path, initialized.PORTS) as fleet:
         run("tar", "-xf", facts["archive"], "-C", tmp_path, "trust")
         fleet.password, fleet.digests = facts["password"], facts["digests"]
-        for node in (fleet.machine() for _ in range(3)):
+        for node in (fleet.machine() for _ in list(tmp_path.glob("machine *"))):
             node.config.write_text(node.config.read_text().replace(initialized.HOME, str(tmp_path)))
         yield fleet
 
@@ -51,8 +52,72 @@ def assert_accounts_and_rules_act(fleet, node, facts):
     assert "20" in node.attempt("user", "add", "eve", "--password-stdin", stdin="only eighteen long").stderr
 
 
+def assert_imported_set_acts(fleet, node, recorded):
+    def get(path):
+        return fleet.curl(node, f"/v2/{path}", "--user", f"admin:{fleet.password}", "-H", f"Accept: {ALL_MANIFESTS}")
+
+    (imported,) = node.admin("imageset", "status", "far.plant")
+    assert [one["state"] for one in imported["images"]] == ["ready", "ready"]
+    assert get("tool/manifests/v1?ns=peer.test") == MANIFEST.decode()
+    assert get("multi/manifests/v1") == recorded["index"]
+    amd64, arm64 = (one["digest"] for one in json.loads(recorded["index"])["manifests"])
+    assert sha256(get(f"multi/manifests/{amd64}").encode()) == amd64
+    assert "linux/arm64 was left out" in get(f"multi/manifests/{arm64}")
+    # An index with a missing child is refused, unless that child is recorded as left out.
+    put = ("-XPUT", "-H", f"Content-Type: {OCI_INDEX}", "--data-binary", recorded["index"])
+    assert fleet.status(node, "/v2/multi/manifests/again", "--user", f"admin:{fleet.password}", *put) == 201
+
+
+def assert_login_ends_with_the_password(fleet, node, tokens):
+    def status(kind):
+        return fleet.status(node, "/v2/app/manifests/0", "--user", f"{sites.USER}:{tokens[kind]}")
+
+    def logins():
+        return [one for one in node.admin("token", "list") if one["description"] == "clusterctl login"]
+
+    # It expires 30 days after the recording, and stays stored.
+    (login,) = logins()
+    assert status("login") == (200 if time.time() * 1000 < login["expires_unix_ms"] else 401)
+    node.admin("user", "passwd", sites.USER, "--password-stdin", stdin=PASSWORD)
+    assert (logins(), status("login"), status("personal")) == ([], 401, 200)
+
+
+def assert_sites_act(fleet, node, edge, recorded):
+    """Finalizes the upgrade first, so that the other records must act at this build's feature level."""
+    admin_login, home = ("--user", f"admin:{fleet.password}"), fleet.directory / "snapshots"
+
+    def tags(name):
+        return json.loads(fleet.curl(node, f"/v2/{name}/tags/list", *admin_login))["tags"]
+
+    held = node.admin("upgrade", "status")
+    assert (held["is_held"], held["feature_level"]) == (True, recorded["feature_level"])
+    assert node.admin("upgrade", "finalize")["feature_level"] == held["newest_level"]
+    assert node.admin("status")["registry_id"] == recorded["registry_id"]
+    assert node.admin("placement", "goal") == {"goal": "region"}
+    for action, code in (("pull", 0), ("push", 1)):
+        assert node.attempt("auth", "can-i", sites.DIRECTORY_USER, action, "app").returncode == code
+    assert_imported_set_acts(fleet, node, recorded)
+    assert_login_ends_with_the_password(fleet, node, recorded["tokens"])
+
+    node.says("retention is paused", "health")
+    assert tags("own/kept") == ["v1", "v2"]
+    node.admin("retention", "run")
+    # The set keeps one tag. The others are younger than an hour in log time, however old the recording is.
+    assert (tags("own/kept"), tags("patched")) == (["v1"], ["v1", "v2"])
+    node.says("1 of 1 edge", "imageset", "status", "till")
+    blob, redirect = f"/v2/own/kept/blobs/{sha256(sites.LAYER)}", ("-o", "/dev/null", "-w", "%{redirect_url}")
+    wait_for(lambda: edge.host in fleet.curl(node, blob, *admin_login, *redirect), "a redirect to the edge", 20)
+    since = ("--since", recorded["export"], "--same-selection")
+    node.admin("snapshot", "export", "--key", home / "far", "--to", home / "again.tar", *since)
+    assert node.admin("snapshot", "inspect", home / "again.tar")["selection"]["imageset"] == "till"
+
+    assert fleet.status(node, "/v2/own/gone/manifests/v1", *admin_login) == 404
+    deleted = {one["digest"]: one["tags"] for one in node.admin("manifest", "list-deleted", "own/gone")}
+    assert (len(deleted), deleted[recorded["gone"]]) == (3, ["v1"])
+
+
 def test_the_machines_start_and_admit_another(fleet, facts):
-    first, _, third = fleet.nodes
+    first, _, third, *edges = fleet.nodes
     for node in fleet.nodes:
         run(binary(), "accept-copy", "--data", node.directory / "data")
     run(binary(), "fsck", "--data", *(node.directory / "data" for node in fleet.nodes))
@@ -63,6 +128,10 @@ def test_the_machines_start_and_admit_another(fleet, facts):
     assert first.admin("status")["cluster_id"] == facts["cluster_id"]
     assert_contains(initialized.listings(first), facts["listings"], "listings")
     assert_accounts_and_rules_act(fleet, third, facts)
+    if "sites" in facts:
+        wait_for(lambda: sites.lost_regions(first) == [], "the third region is back", 30)
+        first.says("any one region can be lost", "health")
+        assert_sites_act(fleet, third, *edges, facts["sites"])
     fleet.token = first.admin("member", "token")["token"]
     fleet.push(third)
     assert fleet.pull_all(fleet.join())
@@ -76,16 +145,25 @@ def test_the_backup_restores_under_the_same_ca(fleet, facts):
     first.environment = {"ARGOSY__CLUSTER__WAIT_FOR_INIT": "true", "ARGOSY__CLUSTER__ENROLL": "false"}
     first.start()
     first.says("not initialised", "status")
-    (backup,) = first.admin("backup", "list", "--from", fleet.directory / "backups")
+    backups = first.admin("backup", "list", "--from", fleet.directory / "backups")
+    (backup,) = (one for one in backups if one["cluster_id"] == facts["cluster_id"])
     first.admin("backup", "restore", backup["id"], "--from", fleet.directory / "backups")
     first.wait_ready()
     assert fleet.pull_all(first)
     assert_contains(initialized.listings(first), facts["listings"], "listings")
     assert_accounts_and_rules_act(fleet, first, facts)
+    if "sites" in facts:
+        assert_contains(backups, facts["backups"], "backups")
+        again = first.admin("backup", "create", "--to", fleet.directory / "again")["id"]
+        summary = json.loads((fleet.directory / "again/backups" / again / "backup.json").read_text())
+        ancestors = [one["cluster_id"] for one in summary["ancestors"]]
+        assert ancestors == [facts["sites"]["registry_id"], facts["cluster_id"]]
+        fleet.token = first.admin("member", "token")["token"]
+        assert_sites_act(fleet, first, fleet.join(*sites.EDGE), facts["sites"])
     first.admin("check")
 
 
-def test_a_layer_patch_imports(facts, tmp_path):
+def test_the_snapshots_import(facts, tmp_path):
     snapshots = tmp_path / "snapshots"
     with Cluster(1) as cluster:
         node, registry = cluster.nodes[0], cluster.registry()
@@ -97,3 +175,8 @@ def test_a_layer_patch_imports(facts, tmp_path):
             (layer,) = manifest.json()["layers"]
             assert sha256(manifest.body) == digest
             assert sha256(registry.blob("patched", layer["digest"]).body) == layer["digest"]
+        if "sites" in facts:
+            admin(node, "snapshot", "trust", "add", "far", snapshots / "far.pub")
+            admin(node, "snapshot", "import", snapshots / "set.tar")
+            assert registry.manifest("tool", "v1?ns=peer.test").body == MANIFEST
+            assert registry.manifest("multi", "v1").body.decode() == facts["sites"]["index"]

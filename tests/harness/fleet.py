@@ -142,5 +142,8 @@ class Fleet:
         return self.status(node, path)
 
     def status(self, node: Member, path: str, *options: str) -> int:
-        curl = ["curl", "-sS", "-o", "/dev/null", "-w", "%{http_code}", "--cacert", self.ca, *options]
-        return int(run(*curl, "--connect-to", f"::{node.host}", f"https://registry.test{path}"))
+        return int(self.curl(node, path, "-o", "/dev/null", "-w", "%{http_code}", *options))
+
+    def curl(self, node: Member, path: str, *options: str) -> str:
+        curl = ["curl", "-sS", "--cacert", self.ca, *options]
+        return str(run(*curl, "--connect-to", f"::{node.host}", f"https://registry.test{path}"))
