@@ -1,4 +1,4 @@
-"""While an upgrade is held, every node can go back to the last release."""
+"""While an upgrade is held, every node can go back to its release."""
 
 import pytest
 
@@ -8,11 +8,13 @@ from harness.cluster import Cluster, wait_for
 from harness.probes import attempt
 from harness.releases import binaries
 from harness.shell import run
+from versions import LEVEL, LEVELS
 
 
 @pytest.mark.full
-def test_a_held_cluster_and_its_backup_go_back_to_the_last_release(tmp_path):
-    old, images = binaries("0.3.0"), {}
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
+def test_a_held_cluster_and_its_backup_go_back_to_the_release(version, tmp_path):
+    old, level, images = binaries(version), LEVELS[version], {}
 
     def roll(program, nodes):
         for node in nodes:
@@ -31,8 +33,9 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_last_release(tmp_path):
         for node in cluster.nodes:
             node.program = old / "argosy"
         cluster.start()
-        wait_for(lambda: admin(first, "status")["feature_level"] == 4, "level 4", 20)
-        assert "no reachable node runs version 0.4.0" in attempt(first, "upgrade", "hold").stderr
+        wait_for(lambda: admin(first, "status")["feature_level"] == level, f"level {level}", 20)
+        if version == "0.3.0":
+            assert "no reachable node runs version 0.4.0" in attempt(first, "upgrade", "hold").stderr
         roll(None, [first])
         assert admin(others[0], "upgrade", "hold")["is_held"]
         assert "upgrade or remove them" in attempt(first, "upgrade", "finalize").stderr
@@ -40,7 +43,7 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_last_release(tmp_path):
         admin(first, "retention", "add", "app", "--pushed-within=30d")
         admin(first, "retention", "run")
         backup = admin(first, "backup", "create", "--to", tmp_path)["id"]
-        assert "held at feature level 4" in attempt(first, "health").stdout
+        assert f"held at feature level {level}" in attempt(first, "health").stdout
 
         (drill,) = empty.nodes
         drill.program = old / "argosy"
@@ -54,8 +57,8 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_last_release(tmp_path):
             roll(program, cluster.nodes)
             has_all(first)
             admin(first, "check")
-            assert admin(first, "status")["feature_level"] == 4
-        assert admin(first, "upgrade", "finalize")["feature_level"] == 5
+            assert admin(first, "status")["feature_level"] == level
+        assert admin(first, "upgrade", "finalize")["feature_level"] == LEVEL
         first.stop()
         refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
-        assert "the cluster uses 5" in refused.stderr
+        assert f"the cluster uses {LEVEL}" in refused.stderr

@@ -1,4 +1,6 @@
-"""A cluster that mixes the last release with this build. They run different versions of openraft."""
+"""A cluster that mixes a release with this build. Version 0.3.0 runs another version of openraft, and has no plans."""
+
+import re
 
 import pytest
 
@@ -20,13 +22,14 @@ def lead(node):
 
 @pytest.mark.full
 @pytest.mark.parametrize("old", [{1}, {2, 3}], ids=["one-old", "one-new"])
-def test_each_version_follows_the_other(old):
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
+def test_each_version_follows_the_other(version, old):
     with stopped_cluster() as cluster:
         odd, second, third = cluster.nodes
         for node in cluster.nodes:
-            node.program = binaries("0.3.0") / "argosy" if node.id in old else None
+            node.program = binaries(version) / "argosy" if node.id in old else None
         cluster.start()
-        assert "version 0.3.0 on node" in clusterctl(odd, "status")
+        assert re.search(rf"version {version}( \(\w+\))? on node", clusterctl(odd, "status"))
 
         # A successor wins its first election only if the voters accept that the leader hands over.
         lead(odd)

@@ -34,7 +34,7 @@ def pytest(paths: str, marks: str, workers: int = 0, dist: str = "loadfile") -> 
 E2E = "tests/e2e tests/compat tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
-RELEASES = ("8d152b1", "f5bf4e7", "c304a02")
+RELEASES = ("8d152b1", "f5bf4e7", "c304a02", "f708eef5")
 
 FIRST = (
     Stage("format", "cargo fmt", "cargo fmt --all --check"),
