@@ -40,15 +40,23 @@ pub(crate) struct Filter {
     /// Only changes by this principal, such as user:ann or 'robot:*'.
     #[arg(long, value_name = "PATTERN")]
     principal: Option<String>,
-    /// Only these actions, such as manifest.push or '*.delete'.
+    /// Only these actions, such as manifest.push, 'tag.*' or delete.
     #[arg(long, value_name = "PATTERN")]
     action: Option<String>,
-    /// Only changes to this repository, resource or node.
+    /// Only changes to this repository, REPOSITORY:TAG, resource or node.
     #[arg(long, value_name = "PATTERN")]
     target: Option<String>,
-    /// Only changes within this time, such as 24h.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    /// Only changes within this time, such as 24h, or since this time in UTC, such as 2026-12-24 or '2026-12-24 18:00'.
+    #[arg(long, value_name = "TIME", value_parser = since_unix_ms)]
     since: Option<u64>,
+}
+
+fn since_unix_ms(text: &str) -> Result<u64, &'static str> {
+    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
+    let ago = duration_ms(text).ok().map(|ms| now_ms.saturating_sub(ms));
+    ago.or_else(|| input::moment(text, now_ms)).ok_or(
+        "expected a duration such as 24h, or a time such as 2026-12-24 or '2026-12-24 18:00'",
+    )
 }
 
 fn anchor(text: &str) -> Result<VerifyEventsRequest, &'static str> {
@@ -115,14 +123,13 @@ pub(crate) async fn run(
 }
 
 async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, CommandError> {
-    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
     let mut wanted = ListEventsRequest {
         before: 0,
         limit: filter.limit,
         principal: filter.principal.unwrap_or_default(),
         action: filter.action.unwrap_or_default(),
         target: filter.target.unwrap_or_default(),
-        since_unix_ms: filter.since.map_or(0, |ms| now_ms.saturating_sub(ms)),
+        since_unix_ms: filter.since.unwrap_or(0),
     };
     let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());
     while wanted.limit > 0 {

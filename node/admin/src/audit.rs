@@ -1,11 +1,14 @@
 //! The audit log: listing, verifying, retention, and actions that no command records.
 
+mod search;
+
 use metadata::command::{Command, RecordEvent};
 use metadata::event::{self, ChainFault, Event, EventChain, EventRetention};
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
 use oci::glob_matches;
 
+use self::search::Search;
 use crate::{Admin, AdminError, Principal, Result, blocking};
 
 const PAGE_MAX: usize = 1000;
@@ -29,13 +32,21 @@ pub struct EventFilter {
 
 impl EventFilter {
     pub(crate) fn matches(&self, event: &Event) -> bool {
-        let matches = |pattern: &str, text: &str| pattern.is_empty() || glob_matches(pattern, text);
-        matches(&self.principal, &event.principal)
+        self.matches_origin(event)
             && matches(&self.action, &event.action)
             && matches(&self.target, &event.target)
+    }
+
+    /// Who and when.
+    fn matches_origin(&self, event: &Event) -> bool {
+        matches(&self.principal, &event.principal)
             && event.unix_ms >= self.since_unix_ms
             && !(self.hides_scanner && event.principal == metadata::apply::SCANNER)
     }
+}
+
+fn matches(pattern: &str, text: &str) -> bool {
+    pattern.is_empty() || glob_matches(pattern, text)
 }
 
 /// The repository or pattern whose owners may read an event; empty if only administrators may.
@@ -84,7 +95,7 @@ impl Admin {
             let recent = (chain.removed + 1..before)
                 .rev()
                 .filter_map(|sequence| event::get(view, sequence).transpose());
-            let mut page = EventPage::default();
+            let (mut page, search) = (EventPage::default(), Search::new(view, &filter)?);
             for (scanned, event) in (0..).zip(recent.chain(event::kept::before(view, before)?)) {
                 let mut event = event?;
                 if !authority.is_admin() {
@@ -95,8 +106,7 @@ impl Admin {
                     break;
                 }
                 page.events.extend(
-                    Some(event)
-                        .filter(|event| filter.matches(event) && authority.owns(scope(event))),
+                    Some(event).filter(|event| search.finds(event) && authority.owns(scope(event))),
                 );
             }
             Ok(page)

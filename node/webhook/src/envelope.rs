@@ -126,9 +126,15 @@ fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Val
         .principal
         .strip_prefix("user:")
         .unwrap_or(&event.principal);
+    // Receivers tell a deleted manifest from a deleted tag by the absence of `tag`.
+    let tags = if event.action == "manifest.delete" {
+        &[]
+    } else {
+        &event.tags[..]
+    };
     let entry = |index: usize| {
         let mut target = target.clone();
-        if let Some(tag) = event.tags.get(index) {
+        if let Some(tag) = tags.get(index) {
             target["tag"] = tag.as_str().into();
         }
         json!({
@@ -141,7 +147,7 @@ fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Val
             "source": { "addr": host, "instanceID": source.cluster_id },
         })
     };
-    json!({ "events": Vec::from_iter((0..event.tags.len().max(1)).map(entry)) })
+    json!({ "events": Vec::from_iter((0..tags.len().max(1)).map(entry)) })
 }
 
 /// Type and size come from the state, and are absent if the content was collected before the event is sent.

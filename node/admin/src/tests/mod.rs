@@ -1,5 +1,6 @@
 //! The service as it runs, on the fixture.
 
+mod audit;
 mod backups;
 mod plans;
 mod tokens;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use oci::{Digest, RepositoryName, Tag};
 use proto::record::KeptEvent;
 
-use super::{ApplyError, Scope, resource};
+use super::{ApplyError, Scope, resource, restore};
 use crate::command::{Command, DeleteResource, ExpireTags, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept};
-use crate::feature_level::{GUARDS_LEVEL, RESOURCES_LEVEL, SITES_LEVEL};
+use crate::feature_level::{DELETED_TAGS_LEVEL, GUARDS_LEVEL, RESOURCES_LEVEL, SITES_LEVEL};
 use crate::ids::LogTime;
 use crate::key::{self, Table};
 use crate::record::RepositoryStateRecord;
@@ -17,10 +17,12 @@ use crate::response::{CollectedManifest, Response};
 
 /// How many events one tick may remove. Other entries remove at most one more than they add.
 const REMOVED_PER_TICK: usize = 1000;
+/// Tags in the event of a deleted manifest. A page of 1,000 such events must fit in a gRPC message.
+const DELETED_TAGS_MAX: usize = 20;
 
 pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
     let command = scope.entry.command.inner();
-    let events = match (command, response) {
+    let mut events = match (command, response) {
         (_, Response::Rejected(_)) => return Ok(()),
         (_, Response::ManifestsCollected(manifests)) => collected(scope, manifests)?,
         (Command::Publish(publish), _) => published(publish, scope.level()? >= SITES_LEVEL),
@@ -47,6 +49,11 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     if level < RESOURCES_LEVEL {
         return Ok(());
     }
+    if level >= DELETED_TAGS_LEVEL {
+        for event in &mut events {
+            name_deleted_tags(scope, event)?;
+        }
+    }
     let before = event::chain(scope.state)?;
     let mut chain = before.clone();
     let budget = if is_tick {
@@ -65,6 +72,26 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     }
     if chain != before {
         scope.save(key::single(Table::EventChain), &chain);
+    }
+    Ok(())
+}
+
+/// Adds to a `manifest.delete` the tags that went with the manifest.
+fn name_deleted_tags(scope: &Scope<'_, '_>, event: &mut Event) -> Result<(), ApplyError> {
+    if event.action != "manifest.delete" {
+        return Ok(());
+    }
+    if let (Some(name), Ok(digest)) = (event::repository(event), Digest::parse(&event.digest))
+        && let Some(repository) = scope.repository(&name)?
+        && let Some(deleted) = restore::load(scope, repository, &digest)?
+    {
+        let (named, others) = deleted
+            .tags
+            .split_at(deleted.tags.len().min(DELETED_TAGS_MAX));
+        event.tags = named.iter().map(Tag::to_string).collect();
+        if !others.is_empty() {
+            event.detail = format!("{} tags in all", deleted.tags.len());
+        }
     }
     Ok(())
 }

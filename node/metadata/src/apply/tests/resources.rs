@@ -132,6 +132,27 @@ fn accepted_changes_are_events_with_their_principal_and_without_secrets() {
 }
 
 #[test]
+fn a_deleted_manifest_names_its_tags_from_level_6() {
+    let names = Vec::from_iter((10..40).map(|number| format!("v{number}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    for (level, tags, named, detail) in
+        [(5, 2, 0, ""), (6, 2, 2, ""), (6, 30, 20, "30 tags in all")]
+    {
+        let mut world = World::at_level(level);
+        for tag in names[..tags].chunks(1) {
+            world.push(manifest("a", "image", &[], tag));
+        }
+        world.delete_manifest("a", "image");
+        let event = events(&world).pop().unwrap();
+        assert_eq!(
+            (&*event.action, &*event.detail),
+            ("manifest.delete", detail)
+        );
+        assert_eq!(event.tags, names[..named]);
+    }
+}
+
+#[test]
 fn retention_bounds_the_table_by_count_and_age() {
     let mut world = world();
     for _ in 0..10 {

@@ -1,0 +1,83 @@
+//! A person's search of the audit log. Unlike the filter of the event feed, it also finds an event by its tags.
+
+use std::collections::BTreeMap;
+
+use metadata::event::Event;
+use metadata::query;
+use metadata::view::{MetadataView, ViewError};
+use oci::{RepositoryName, Tag};
+
+use super::{EventFilter, matches};
+
+pub(super) struct Search<'f> {
+    filter: &'f EventFilter,
+    /// If the target is one tag: the digest that it lost in each revision that deleted it. The tag's history also has the
+    /// deletes whose events name no tag: those before feature level 6, and those of very many tags at once.
+    deletes: BTreeMap<u64, String>,
+    repository: &'f str,
+}
+
+impl<'f> Search<'f> {
+    pub(super) fn new(
+        view: &dyn MetadataView,
+        filter: &'f EventFilter,
+    ) -> Result<Search<'f>, ViewError> {
+        // The UI puts stars around what was typed.
+        let (repository, tag) = filter
+            .target
+            .trim_matches('*')
+            .split_once(':')
+            .unwrap_or_default();
+        let mut deletes = BTreeMap::new();
+        if let (Ok(name), Ok(tag)) = (RepositoryName::parse(repository), Tag::parse(tag)) {
+            for pair in query::tag_history(view, &name, &tag, usize::MAX)?.windows(2) {
+                if let (None, Some(lost)) = (pair[0].digest, pair[1].digest) {
+                    deletes.insert(pair[0].index.0, lost.to_string());
+                }
+            }
+        }
+        Ok(Search {
+            filter,
+            deletes,
+            repository,
+        })
+    }
+
+    pub(super) fn finds(&self, event: &Event) -> bool {
+        if !self.filter.matches_origin(event) {
+            return false;
+        }
+        let took_the_tag = self.took_the_tag(event);
+        let deletes_tags =
+            took_the_tag || (event.action == "manifest.delete" && !event.tags.is_empty());
+        (self.has_action(&event.action) || (deletes_tags && self.has_action("tag.delete")))
+            && (took_the_tag || self.has_target(event))
+    }
+
+    /// `delete` stands for `*.delete`.
+    fn has_action(&self, action: &str) -> bool {
+        let wanted = &self.filter.action;
+        matches(wanted, action) || action.split('.').any(|part| part == wanted)
+    }
+
+    fn has_target(&self, event: &Event) -> bool {
+        let (wanted, target) = (&self.filter.target, &event.target);
+        if matches(wanted, target) {
+            return true;
+        }
+        if wanted.contains('@') {
+            return matches(wanted, &format!("{target}@{}", event.digest));
+        }
+        let has_tag = |tag: &String| matches(wanted, &format!("{target}:{tag}"));
+        wanted.contains(':') && event.tags.iter().any(has_tag)
+    }
+
+    fn took_the_tag(&self, event: &Event) -> bool {
+        self.deletes.get(&event.revision).is_some_and(|lost| {
+            event.action == "content.publish"
+                || (event.action == "manifest.delete"
+                    && event.target == self.repository
+                    && event.digest == *lost)
+        })
+    }
+}
