@@ -68,6 +68,7 @@ const JSON: &[&str] = &[
     "admin.v1.TagDecision",
     "admin.v1.TagPage",
     "admin.v1.TagState",
+    "admin.v1.UnfinishedPushes",
     "admin.v1.UpgradeStatus",
     "admin.v1.UpstreamStatus",
     "admin.v1.WebhookStatus",

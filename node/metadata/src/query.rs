@@ -42,7 +42,7 @@ pub use deleted_tags::{Forgotten, deleted_tags};
 pub use explain::{Deletion, ExplainedLink, ExplainedManifest, Explanation, Naming, explain};
 pub use gc::{
     Due, DueStep, GcPlan, GcStatus, QueueHeads, Unneeded, condemned_blobs, gc, gc_plan,
-    unneeded_manifests, unreferenced_links,
+    unneeded_manifests, unreferenced_links, was_named,
 };
 pub use images::{blobs_of_image, tags_set_since};
 pub use lists::{

@@ -36,6 +36,8 @@ pub(crate) struct Session {
     /// When it was alive last, in milliseconds after it was opened.
     alive_ms: AtomicU64,
     closed: AtomicBool,
+    /// Its last request failed for lack of space.
+    refused: AtomicBool,
     writer: Arc<tokio::sync::Mutex<Writer>>,
 }
 
@@ -84,6 +86,7 @@ impl Session {
             touched: AtomicBool::new(false),
             alive_ms: AtomicU64::new(0),
             closed: AtomicBool::new(false),
+            refused: AtomicBool::new(false),
             writer: Arc::new(tokio::sync::Mutex::new(Writer::Idle)),
         }
     }
@@ -125,6 +128,7 @@ impl Session {
     /// Notes where the session stands, and that it is alive.
     pub(crate) fn advance_to(&self, offset_bytes: u64) {
         self.arrived_bytes.store(offset_bytes, Ordering::Relaxed);
+        self.refused.store(false, Ordering::Relaxed);
         self.touch();
     }
 
@@ -133,6 +137,25 @@ impl Session {
         self.touched.store(true, Ordering::Relaxed);
         let age_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.alive_ms.store(age_ms, Ordering::Relaxed);
+    }
+
+    /// Notes whether a request was refused for lack of space.
+    pub(crate) fn note<T>(&self, outcome: Result<T>) -> Result<T> {
+        if matches!(outcome, Err(RegistryError::NoSpace)) {
+            self.refused.store(true, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    /// Whether it was refused for lack of space, and no request has resumed it.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refused.load(Ordering::Relaxed) && self.writer.try_lock().is_ok()
+    }
+
+    /// The time since it last received bytes.
+    pub(crate) fn silence(&self) -> Duration {
+        let alive = Duration::from_millis(self.alive_ms.load(Ordering::Relaxed));
+        self.opened.elapsed().saturating_sub(alive)
     }
 
     /// Tells a request that still writes to the session that it is over.
@@ -154,8 +177,7 @@ impl Session {
 
     /// Whether a request has it, or brought something within `quiet`.
     fn is_busy(&self, quiet: Duration) -> bool {
-        let alive = Duration::from_millis(self.alive_ms.load(Ordering::Relaxed));
-        self.writer.try_lock().is_err() || self.opened.elapsed().saturating_sub(alive) < quiet
+        self.writer.try_lock().is_err() || self.silence() < quiet
     }
 
     /// Whether it was alive since this was asked last.

@@ -84,7 +84,7 @@ impl Registry {
                 let session = self.sessions.enter(upload, repository)?;
                 let registry = self.clone();
                 self.run("append to an upload", async move {
-                    registry.receive(&session, chunk).await
+                    session.note(registry.receive(&session, chunk).await)
                 })
                 .await?
             }
@@ -231,7 +231,7 @@ impl Registry {
         };
         let registry = self.clone();
         self.run("finish an upload", async move {
-            registry.complete(&session, &goal, chunk).await
+            session.note(registry.complete(&session, &goal, chunk).await)
         })
         .await
     }

@@ -75,7 +75,7 @@ pub async fn run_on_leader(
     is_audited: bool,
 ) -> Result<Response<wire::GcRunReply>, Status> {
     let (channel, mut request) = members
-        .forward(None, wire::GcRunRequest {}, ROUND_TIME)
+        .forward(None, wire::GcRunRequest::default(), ROUND_TIME)
         .await?;
     if is_audited {
         request
@@ -147,8 +147,15 @@ impl Gc for GcFront {
         request: Request<wire::GcRunRequest>,
     ) -> Result<Response<wire::GcRunNowReply>, Status> {
         // First: a round that is interrupted may have purged manifests already.
-        Auditor::of(&request).record("gc.run", "", "now").await;
-        self.collect_now().await.map(Response::new).map_err(failed)
+        let abandons = request.get_ref().abandon_pushes;
+        let detail = if abandons {
+            "now, abandoning pushes"
+        } else {
+            "now"
+        };
+        Auditor::of(&request).record("gc.run", "", detail).await;
+        let done = self.collect_now(abandons).await;
+        done.map(Response::new).map_err(failed)
     }
 
     async fn list_uses(
@@ -160,10 +167,10 @@ impl Gc for GcFront {
 
     async fn free_space(
         &self,
-        _: Request<wire::FreeSpaceRequest>,
+        request: Request<wire::FreeSpaceRequest>,
     ) -> Result<Response<wire::FreeSpaceReply>, Status> {
-        self.registry.free_space().await.map_err(failed)?;
-        Ok(Response::new(wire::FreeSpaceReply {}))
+        let freed = self.free_own_space(request.into_inner()).await;
+        freed.map(Response::new).map_err(failed)
     }
 
     async fn dry_run(

@@ -8,7 +8,7 @@ from harness.probes import admin
 from harness.registry import expect, sha256
 
 
-def test_deleted_images_go_at_once_and_pushes_in_progress_finish(stable_leader):
+def test_deleted_images_go_at_once_and_what_a_push_has_uploaded_stays(stable_leader):
     with Cluster() as cluster:
         first, second, third = cluster.nodes
         gone, shared, new = (random.randbytes(600_000) for _ in range(3))
@@ -26,9 +26,15 @@ def test_deleted_images_go_at_once_and_pushes_in_progress_finish(stable_leader):
         assert "nothing was collected" in refused(third, "gc", "run", "--now")
 
         done = admin(third, "gc", "run", "--now", "--yes")
-        assert (done["purged_manifests"], done["kept_for_pushes"]) == (2, 3)
-        assert not list(cluster.directory.glob(f"**/*{sha256(gone)[7:]}*"))
-        second.registry().holds("app", sha256(shared), shared)
+        assert (done["purged_manifests"], done["kept_for_pushes"]) == (2, 2)
+        [kept] = done["unfinished"]
+        assert (kept["repository"], kept["bytes"] // 1000, kept["kept_for_ms"] <= 3_600_000) == ("other", 600, True)
+        for layer in gone, shared:
+            assert not list(cluster.directory.glob(f"**/*{sha256(layer)[7:]}*"))
+        # The push that was overtaken fails cleanly, and works when it is repeated.
+        expect(second.registry().put_manifest("app", "v2", images["app"].body), 400, code="MANIFEST_BLOB_UNKNOWN")
+        second.registry().image("app", "v2", [shared])
+        first.registry().holds("app", sha256(shared), shared)
         expect(third.registry().put_manifest("other", "v1", pending.body), 201)
         admin(first, "check")
         second.kill()

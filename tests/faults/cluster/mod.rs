@@ -348,7 +348,7 @@ impl Cluster {
         self.runtime.spawn(async move {
             let asked = async {
                 let mut client = GcClient::new(channel(&operator, grpc).await?);
-                client.run(GcRunRequest {}).await?;
+                client.run(GcRunRequest::default()).await?;
                 Ok::<_, anyhow::Error>(())
             };
             // How it went is nobody's business: the node is about to die.
@@ -362,7 +362,7 @@ impl Cluster {
         self.runtime.block_on(async {
             let asked = async {
                 let mut client = GcClient::new(channel(&self.operator, grpc).await?);
-                client.run(GcRunRequest {}).await?;
+                client.run(GcRunRequest::default()).await?;
                 Ok(())
             };
             tokio::time::timeout(GC_TIME, asked).await?

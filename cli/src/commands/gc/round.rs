@@ -1,8 +1,9 @@
 //! `clusterctl gc run`.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use proto::admin::{GcRound, GcRunRequest, GcStatusReply, GcStatusRequest};
+use input::{counted, plural};
+use proto::admin::{GcRound, GcRunNowReply, GcRunRequest, GcStatusReply, GcStatusRequest};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
@@ -11,12 +12,16 @@ use crate::output::{self, Format};
 
 /// A round scans every manifest before it deletes.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
+const REPOSITORIES_SHOWN: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Free deleted images at once, so that they can no longer be restored. Pushes in progress keep their blobs.
+    /// Free deleted images at once, so that they can no longer be restored. A push that relied on one of their blobs has to be repeated.
     #[arg(long)]
     now: bool,
+    /// Also free what unfinished pushes have uploaded. Every push in progress fails, and has to be repeated.
+    #[arg(long, requires = "now")]
+    abandon_pushes: bool,
     /// Do not ask for confirmation.
     #[arg(long, short, requires = "now")]
     yes: bool,
@@ -37,55 +42,96 @@ pub(super) async fn run(
         )
     };
     if arguments.now && !arguments.yes {
-        let count = status().await?.deleted_manifests;
+        let deleted = counted(status().await?.deleted_manifests, "deleted manifest");
+        let pushes = if arguments.abandon_pushes {
+            ", and pushes in progress fail"
+        } else {
+            ""
+        };
         confirm(
-            &format!("{count} deleted manifests can no longer be restored after this; continue?"),
+            &format!("{deleted} can no longer be restored after this{pushes}; continue?"),
             "nothing was collected; confirm, or pass --yes",
         )?;
     }
     let attempt = async || {
-        let mut request = tonic::Request::new(GcRunRequest {});
+        let mut request = tonic::Request::new(GcRunRequest {
+            abandon_pushes: arguments.abandon_pushes,
+        });
         request.set_timeout(ROUND_TIME);
         let mut client = client::gc(endpoints).await?;
         if arguments.now {
-            let reply = client.run_now(request).await?.into_inner();
-            return Ok((reply.round, reply.kept_for_pushes));
+            return Ok(client.run_now(request).await?.into_inner());
         }
-        Ok((client.run(request).await?.into_inner().round, 0))
+        Ok(GcRunNowReply {
+            round: client.run(request).await?.into_inner().round,
+            ..GcRunNowReply::default()
+        })
     };
-    let (round, kept) = client::insist_through_election(endpoints, attempt).await?;
+    let mut done = client::insist_through_election(endpoints, attempt).await?;
     let (round, waiting) = (
-        round.unwrap_or_default(),
+        done.round.take().unwrap_or_default(),
         waiting(&client::insist_through_election(endpoints, status).await?),
     );
     if format == Format::Json {
         let mut document = round_as_json(&round);
-        document["kept_for_pushes"] = kept.into();
+        document["kept_for_pushes"] = done.kept_for_pushes.into();
+        document["unfinished"] = json!(done.unfinished);
         document["waiting"] = waiting
             .iter()
             .map(|(what, ms)| json!({ "what": what, "first_freed_in_ms": ms }))
             .collect();
         println!("{document:#}");
+    } else if arguments.now {
+        print_round(&round);
+        print_unfinished(&done);
     } else {
         print_round(&round);
-        if kept > 0 {
-            println!("{kept} blobs are kept, because a push of the last hour may still need them");
-        }
-        for (what, ms) in &waiting {
-            println!(
-                "waiting: {what}; the first are freed in {}",
-                output::duration(*ms)
-            );
-        }
-        if !waiting.is_empty() && !arguments.now {
-            println!("`gc dry-run` lists them, and `gc run --now` frees them at once");
-        }
+        print_waiting(&waiting);
     }
     round.disagreement.map_or(Ok(()), |reason| {
         Err(CommandError::Refused(format!(
             "garbage collection is paused: {reason}"
         )))
     })
+}
+
+fn print_waiting(waiting: &[(&str, u64)]) {
+    for (what, ms) in waiting {
+        println!(
+            "waiting: {what}; the first are freed in {}",
+            output::duration(*ms)
+        );
+    }
+    if !waiting.is_empty() {
+        println!("`gc dry-run` lists them, and `gc run --now` frees them at once");
+    }
+}
+
+fn print_unfinished(done: &GcRunNowReply) {
+    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
+    let shown = done.unfinished.len().min(REPOSITORIES_SHOWN);
+    let (named, others) = done.unfinished.split_at(shown);
+    let others = others.iter().map(|one| one.kept_for_ms).max().map(|ms| {
+        let place = counted(others.len(), "other repository");
+        (others.iter().map(|one| one.bytes).sum(), place, ms)
+    });
+    let named = named.iter();
+    let named = named.map(|one| (one.bytes, one.repository.clone(), one.kept_for_ms));
+    for (bytes, place, ms) in named.chain(others) {
+        println!(
+            "{} in {place} stays for unfinished pushes until {} UTC (in {})",
+            output::size(bytes),
+            output::moment(now_ms + ms),
+            output::duration(ms)
+        );
+    }
+    if shown > 0 {
+        println!("run this again then, or add --abandon-pushes to free it now");
+    } else if done.kept_for_pushes > 0 {
+        // Images need them too, or the node is older than 0.5.0.
+        let kept = plural(done.kept_for_pushes, "blob is", "blobs are");
+        println!("{kept} kept for unfinished pushes of the last hour");
+    }
 }
 
 /// Each stage that holds something, with the milliseconds until its oldest blobs are deleted.
@@ -147,36 +193,38 @@ pub(super) fn round_as_json(round: &GcRound) -> Value {
 
 pub(super) fn print_round(round: &GcRound) {
     println!(
-        "{} blobs deleted, {} ({} with all copies)",
-        round.deleted_blobs,
+        "{} deleted, {} ({} with all copies)",
+        counted(round.deleted_blobs, "blob"),
         output::size(round.blob_bytes),
         output::size(round.copy_bytes)
     );
-    for (count, what) in [
-        (round.condemned_blobs, "blobs condemned"),
-        (round.removed_links, "links removed"),
-        (round.purged_manifests, "deleted manifests purged"),
-        (round.collected_manifests, "untagged manifests deleted"),
-        (round.removed_repositories, "empty repositories removed"),
+    for (count, noun, what) in [
+        (round.purged_manifests, "deleted manifest", "purged"),
+        (round.collected_manifests, "untagged manifest", "deleted"),
+        (round.removed_repositories, "empty repository", "removed"),
         (
-            round.verified_manifests,
-            "manifests scanned for verification",
+            round.condemned_blobs.saturating_sub(round.deleted_blobs),
+            "blob",
+            "marked for deletion",
         ),
         (
             round.unverified_blobs,
-            "condemned blobs wait for the next scan of all manifests",
+            "blob",
+            "kept until the next scan of all manifests",
         ),
         (
             round.held_blobs,
-            "condemned blobs wait for deleted manifests that can be restored",
+            "blob",
+            "kept for deleted manifests that can be restored",
         ),
         (
             round.kept_for_backup,
-            "condemned blobs wait for the end of a backup, export or import",
+            "blob",
+            "kept until the end of a backup, export or import",
         ),
     ] {
         if count > 0 {
-            println!("{count} {what}");
+            println!("{} {what}", counted(count, noun));
         }
     }
     if round.is_more_due {

@@ -7,7 +7,7 @@ use crate::command::{CondemnedBlob, GcLimits, UnneededManifest, UnreferencedLink
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::record::{
-    DeletedManifestRecord, GcRecord, ManifestRecord, PurgedManifestRecord, TotalsRecord,
+    DeletedManifestRecord, GcRecord, LinkRecord, ManifestRecord, PurgedManifestRecord, TotalsRecord,
 };
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -158,6 +158,12 @@ pub fn unreferenced_links(
         named.extend(super::repository_name(view, link.repository)?.map(|name| (name, link)));
     }
     Ok(named)
+}
+
+/// Whether a manifest, now purged, has named the link since a client last pushed, mounted or touched it.
+pub fn was_named(view: &dyn MetadataView, link: &UnreferencedLink) -> Result<bool, ViewError> {
+    let record: Option<LinkRecord> = scan::load(view, &key::link(link.repository, &link.digest))?;
+    Ok(record.is_some_and(|record| record.touched_at < link.since))
 }
 
 /// A manifest that nothing needs.

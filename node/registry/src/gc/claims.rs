@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::GcError;
 use crate::Registry;
+use crate::sessions::Session;
 
 /// A push that has been silent for longer counts as abandoned.
 pub(super) const PUSH_TIME: Duration = Duration::from_secs(3600);
@@ -44,14 +45,22 @@ impl BlobUse {
         }
     }
 
-    /// A later manifest ends a claim, unless another push to the repository is unfinished and may have made it.
-    pub(super) fn is_needed(self, has_unfinished_push: bool) -> bool {
+    /// For how much longer a push may rely on a link that was last written `link_age` ago. A later manifest ends a claim, and
+    /// an upload in progress extends it.
+    pub(super) fn time_left(self, link_age: Duration) -> Option<Duration> {
         let window = PUSH_TIME + self.upload_age.unwrap_or_default();
-        self.claim_age.is_some_and(|age| age <= window)
-            && (self.claimed_at >= self.settled_at
-                || has_unfinished_push
-                || self.upload_age.is_some())
+        let age = self.claim_age.map_or(link_age, |age| age.min(link_age));
+        window
+            .checked_sub(age)
+            .filter(|_| self.claimed_at >= self.settled_at)
     }
+}
+
+/// For how much longer a silent upload counts as in progress. Clients do not resume one that was refused for lack of space.
+pub(super) fn time_left(session: &Session) -> Option<Duration> {
+    PUSH_TIME
+        .checked_sub(session.silence())
+        .filter(|_| !session.is_refused())
 }
 
 #[derive(Clone, Copy)]
@@ -151,7 +160,8 @@ impl Registry {
     ) -> Result<Vec<BlobUse>, GcError> {
         self.gc_barrier().await?;
         let mut uploads = HashMap::<_, Duration>::new();
-        for session in self.sessions.all() {
+        let sessions = self.sessions.all();
+        for session in sessions.iter().filter(|one| time_left(one).is_some()) {
             let oldest = uploads.entry(session.repository.clone()).or_default();
             *oldest = session.opened.elapsed().max(*oldest);
         }
@@ -192,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_on_any_node_ends_a_claim_unless_a_push_is_unfinished() {
+    fn a_manifest_on_any_node_ends_a_claim_and_an_upload_extends_one() {
         let head = |index, age| BlobUse {
             claim_age: Some(age),
             claimed_at: LogIndex(index),
@@ -206,15 +216,12 @@ mod tests {
             upload_age: Some(PUSH_TIME),
             ..BlobUse::default()
         };
-        assert!(head(7, PUSH_TIME).merge(manifest).is_needed(false));
-        assert!(!head(6, PUSH_TIME).merge(manifest).is_needed(false));
-        assert!(head(6, PUSH_TIME).merge(manifest).is_needed(true));
-        assert!(!head(7, 2 * PUSH_TIME).is_needed(true));
-        assert!(
-            head(6, 2 * PUSH_TIME)
-                .merge(manifest)
-                .merge(upload)
-                .is_needed(false)
-        );
+        let (old, half) = (9 * PUSH_TIME, PUSH_TIME / 2);
+        assert_eq!(BlobUse::default().time_left(half), Some(half));
+        assert_eq!(head(7, half).merge(manifest).time_left(old), Some(half));
+        let settled = head(6, half).merge(manifest).merge(upload);
+        assert_eq!(settled.time_left(half), None);
+        assert_eq!(head(7, 3 * half).time_left(old), None);
+        assert_eq!(head(7, 3 * half).merge(upload).time_left(old), Some(half));
     }
 }

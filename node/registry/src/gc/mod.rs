@@ -35,7 +35,7 @@ pub use admin::{Candidate, GcStatus, Listed, Local, LocalCopy, OpenTicket};
 pub use claims::BlobUse;
 pub use error::GcError;
 pub use explain::Explanation;
-pub use immediate::AskNodes;
+pub use immediate::{AskNodes, ImmediateRound, Unfinished};
 pub use metadata::pattern::RepositoryPattern;
 use oci::RepositoryName;
 

@@ -14,6 +14,7 @@ mod gc;
 mod gc_races;
 mod heal;
 mod histories;
+mod immediate;
 mod kept;
 mod lagging;
 mod lists;

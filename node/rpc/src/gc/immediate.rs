@@ -10,7 +10,7 @@ use metadata::{log, query};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
-use registry::gc::{BlobUse, GcError};
+use registry::gc::{BlobUse, GcError, Unfinished};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -18,6 +18,19 @@ use super::{GcFront, ROUND_TIME, digest, failed, repository};
 use crate::heal::milliseconds;
 
 const USES_TIMEOUT: Duration = Duration::from_secs(15);
+const REPOSITORIES_MAX: usize = 1000;
+
+fn largest(unfinished: Unfinished) -> Vec<wire::UnfinishedPushes> {
+    let all = unfinished.0.into_iter();
+    let mut all = Vec::from_iter(all.map(|(name, (bytes, time))| wire::UnfinishedPushes {
+        repository: name.to_string(),
+        bytes,
+        kept_for_ms: milliseconds(time),
+    }));
+    all.sort_by_key(|one| std::cmp::Reverse(one.bytes));
+    all.truncate(REPOSITORIES_MAX);
+    all
+}
 
 impl GcFront {
     /// On every member that is not down, this one included.
@@ -100,20 +113,42 @@ impl GcFront {
         })
     }
 
-    pub(super) async fn collect_now(&self) -> Result<wire::GcRunNowReply, GcError> {
-        let (round, kept_for_pushes) = self
-            .registry
-            .gc_run_now(&|links| self.uses_on_all(links).boxed())
-            .await?;
-        self.on_all(ROUND_TIME, |channel| async move {
-            GcClient::new(channel)
-                .free_space(wire::FreeSpaceRequest {})
-                .await
+    pub(super) async fn free_own_space(
+        &self,
+        request: wire::FreeSpaceRequest,
+    ) -> Result<wire::FreeSpaceReply, GcError> {
+        let uploads = self.registry.cancel_uploads(request.abandon_pushes).await?;
+        self.registry.free_space().await?;
+        Ok(wire::FreeSpaceReply {
+            uploads: largest(uploads),
         })
-        .await?;
+    }
+
+    pub(super) async fn collect_now(
+        &self,
+        abandon_pushes: bool,
+    ) -> Result<wire::GcRunNowReply, GcError> {
+        let mut done = self
+            .registry
+            .collect_now(&|links| self.uses_on_all(links).boxed(), abandon_pushes)
+            .await?;
+        let replies = self
+            .on_all(ROUND_TIME, |channel| async move {
+                GcClient::new(channel)
+                    .free_space(wire::FreeSpaceRequest { abandon_pushes })
+                    .await
+            })
+            .await?;
+        for one in replies.iter().flat_map(|reply| &reply.uploads) {
+            if let Ok(name) = RepositoryName::parse(&one.repository) {
+                let time_left = Duration::from_millis(one.kept_for_ms);
+                done.unfinished.add(&name, one.bytes, time_left);
+            }
+        }
         Ok(wire::GcRunNowReply {
-            round: Some(round_reply(round)),
-            kept_for_pushes,
+            round: Some(round_reply(done.round)),
+            kept_for_pushes: done.kept_links,
+            unfinished: largest(done.unfinished),
         })
     }
 }

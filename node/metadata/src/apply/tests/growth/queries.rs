@@ -1,5 +1,5 @@
 use super::*;
-use crate::ids::NodeId;
+use crate::ids::{LogTime, NodeId};
 use crate::placement::Topology;
 use crate::query::Attachments;
 
@@ -26,6 +26,11 @@ fn lookups(state: &State) -> Costs {
         .repository
         .unwrap();
     let ticket_id = TicketId::new(LogIndex(9), 0);
+    let link = &UnreferencedLink {
+        repository: id,
+        digest: *base,
+        since: LogTime(0),
+    };
     measure! { state, view, Growth::None;
         cluster(view),
         nodes(view),
@@ -55,6 +60,7 @@ fn lookups(state: &State) -> Costs {
         deleted_children(view, a, *gone),
         deleted_tags(view, Default::default(), 0, &mut None, PAGE),
         was_purged(view, a, gone),
+        was_named(view, link),
         is_linked_by(view, base, |_| true),
         linked_by(view, base, |_| true),
         is_referenced(view, base),
