@@ -161,6 +161,8 @@ enum Command {
     /// List and dismiss the images that imports and sync rules have left out.
     #[command(subcommand)]
     Skipped(skipped::Command),
+    /// Show where the space is, and what frees it.
+    Usage(commands::usage::Arguments),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
@@ -265,6 +267,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Token(command) => token::run(&nodes()?, output, command).await,
         Command::Grant(command) => grant::run(&nodes()?, output, command).await,
         Command::Audit(command) => audit::run(&nodes()?, output, command).await,
+        Command::Usage(usage) => commands::usage::run(&nodes()?, output, usage).await,
         Command::Gc(command) => gc::run(&nodes()?, output, command).await,
         Command::Events(events) => events::run(&nodes()?, output, events).await,
         Command::Webhook(command) => webhook::run(&nodes()?, output, command).await,

@@ -95,23 +95,16 @@ pub(crate) fn list<T, const N: usize>(
 ) {
     match format {
         Format::Json => println!("{:#}", Value::from_iter(items.iter().map(json))),
-        Format::Table => {
-            let mut table = table(&columns);
-            table.add_rows(
-                items
-                    .iter()
-                    .map(|item| row(item).map(|cell| printable(&cell))),
-            );
-            println!(
-                "{}",
-                table
-                    .lines()
-                    .map(|line| line.trim_end().to_owned())
-                    .collect::<Vec<_>>()
-                    .join("\n")
-            );
-        }
+        Format::Table => rows(columns, items.iter().map(row)),
     }
+}
+
+/// Prints a table.
+pub(crate) fn rows<const N: usize>(columns: [&str; N], rows: impl Iterator<Item = [String; N]>) {
+    let mut table = table(&columns);
+    table.add_rows(rows.map(|row| row.map(|cell| printable(&cell))));
+    let lines = table.lines().map(|line| line.trim_end().to_owned());
+    println!("{}", Vec::from_iter(lines).join("\n"));
 }
 
 /// A size as people read it.

@@ -48,6 +48,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     (
         "Storage",
         &[
+            "usage",
             "gc",
             "backup",
             "bucket",

@@ -22,6 +22,7 @@ use crate::certificates::Keeper;
 use crate::checks::Checks;
 use crate::config::Config;
 use crate::descriptors;
+use crate::disks::Disks;
 use crate::grpc::diagnostics::Reporter;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
@@ -72,12 +73,20 @@ impl Parts<'_> {
         }
     }
 
+    fn disks(&self) -> Disks {
+        Disks {
+            blobs: self.blobs.clone(),
+            registry: self.registry.clone(),
+            raft_directory: self.config.raw.node.data_dir.join("raft"),
+        }
+    }
+
     pub(crate) fn collector(&self, credentials: &LiveCredentials, work: &Shutdown) -> Collector {
         Collector {
             work: work.clone(),
             raft: self.raft.clone(),
             registry: self.registry.clone(),
-            blobs: self.blobs.clone(),
+            disks: self.disks(),
             credentials: credentials.clone(),
             tls: self.security.tls.clone(),
         }
@@ -120,7 +129,8 @@ pub(crate) fn services(
         admin: admin.clone(),
         access: parts.security.access.clone(),
         catalog: Catalog::new(admin.clone(), registry.clone())
-            .with_policies(parts.remotes.policies.clone()),
+            .with_policies(parts.remotes.policies.clone())
+            .with_nodes(Arc::new(nodes.clone())),
         remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
         cluster: Cluster::new(Arc::new(nodes.clone())),
         gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),

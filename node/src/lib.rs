@@ -14,6 +14,7 @@ pub mod commit;
 pub mod config;
 pub mod credentials;
 mod descriptors;
+mod disks;
 pub mod enroll;
 mod fenced;
 mod floors;

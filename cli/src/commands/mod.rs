@@ -38,4 +38,5 @@ pub(crate) mod sync;
 pub(crate) mod tag;
 pub(crate) mod upgrade;
 pub(crate) mod upstream;
+pub(crate) mod usage;
 pub(crate) mod webhook;

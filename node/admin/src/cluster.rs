@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use proto::admin::{EdgeCache, GcRound, HealthVerdict, Member, StatusReply};
+use metadata::ids::NodeId;
+use proto::admin::{EdgeCache, GcRound, HealthVerdict, LocalUsage, Member, StatusReply};
 use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
@@ -31,6 +32,11 @@ pub trait Nodes: Send + Sync + 'static {
 
     /// Has the leader run a round of garbage collection.
     async fn collect_on_leader(&self) -> Result<GcRound>;
+
+    /// What each member has on its disk besides counted copies; `None` for one that does not respond.
+    async fn usages(&self) -> Vec<(NodeId, Option<LocalUsage>)> {
+        Vec::new()
+    }
 }
 
 /// The cluster as one node finds it.

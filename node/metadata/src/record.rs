@@ -350,6 +350,13 @@ pub struct LinkRecord {
     pub rule: RuleId,
 }
 
+impl LinkRecord {
+    /// Whether a manifest, now purged, has named it since a client last pushed, mounted or touched it.
+    pub(crate) fn was_named(&self) -> bool {
+        self.unreferenced_since > Some(self.touched_at)
+    }
+}
+
 /// An open ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TicketRecord {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use metadata::command::{Command, RenewTickets};
 use metadata::ids::TicketId;
 use metadata::query::{self, TicketState};
+use oci::RepositoryName;
 
 use crate::error::not_stored;
 use crate::failpoints::hit;
@@ -52,6 +53,12 @@ impl Registry {
         while self.sessions.are_busy(QUIET) {
             tokio::time::sleep(QUIET_INTERVAL).await;
         }
+    }
+
+    /// The bytes that each upload on this node has received.
+    pub fn upload_sizes(&self) -> Vec<(RepositoryName, u64)> {
+        let sessions = self.sessions.all().into_iter();
+        Vec::from_iter(sessions.map(|one| (one.repository.clone(), one.offset_bytes())))
     }
 
     /// One round. What fails is tried again in the next one.

@@ -55,6 +55,7 @@ const OPEN: &[&str] = &[
     "Content/ListRepositories",
     "Content/ListTags",
     "Content/SetDescription",
+    "Content/Usage",
     "Events/AddWebhook",
     "Events/ListWebhooks",
     "Events/RemoveWebhook",

@@ -39,6 +39,15 @@ impl Content for ContentService {
         reply(catalog.repository(&who, &wanted.name).await)
     }
 
+    async fn usage(&self, request: Request<wire::UsageRequest>) -> Reply<wire::UsageReport> {
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        reply(
+            catalog
+                .usage(&who, &wanted.pattern, wanted.limit as usize)
+                .await,
+        )
+    }
+
     async fn delete_repository(
         &self,
         request: Request<wire::RepositoryRequest>,

@@ -1,9 +1,9 @@
-//! The gRPC adapter for this node's part of a debug bundle.
+//! The gRPC adapter for what only this node knows.
 
 use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};
-use proto::admin::{DiagnosticsReport, DiagnosticsRequest};
+use proto::admin::{DiagnosticsReport, DiagnosticsRequest, LocalUsage, LocalUsageRequest};
 use rpc::Reply;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 use crate::metrics::Collector;
 
@@ -27,5 +27,11 @@ impl Diagnostics for Reporter {
                 .unwrap_or_else(|error| format!("# failed to collect metrics: {error}\n")),
             warnings: crate::telemetry::recent_warnings(),
         }))
+    }
+
+    async fn usage(&self, _: Request<LocalUsageRequest>) -> Reply<LocalUsage> {
+        let usage = self.collector.disks.usage().await;
+        let usage = usage.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(usage))
     }
 }

@@ -6,12 +6,14 @@ use admin::AdminError;
 use admin::cluster::Nodes;
 use async_trait::async_trait;
 use futures::future::join_all;
+use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
+use proto::admin::diagnostics_client::DiagnosticsClient;
 use rpc::{Members, was_forwarded};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{AdminParts, overview};
 
@@ -22,6 +24,19 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 impl AdminParts {
     pub(super) fn members(&self) -> Members {
         Members::new(self.raft.clone(), self.dialer.clone())
+    }
+
+    /// `own` for this node, and `call` on the others. `None` for each that fails.
+    async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        own: impl Future<Output = Option<T>>,
+        call: impl Fn(Channel) -> F + Copy,
+    ) -> Vec<(NodeId, Option<T>)> {
+        let members = self.members();
+        let others = join_all(members.fan_out(members.others(), STATUS_TIMEOUT, call));
+        let (own, others) = tokio::join!(own, others);
+        let others = others.into_iter().map(|(node, reply)| (node, reply.ok()));
+        others.chain([(self.raft.node_id(), own)]).collect()
     }
 
     /// The call for the leader; `None` if this node has to respond itself.
@@ -79,6 +94,16 @@ impl Nodes for AdminParts {
             }
         }
         Ok((own, others))
+    }
+
+    async fn usages(&self) -> Vec<(NodeId, Option<wire::LocalUsage>)> {
+        let call = |channel| async {
+            DiagnosticsClient::new(channel)
+                .usage(wire::LocalUsageRequest {})
+                .await
+        };
+        let own = self.reporter.collector.disks.usage();
+        self.on_all(async { own.await.ok() }, call).await
     }
 
     async fn collect_on_leader(&self) -> admin::Result<wire::GcRound> {

@@ -16,12 +16,13 @@ use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use runtime::{JobStatus, Shutdown};
-use storage::blob::{BlobStore, DirectoryBlobs};
+use storage::blob::BlobStore;
 use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
 use self::page::Page;
 use crate::certificates;
+use crate::disks::Disks;
 
 /// Reads the metrics of a node's parts.
 #[derive(Clone)]
@@ -29,7 +30,7 @@ pub(crate) struct Collector {
     pub(crate) work: Shutdown,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) blobs: Arc<DirectoryBlobs>,
+    pub(crate) disks: Disks,
     pub(crate) credentials: LiveCredentials,
     pub(crate) tls: Option<Arc<tls::Tls>>,
 }
@@ -54,7 +55,9 @@ impl Collector {
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
         // A disk that fails must not take with it what tells so.
-        if let Err(error) = blob_directory(&mut page, &self.registry, self.blobs.as_ref()).await {
+        if let Err(error) =
+            blob_directory(&mut page, &self.registry, self.disks.blobs.as_ref()).await
+        {
             tracing::warn!(%error, "failed to collect some metrics");
         }
         Ok([page.0.gather(), prometheus::gather()].concat())

@@ -33,6 +33,7 @@ OPEN = {
     "Content/ListManifests": ("pull", "manifest list shop/app"),
     "Content/ListTags": ("pull", "tag list shop/app"),
     "Content/SetDescription": ("maintain", "repo describe shop/app text"),
+    "Content/Usage": ("owner", "usage shop/*"),
     "Events/AddWebhook": ("owner", "webhook add shop.new http://127.0.0.1:9 --repos shop/* --dry-run"),
     "Events/RemoveWebhook": ("owner", "webhook remove shop.cd --dry-run"),
     "Gc/DeletedManifests": ("maintain", "manifest list-deleted shop/app"),
@@ -55,6 +56,7 @@ OPEN = {
 LISTS = {
     "Audit/List": ("owner", "audit list --limit 1000"),
     "Content/ListRepositories": ("pull", "repo list"),
+    "Content/Usage": ("owner", "usage"),
     "Events/ListWebhooks": ("owner", "webhook list"),
     "Policies/FindVulnerability": ("pull", "scan find openssl"),
     "Policies/Get": ("owner", "get"),

@@ -3,7 +3,9 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use input::{counted, plural};
-use proto::admin::{GcRound, GcRunNowReply, GcRunRequest, GcStatusReply, GcStatusRequest};
+use proto::admin::{
+    GcRound, GcRunNowReply, GcRunRequest, GcStatusReply, GcStatusRequest, UsageRequest,
+};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
@@ -84,6 +86,7 @@ pub(super) async fn run(
     } else if arguments.now {
         print_round(&round);
         print_unfinished(&done);
+        print_untagged(endpoints).await;
     } else {
         print_round(&round);
         print_waiting(&waiting);
@@ -131,6 +134,25 @@ fn print_unfinished(done: &GcRunNowReply) {
         // Images need them too, or the node is older than 0.5.0.
         let kept = plural(done.kept_for_pushes, "blob is", "blobs are");
         println!("{kept} kept for unfinished pushes of the last hour");
+    }
+}
+
+/// A hint, which a node older than 0.5.0 cannot give.
+async fn print_untagged(endpoints: &Endpoints) {
+    let Ok(mut content) = client::content(endpoints).await else {
+        return;
+    };
+    let report = content
+        .usage(client::request(UsageRequest::default()))
+        .await;
+    for part in report.iter().flat_map(|report| &report.get_ref().parts) {
+        if part.name == "untagged" && part.bytes > 0 {
+            let size = output::size(part.bytes);
+            println!(
+                "{size} stays in untagged images, which `{}` deletes",
+                part.freed_by
+            );
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod restores;
 mod state;
 mod summary;
 mod tags;
+mod usage;
 mod vulnerabilities;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub use restores::DeletedPage;
 pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 
+use crate::cluster::Nodes;
 use crate::{Admin, AdminError, Principal, Result, blocking, deadline};
 
 /// Scans and parses under way at once, so that browsing cannot starve pulls.
@@ -43,6 +45,7 @@ pub struct Catalog {
     states: Option<Arc<state::States>>,
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
     orders: Arc<manifests::Orders>,
+    nodes: Option<Arc<dyn Nodes>>,
 }
 
 crate::reviewed_by_admin!(Catalog);
@@ -57,6 +60,7 @@ impl Catalog {
             readers: Arc::new(Semaphore::new(READERS)),
             usages: Arc::new(Cache::new(USAGES_MAX)),
             orders: Arc::default(),
+            nodes: None,
         }
     }
 
@@ -65,6 +69,15 @@ impl Catalog {
     pub fn with_policies(self, policies: Arc<policy::Policies>) -> Catalog {
         Catalog {
             states: Some(Arc::new(state::States::new(policies))),
+            ..self
+        }
+    }
+
+    /// The same service, whose usage includes the nodes' uploads, caches and trash.
+    #[must_use]
+    pub fn with_nodes(self, nodes: Arc<dyn Nodes>) -> Catalog {
+        Catalog {
+            nodes: Some(nodes),
             ..self
         }
     }

@@ -4,6 +4,7 @@ mod audit;
 mod backups;
 mod plans;
 mod tokens;
+mod usage;
 
 use access::AccessOptions;
 use fixture::Fixture;

@@ -163,7 +163,7 @@ pub fn unreferenced_links(
 /// Whether a manifest, now purged, has named the link since a client last pushed, mounted or touched it.
 pub fn was_named(view: &dyn MetadataView, link: &UnreferencedLink) -> Result<bool, ViewError> {
     let record: Option<LinkRecord> = scan::load(view, &key::link(link.repository, &link.digest))?;
-    Ok(record.is_some_and(|record| record.touched_at < link.since))
+    Ok(record.is_some_and(|record| record.was_named()))
 }
 
 /// A manifest that nothing needs.

@@ -112,6 +112,11 @@ impl DirectoryBlobs {
             .unwrap_or(Err(BlobError::Failed))
     }
 
+    /// The room on the file system of the blobs, and then on those of the index and of `other` if they differ.
+    pub async fn rooms(&self, other: std::path::PathBuf) -> Result<Vec<super::Room>, BlobError> {
+        self.ask(move |shelf| shelf.disk.rooms(&other)).await
+    }
+
     /// Asks the file system how it is. One that hangs keeps nobody waiting.
     async fn ask<T: Send + 'static>(
         &self,
@@ -280,6 +285,10 @@ impl BlobStore for DirectoryBlobs {
 
     async fn staged_names(&self) -> Result<Vec<String>, BlobError> {
         self.blocking(|shelf| shelf.files.upload_names()).await
+    }
+
+    async fn staged_bytes(&self) -> Result<u64, BlobError> {
+        self.ask(|shelf| shelf.files.upload_bytes()).await
     }
 
     async fn stat(&self, digest: &Digest) -> Result<Option<BlobStat>, BlobError> {

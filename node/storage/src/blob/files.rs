@@ -107,6 +107,13 @@ impl Files {
         Ok(names)
     }
 
+    /// The lengths of the staged files. One that goes meanwhile counts as empty.
+    pub(super) fn upload_bytes(&self) -> Result<u64, BlobError> {
+        let names = self.upload_names()?.into_iter();
+        let files = names.flat_map(|name| std::fs::symlink_metadata(self.uploads.join(name)));
+        Ok(files.map(|file| file.len()).sum())
+    }
+
     /// Where a blob belongs.
     pub(super) fn blob(&self, digest: &Digest) -> PathBuf {
         let hex = digest.hex();

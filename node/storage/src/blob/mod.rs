@@ -50,6 +50,7 @@ pub use directory::DirectoryBlobs;
 pub use memory::MemoryBlobs;
 pub use options::BlobOptions;
 pub use reader::BlobReader;
+pub use space::Room;
 pub use staged::{ReadMark, StagedBlob, StagedReader};
 
 /// Unit of checksums and of reading, in bytes.
@@ -127,6 +128,11 @@ pub trait BlobStore: Send + Sync + 'static {
 
     /// Names of what is staged on disk.
     async fn staged_names(&self) -> Result<Vec<String>, BlobError>;
+
+    /// The bytes that are staged on disk: uploads, and copies of other nodes' uploads.
+    async fn staged_bytes(&self) -> Result<u64, BlobError> {
+        Ok(0)
+    }
 
     /// Whether the blob is here.
     async fn stat(&self, digest: &Digest) -> Result<Option<BlobStat>, BlobError>;

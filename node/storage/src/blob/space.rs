@@ -27,6 +27,19 @@ const SAMPLE_MARGIN_INODES: u64 = 16_384;
 /// What an upload is charged. One that writes more asks the disk as it goes.
 const ADMITTED_BYTES: u64 = 1 << 20;
 
+/// How far one file system is from refusing writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// A directory on it.
+    pub directory: PathBuf,
+    /// What is used and what this process may still use, as `df` counts it.
+    pub capacity_bytes: u64,
+    /// What may still be written before uploads are refused.
+    pub room_bytes: u64,
+    /// Its inodes, and those that are left. Some file systems count none.
+    pub inodes: (u64, u64),
+}
+
 /// State of the disk that all parts of a blob store share.
 pub(super) struct Disk {
     directory: PathBuf,
@@ -68,6 +81,32 @@ impl Disk {
             free_bytes: free_bytes(&stat),
             min_free_bytes: self.min_free_bytes,
         })
+    }
+
+    /// Of the blobs first, and then of the index and of `other`, where those are on other file systems.
+    pub(super) fn rooms(&self, other: &Path) -> Result<Vec<Room>, BlobError> {
+        let (mut rooms, mut devices) = (Vec::new(), Vec::new());
+        for (directory, floor) in [
+            (&*self.directory, self.min_free_bytes),
+            (&*self.index.0, self.index.1),
+            (other, 0),
+        ] {
+            let (device, _) = place(directory)?;
+            if !devices.contains(&device) {
+                devices.push(device);
+                let stat = statvfs(directory)?;
+                let used = stat.f_blocks.saturating_sub(stat.f_bfree);
+                rooms.push(Room {
+                    directory: directory.to_owned(),
+                    capacity_bytes: used
+                        .saturating_mul(stat.f_frsize)
+                        .saturating_add(free_bytes(&stat)),
+                    room_bytes: free_bytes(&stat).saturating_sub(floor),
+                    inodes: (stat.f_files, stat.f_favail),
+                });
+            }
+        }
+        Ok(rooms)
     }
 
     /// Whether the directory can be written, and if not, why.

@@ -11,7 +11,7 @@ use http::StatusCode;
 use http::request::Parts;
 use proto::admin::{
     AccessChange, AddWebhookReply, AddWebhookRequest, EventFeed, GcRound, GcStatusReply,
-    HealthVerdict, ListWebhooksReply,
+    HealthVerdict, ListWebhooksReply, UsageReport,
 };
 use proto::record::Event;
 use proto::resource::SnapshotRecord;
@@ -29,6 +29,7 @@ pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(get_cluster))
         .routes(routes!(get_health))
+        .routes(routes!(get_usage))
         .routes(routes!(get_gc))
         .routes(routes!(dry_run_gc))
         .routes(routes!(run_gc))
@@ -51,6 +52,14 @@ struct Pause {
 struct Explanation {
     /// Sentences.
     lines: Vec<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Usage {
+    /// A pattern such as `team/*`. The default is everything that the caller administers or owns.
+    pattern: Option<String>,
+    /// Repositories to list: 100 by default, at most 10,000.
+    limit: Option<usize>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -106,6 +115,24 @@ async fn get_cluster(call: Extension<Call>) -> Result<Json<ClusterMap>> {
 #[utoipa::path(get, path = "/health", tag = "operations", responses((status = OK, body = HealthVerdict)))]
 async fn get_health(call: Extension<Call>) -> Result<Json<HealthVerdict>> {
     Ok(Json(call.services.cluster.health(&call.who).await?))
+}
+
+/// Get where the space is, by reason, by repository and by node.
+#[utoipa::path(get, path = "/usage", tag = "operations", params(Usage), responses((status = OK, body = UsageReport)))]
+async fn get_usage(
+    call: Extension<Call>,
+    Query(wanted): Query<Usage>,
+) -> Result<Json<UsageReport>> {
+    let (pattern, limit) = (
+        wanted.pattern.unwrap_or_default(),
+        wanted.limit.unwrap_or(PAGE),
+    );
+    Ok(Json(
+        call.services
+            .catalog
+            .usage(&call.who, &pattern, limit)
+            .await?,
+    ))
 }
 
 /// Get the state of garbage collection.

@@ -1,0 +1,159 @@
+//! `clusterctl usage`.
+
+use clap::Args;
+use input::counted;
+use proto::admin::{NodeUsage, RepositoryUsage, UsagePart, UsageReport, UsageRequest};
+use serde_json::json;
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format};
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Only these repositories, such as 'shop/*'. The default is all, or for an owner those of their teams.
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pattern: Option<String>,
+    /// Maximum number of repositories to list. The others are summed up.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    // No deadline: it reads every manifest.
+    let wanted = UsageRequest {
+        pattern: arguments.pattern.unwrap_or_default(),
+        limit: arguments.limit,
+    };
+    let report = client::content(endpoints).await?.usage(wanted).await?;
+    let report = report.into_inner();
+    if format == Format::Json {
+        println!("{:#}", json!(report));
+    } else {
+        print_parts(&report);
+        print_repositories(&report);
+        print_nodes(&report);
+    }
+    for node in &report.unreachable_nodes {
+        let text = format!("node {node} did not report its uploads, cache and trash");
+        output::remark("warning", &text);
+    }
+    Ok(())
+}
+
+/// A dash keeps the figures that matter in sight.
+fn size(bytes: u64) -> String {
+    if bytes == 0 {
+        "-".to_owned()
+    } else {
+        output::size(bytes)
+    }
+}
+
+fn print_parts(report: &UsageReport) {
+    let mut parts = report.parts.clone();
+    parts.push(UsagePart {
+        name: "total".to_owned(),
+        bytes: parts.iter().map(|part| part.bytes).sum(),
+        stored_bytes: parts.iter().map(|part| part.stored_bytes).sum(),
+        freed_by: String::new(),
+    });
+    let row = |one: &UsagePart| {
+        [
+            one.name.clone(),
+            size(one.bytes),
+            size(one.stored_bytes),
+            one.freed_by.clone(),
+        ]
+    };
+    output::rows(
+        ["PART", "SIZE", "ALL COPIES", "FREED BY"],
+        parts.iter().map(row),
+    );
+    println!(
+        "\nWhat you delete counts as deleted until it can no longer be restored, or until `gc run --now`."
+    );
+    if report.shared_bytes > 0 {
+        let shared = size(report.shared_bytes);
+        println!(
+            "Other repositories also have {shared} of what is untagged, deleted or unfinished here."
+        );
+    }
+}
+
+fn print_repositories(report: &UsageReport) {
+    let others = report
+        .others
+        .clone()
+        .filter(|_| report.other_repositories > 0);
+    let others = others.map(|sum| RepositoryUsage {
+        name: format!("({})", counted(report.other_repositories, "other")),
+        ..sum
+    });
+    let row = |one: &RepositoryUsage| {
+        let name = if one.name.is_empty() {
+            "(none)"
+        } else {
+            &one.name
+        };
+        [
+            name.to_owned(),
+            size(one.total_bytes),
+            size(one.tagged_bytes),
+            size(one.untagged_bytes),
+            size(one.deleted_bytes),
+            size(one.unfinished_bytes),
+            size(one.cached_bytes),
+        ]
+    };
+    if !report.repositories.is_empty() {
+        println!();
+        output::rows(
+            [
+                "REPOSITORY",
+                "SIZE",
+                "TAGGED",
+                "UNTAGGED",
+                "DELETED",
+                "UNFINISHED",
+                "CACHED",
+            ],
+            report.repositories.iter().chain(&others).map(row),
+        );
+    }
+}
+
+fn print_nodes(report: &UsageReport) {
+    let row = |one: &NodeUsage| {
+        [
+            one.node_id.to_string(),
+            size(one.total_bytes),
+            size(one.copy_bytes),
+            size(one.upload_bytes),
+            size(one.cache_bytes),
+            size(one.trash_bytes),
+            one.room_bytes.map_or("unknown".to_owned(), output::size),
+        ]
+    };
+    if !report.nodes.is_empty() {
+        println!();
+        output::rows(
+            [
+                "NODE",
+                "STORES",
+                "COPIES",
+                "UPLOADS",
+                "CACHE",
+                "TRASH",
+                "ROOM LEFT",
+            ],
+            report.nodes.iter().map(row),
+        );
+    }
+    if report.bucket_bytes > 0 {
+        println!("\nThe bucket stores {}.", size(report.bucket_bytes));
+    }
+}

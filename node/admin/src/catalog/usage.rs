@@ -1,0 +1,315 @@
+//! Where the space is: by reason, by repository and by node.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+
+use metadata::ids::NodeId;
+use metadata::pattern::RepositoryPattern;
+use metadata::query::usage::{self, Contents, Part};
+use metadata::query::{self, BlobRecord};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName};
+use proto::admin::{LocalUsage, NodeUsage, RepositoryUsage, UsagePart, UsageReport};
+
+use super::Catalog;
+use crate::{AdminError, Principal, Result, plan};
+
+const LISTED: usize = 100;
+const LISTED_MAX: usize = 10_000;
+
+/// A blob of several repositories, until all of them are read.
+struct Shared {
+    part: Part,
+    row: usize,
+    size_bytes: u64,
+    copies: u64,
+    links_left: u64,
+}
+
+#[derive(Default)]
+struct Tally {
+    rows: Vec<RepositoryUsage>,
+    /// With every copy.
+    stored: BTreeMap<Part, u64>,
+    holders: BTreeMap<NodeId, u64>,
+    shared: HashMap<u128, Shared>,
+    shared_bytes: u64,
+}
+
+fn bytes_of(row: &mut RepositoryUsage, part: Part) -> &mut u64 {
+    match part {
+        Part::Tagged => &mut row.tagged_bytes,
+        Part::Cached => &mut row.cached_bytes,
+        Part::Untagged => &mut row.untagged_bytes,
+        Part::Unfinished => &mut row.unfinished_bytes,
+        Part::Deleted => &mut row.deleted_bytes,
+    }
+}
+
+fn sum(rows: &[RepositoryUsage]) -> RepositoryUsage {
+    let of = |bytes: fn(&RepositoryUsage) -> u64| rows.iter().map(bytes).sum();
+    RepositoryUsage {
+        name: String::new(),
+        total_bytes: of(|row| row.total_bytes),
+        tagged_bytes: of(|row| row.tagged_bytes),
+        untagged_bytes: of(|row| row.untagged_bytes),
+        deleted_bytes: of(|row| row.deleted_bytes),
+        unfinished_bytes: of(|row| row.unfinished_bytes),
+        cached_bytes: of(|row| row.cached_bytes),
+    }
+}
+
+impl Tally {
+    fn read(view: &dyn MetadataView, patterns: &[RepositoryPattern]) -> Result<Tally> {
+        let mut tally = Tally::default();
+        for name in query::matching_repositories(view, patterns, None, usize::MAX)? {
+            let (row, is_cached) = (
+                tally.row(name.as_str()),
+                mirror::cache::is_cached(view, &name)?,
+            );
+            if let Some(contents) = Contents::read(view, &name)? {
+                contents.each_blob(view, |digest, part, blob| {
+                    let is_live = matches!(part, Part::Tagged | Part::Untagged);
+                    let part = if is_cached && is_live {
+                        Part::Cached
+                    } else {
+                        part
+                    };
+                    tally.link(row, digest, part, blob);
+                })?;
+            }
+        }
+        for blob in std::mem::take(&mut tally.shared).into_values() {
+            tally.shared_bytes += if blob.part > Part::Cached {
+                blob.size_bytes
+            } else {
+                0
+            };
+            tally.charge(blob.row, blob.part, blob.size_bytes, blob.copies);
+        }
+        if is_everything(patterns) {
+            let row = tally.row("");
+            usage::each_unlinked_blob(view, |blob| {
+                tally.hold(blob);
+                tally.charge(
+                    row,
+                    Part::Deleted,
+                    blob.size_bytes,
+                    blob.holders.len() as u64,
+                );
+            })?;
+        }
+        Ok(tally)
+    }
+
+    fn row(&mut self, name: &str) -> usize {
+        self.rows.push(RepositoryUsage {
+            name: name.to_owned(),
+            ..RepositoryUsage::default()
+        });
+        self.rows.len() - 1
+    }
+
+    fn link(&mut self, row: usize, digest: &Digest, part: Part, blob: &BlobRecord) {
+        let key = usage::short_key(digest);
+        let mut seen = self.shared.remove(&key).unwrap_or_else(|| {
+            self.hold(blob);
+            Shared {
+                part,
+                row,
+                size_bytes: blob.size_bytes,
+                copies: blob.holders.len() as u64,
+                links_left: blob.rules.iter().map(|rule| rule.links).sum(),
+            }
+        });
+        (seen.part, seen.row) = (seen.part, seen.row).min((part, row));
+        seen.links_left = seen.links_left.saturating_sub(1);
+        if seen.links_left == 0 {
+            self.charge(seen.row, seen.part, seen.size_bytes, seen.copies);
+        } else {
+            self.shared.insert(key, seen);
+        }
+    }
+
+    fn hold(&mut self, blob: &BlobRecord) {
+        for holder in &blob.holders {
+            *self.holders.entry(*holder).or_default() += blob.size_bytes;
+        }
+    }
+
+    fn charge(&mut self, row: usize, part: Part, bytes: u64, copies: u64) {
+        self.rows[row].total_bytes += bytes;
+        *bytes_of(&mut self.rows[row], part) += bytes;
+        *self.stored.entry(part).or_default() += bytes * copies;
+    }
+
+    /// In a report on everything, the nodes' own figures count instead of `copies`: they include the copies of uploads.
+    fn add_uploads(&mut self, patterns: &[RepositoryPattern], locals: &Locals) {
+        let rows = self.rows.iter().enumerate();
+        let mut rows = BTreeMap::from_iter(rows.map(|(at, row)| (row.name.clone(), at)));
+        let locals = locals.iter().flat_map(|(_, local)| local);
+        for (name, bytes) in locals.flat_map(|local| &local.uploads) {
+            let is_wanted = |name| patterns.iter().any(|pattern| pattern.matches(&name));
+            if RepositoryName::parse(name).is_ok_and(is_wanted) {
+                let row = *rows.entry(name.clone()).or_insert_with(|| self.row(name));
+                let copies = u64::from(!is_everything(patterns));
+                self.charge(row, Part::Unfinished, *bytes, copies);
+            }
+        }
+    }
+
+    fn nodes(&self, locals: &Locals) -> Vec<NodeUsage> {
+        let ids = self.holders.keys().map(|id| (*id, None));
+        let own = locals
+            .iter()
+            .map(|(id, local)| (*id, local.as_ref().and_then(|one| one.node)));
+        let mut nodes = BTreeMap::from_iter(ids.chain(own));
+        nodes.remove(&NodeId::BUCKET);
+        let complete = |(id, node): (NodeId, Option<NodeUsage>)| {
+            let (node, copy_bytes) = (node.unwrap_or_default(), self.held_by(id));
+            let own_bytes =
+                node.upload_bytes + node.cache_bytes + node.trash_bytes + node.quarantine_bytes;
+            NodeUsage {
+                node_id: id.0,
+                total_bytes: copy_bytes + own_bytes,
+                copy_bytes,
+                ..node
+            }
+        };
+        nodes.into_iter().map(complete).collect()
+    }
+
+    fn held_by(&self, holder: NodeId) -> u64 {
+        self.holders.get(&holder).copied().unwrap_or(0)
+    }
+
+    /// `pattern` goes into the commands.
+    fn parts(&self, pattern: &str, nodes: &[NodeUsage]) -> Vec<UsagePart> {
+        const NOW: &str = "clusterctl gc run --now";
+        let mut all = sum(&self.rows);
+        let local = |bytes: fn(&NodeUsage) -> u64| nodes.iter().map(bytes).sum::<u64>();
+        let mut part =
+            |name: &str, part: Option<Part>, local_bytes: u64, freed_by: &str| UsagePart {
+                name: name.to_owned(),
+                bytes: part.map_or(0, |part| *bytes_of(&mut all, part)),
+                stored_bytes: part.and_then(|part| self.stored.get(&part)).unwrap_or(&0)
+                    + local_bytes,
+                freed_by: freed_by.to_owned(),
+            };
+        let untagged = format!("clusterctl manifest delete '{pattern}' --untagged");
+        let (uploads, abandon) = (
+            local(|node| node.upload_bytes),
+            format!("{NOW} --abandon-pushes"),
+        );
+        let (caches, evict) = (
+            local(|node| node.cache_bytes),
+            "clusterctl upstream remove NAME",
+        );
+        let mut parts = vec![
+            part(
+                "tagged",
+                Some(Part::Tagged),
+                0,
+                "clusterctl repo delete NAME, or retention add",
+            ),
+            part("untagged", Some(Part::Untagged), 0, &untagged),
+            part("deleted", Some(Part::Deleted), 0, NOW),
+            part("unfinished", Some(Part::Unfinished), uploads, &abandon),
+            part("cached", Some(Part::Cached), caches, evict),
+        ];
+        if !nodes.is_empty() {
+            parts.push(part("trash", None, local(|node| node.trash_bytes), NOW));
+        }
+        if let bytes @ 1.. = local(|node| node.quarantine_bytes) {
+            parts.push(part(
+                "quarantine",
+                None,
+                bytes,
+                "rm blobs/quarantine/* in the data directory",
+            ));
+        }
+        parts
+    }
+
+    fn report(
+        mut self,
+        patterns: &[RepositoryPattern],
+        locals: &Locals,
+        limit: usize,
+    ) -> UsageReport {
+        self.add_uploads(patterns, locals);
+        let is_whole = is_everything(patterns);
+        let nodes = if is_whole {
+            self.nodes(locals)
+        } else {
+            Vec::new()
+        };
+        let pattern = match patterns {
+            [only] => only.as_str(),
+            _ => "PATTERN",
+        };
+        let (parts, bucket_bytes) = (self.parts(pattern, &nodes), self.held_by(NodeId::BUCKET));
+        self.rows.retain(|row| row.total_bytes > 0);
+        self.rows.sort_by_key(|row| Reverse(row.total_bytes));
+        let others = self.rows.split_off(limit.min(self.rows.len()));
+        let silent = locals.iter().filter(|(_, local)| local.is_none());
+        UsageReport {
+            parts,
+            repositories: self.rows,
+            other_repositories: others.len() as u64,
+            others: Some(sum(&others)),
+            nodes,
+            bucket_bytes,
+            unreachable_nodes: silent.map(|(id, _)| id.0).collect(),
+            shared_bytes: self.shared_bytes,
+        }
+    }
+}
+
+type Locals = [(NodeId, Option<LocalUsage>)];
+
+fn is_everything(patterns: &[RepositoryPattern]) -> bool {
+    patterns.iter().any(RepositoryPattern::matches_all)
+}
+
+impl Catalog {
+    /// The space that the matching repositories take. An empty pattern is everything that the principal administers or owns.
+    pub async fn usage(
+        &self,
+        principal: &Principal,
+        pattern: &str,
+        limit: usize,
+    ) -> Result<UsageReport> {
+        let authority = principal.authority()?;
+        let patterns = if !pattern.is_empty() {
+            authority.require(pattern)?;
+            vec![pattern.parse()?]
+        } else if authority.is_admin() {
+            vec!["*".parse()?]
+        } else {
+            authority.patterns().to_vec()
+        };
+        let wanted = patterns.clone();
+        let tally = self.read(principal, move |view| Tally::read(view, &wanted));
+        let locals =
+            futures::future::OptionFuture::from(self.nodes.as_ref().map(|all| all.usages()));
+        let (tally, locals) = tokio::join!(tally, locals);
+        let (tally, limit) = (
+            tally?,
+            if limit == 0 {
+                LISTED
+            } else {
+                limit.min(LISTED_MAX)
+            },
+        );
+        let has_matches = pattern.is_empty() || !tally.rows.is_empty();
+        let report = tally.report(&patterns, &locals.unwrap_or_default(), limit);
+        if !has_matches && report.repositories.is_empty() && !pattern.ends_with('*') {
+            let hint = plan::hint(pattern);
+            return Err(AdminError::Precondition(format!(
+                "no repository matches {pattern}{hint}"
+            )));
+        }
+        Ok(report)
+    }
+}
