@@ -19,6 +19,7 @@ const JSON: &[&str] = &[
     "admin.v1.BucketStatus",
     "admin.v1.CreateTokenReply",
     "admin.v1.DeleteRepositoryReply",
+    "admin.v1.DeleteUntaggedReply",
     "admin.v1.DeletedManifest",
     "admin.v1.EdgeCache",
     "admin.v1.Effect",

@@ -1,9 +1,11 @@
 //! `clusterctl manifest`.
 
 use clap::Subcommand;
+use input::counted;
 use proto::admin::{
-    DeleteManifestReply, DeleteManifestRequest, DeletedManifest, DeletedManifestsRequest,
-    ListManifestsRequest, ListedManifest, RestoreManifestReply, RestoreManifestRequest,
+    DeleteManifestReply, DeleteManifestRequest, DeleteUntaggedReply, DeleteUntaggedRequest,
+    DeletedManifest, DeletedManifestsRequest, ListManifestsRequest, ListedManifest,
+    RestoreManifestReply, RestoreManifestRequest,
 };
 use serde_json::{Value, json};
 
@@ -24,10 +26,13 @@ pub(crate) enum Command {
     },
     /// Delete a manifest with its tags, and an index with the platforms that nothing else needs. It can be restored for gc.undelete_ms.
     Delete {
-        /// Repository name, or REPOSITORY@DIGEST.
+        /// Repository name, or REPOSITORY@DIGEST. With --untagged, also a pattern such as 'ci/*'.
         repository: String,
         /// Manifest digest, unless given as REPOSITORY@DIGEST.
         digest: Option<String>,
+        /// Delete every image that no tag, index or image set needs.
+        #[arg(long, conflicts_with = "digest")]
+        untagged: bool,
     },
     /// List deleted manifests and how long they can still be restored.
     ListDeleted {
@@ -71,7 +76,14 @@ pub(crate) async fn run(
             )
             .await
         }
-        Command::Delete { repository, digest } => {
+        Command::Delete {
+            repository,
+            untagged: true,
+            ..
+        } => delete_untagged(endpoints, format, repository).await,
+        Command::Delete {
+            repository, digest, ..
+        } => {
             let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
             delete(
                 endpoints,
@@ -133,6 +145,42 @@ async fn delete(
     }
     if done.platforms > 0 {
         println!("deleted platforms: {}", done.platforms);
+    }
+    Ok(())
+}
+
+async fn delete_untagged(
+    endpoints: &Endpoints,
+    format: Format,
+    repositories: String,
+) -> Result<(), CommandError> {
+    // No deadline: each manifest is a log entry.
+    let wanted = tonic::Request::new(DeleteUntaggedRequest { repositories });
+    let done: DeleteUntaggedReply =
+        plan::submit(endpoints, format, "Content/DeleteUntagged", wanted)
+            .await?
+            .into_inner();
+    if format == Format::Json {
+        println!("{:#}", json!(done));
+        return Ok(());
+    }
+    println!(
+        "deleted {}",
+        counted(done.deleted_manifests, "untagged manifest")
+    );
+    if done.deleted_manifests > 0 {
+        println!(
+            "`manifest restore` undoes it, until `gc run --now` or gc.undelete_ms frees the space"
+        );
+    }
+    if done.skipped_manifests > 0 {
+        println!(
+            "skipped {} that changed meanwhile",
+            counted(done.skipped_manifests, "manifest")
+        );
+    }
+    if done.has_more {
+        println!("more may remain; run this again");
     }
     Ok(())
 }

@@ -69,6 +69,14 @@ impl Content for ContentService {
         )
     }
 
+    async fn delete_untagged(
+        &self,
+        request: Request<wire::DeleteUntaggedRequest>,
+    ) -> Reply<wire::DeleteUntaggedReply> {
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        reply(catalog.delete_untagged(&who, &wanted.repositories).await)
+    }
+
     async fn set_description(
         &self,
         request: Request<wire::SetDescriptionRequest>,

@@ -29,6 +29,7 @@ OPEN = {
     "Content/DeleteManifest": ("maintain", "manifest delete shop/app@{live} --dry-run"),
     "Content/DeleteRepository": ("maintain", "repo delete shop/app --dry-run"),
     "Content/DeleteTag": ("maintain", "tag delete shop/app:live --dry-run"),
+    "Content/DeleteUntagged": ("maintain", "manifest delete shop/app --untagged --dry-run"),
     "Content/GetRepository": ("pull", "repo show shop/app"),
     "Content/ListManifests": ("pull", "manifest list shop/app"),
     "Content/ListTags": ("pull", "tag list shop/app"),

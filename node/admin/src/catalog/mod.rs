@@ -11,6 +11,7 @@ mod restores;
 mod state;
 mod summary;
 mod tags;
+mod untagged;
 mod usage;
 mod vulnerabilities;
 

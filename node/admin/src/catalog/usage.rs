@@ -111,7 +111,7 @@ impl Tally {
     }
 
     fn link(&mut self, row: usize, digest: &Digest, part: Part, blob: &BlobRecord) {
-        let key = usage::short_key(digest);
+        let key = Contents::key(digest);
         let mut seen = self.shared.remove(&key).unwrap_or_else(|| {
             self.hold(blob);
             Shared {

@@ -128,3 +128,47 @@ async fn a_pattern_shows_nothing_of_other_repositories_or_of_the_nodes() {
     assert!(typo.to_string().starts_with("no repository matches ap"));
     assert!(catalog.usage(&Principal::Anybody, "", 0).await.is_err());
 }
+
+#[tokio::test]
+async fn deleting_untagged_images_empties_that_part_and_takes_what_its_plan_lists() {
+    let (fixture, catalog) = filled();
+    let app = &fixture.images;
+    // A platform of two untagged indexes, one that a tagged index has too, and one of an index that `/v2/` has deleted.
+    app.push(app.index("second", &["platform", "kept"], &[]));
+    app.push(app.image("orphan", &["oooo"], &[]));
+    app.push(app.index("deleted", &["orphan"], &["v2"]));
+    delete(app, "deleted");
+    let mut signature = app.image("signature", &["s"], &[]);
+    signature.facts.subject = Some(Images::digest("index"));
+    app.push(signature);
+
+    let review = Review::new(ReviewOptions {
+        dry_run: true,
+        ..ReviewOptions::default()
+    });
+    let dry = catalog
+        .reviewed(&review)
+        .delete_untagged(OPERATOR, "*")
+        .await;
+    assert!(matches!(dry, Err(AdminError::Held(Held::DryRun))));
+    let mut planned = Vec::from_iter(
+        review
+            .plan()
+            .unwrap()
+            .effects
+            .into_iter()
+            .map(|one| one.target),
+    );
+    let mut wanted = ["index", "second", "platform", "orphan"]
+        .map(|body| format!("app@{}", Images::digest(body)));
+    planned.sort();
+    wanted.sort();
+    assert_eq!(planned, wanted);
+
+    let done = catalog.delete_untagged(OPERATOR, "*").await.unwrap();
+    assert_eq!((done.deleted_manifests, done.skipped_manifests), (4, 0));
+    let report = catalog.usage(OPERATOR, "app", 0).await.unwrap();
+    assert_eq!(rows(&report), [("app", [5, 0, 17, 11])]);
+    let again = catalog.delete_untagged(OPERATOR, "app").await.unwrap();
+    assert_eq!(again.deleted_manifests, 0);
+}

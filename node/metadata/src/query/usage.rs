@@ -29,11 +29,6 @@ pub enum Part {
     Deleted,
 }
 
-/// Half of a digest, which is enough to tell blobs apart in a report.
-pub fn short_key(digest: &Digest) -> u128 {
-    u128::from_be_bytes(digest.as_bytes().first_chunk().copied().unwrap_or_default())
-}
-
 struct Node {
     part: Part,
     /// Its subject is here, or was.
@@ -67,6 +62,11 @@ fn each(
 }
 
 impl Contents {
+    /// Half of a digest, which is enough to tell blobs apart in a report.
+    pub fn key(digest: &Digest) -> u128 {
+        u128::from_be_bytes(digest.as_bytes().first_chunk().copied().unwrap_or_default())
+    }
+
     /// `None` if the repository is unknown.
     pub fn read(
         view: &dyn MetadataView,
@@ -157,13 +157,13 @@ impl Contents {
                 .get(&digest)
                 .map_or(Part::Deleted, |node| node.part);
             for blob in ReferencesRecord::decode(key, value)?.blobs {
-                let known = parts.entry(short_key(&blob)).or_insert(part);
+                let known = parts.entry(Contents::key(&blob)).or_insert(part);
                 *known = part.min(*known);
             }
             Ok(())
         })?;
         each(view, Table::Link, self.id, |digest, key, value| {
-            let part = match parts.get(&short_key(&digest)) {
+            let part = match parts.get(&Contents::key(&digest)) {
                 Some(part) => *part,
                 None if LinkRecord::decode(key, value)?.was_named() => Part::Deleted,
                 None => Part::Unfinished,

@@ -5,8 +5,8 @@ use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use http::StatusCode;
 use proto::admin::{
-    AccessChange, DeleteRepositoryReply, ManifestPage, Repository, RepositoryPage, RestoreTagReply,
-    TagPage,
+    AccessChange, DeleteRepositoryReply, DeleteUntaggedReply, ManifestPage, Repository,
+    RepositoryPage, RestoreTagReply, TagPage,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -29,6 +29,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(get_tag_history))
         .routes(routes!(roll_back_tag))
         .routes(routes!(get_image, delete_image))
+        .routes(routes!(delete_untagged_images))
         .routes(routes!(list_deleted_images))
         .routes(routes!(restore_image))
 }
@@ -116,6 +117,20 @@ async fn get_repository(
 ) -> Result<Json<Repository>> {
     Ok(Json(
         call.services.catalog.repository(&call.who, &name).await?,
+    ))
+}
+
+/// Delete the images that no tag, index or image set needs. Safe to retry.
+#[utoipa::path(delete, path = "/repositories/{name}/-/untagged", tag = "content", responses((status = OK, body = DeleteUntaggedReply)))]
+async fn delete_untagged_images(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<DeleteUntaggedReply>> {
+    Ok(Json(
+        call.services
+            .catalog
+            .delete_untagged(&call.who, &name)
+            .await?,
     ))
 }
 

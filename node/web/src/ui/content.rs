@@ -29,6 +29,7 @@ pub(super) fn routes() -> Router {
         .route("/-/tags/{tag}/delete", post(delete_tag))
         .route("/-/tags/{tag}/rollback", post(roll_back))
         .route("/-/untagged", get(untagged))
+        .route("/-/untagged/delete", post(delete_untagged))
         .route("/-/images/{reference}/delete", post(delete_image))
         .route("/-/deleted", get(deleted))
         .route("/-/deleted/{digest}/restore", post(restore));
@@ -324,6 +325,22 @@ async fn delete_repository(call: Extension<Call>, Path(name): Path<String>) -> R
         "/ui/",
         deleted.map(|count| format!("Deleted {} of {name}.", count.counted("manifest"))),
     )
+}
+
+async fn delete_untagged(call: Extension<Call>, Path(name): Path<String>) -> Result<Response> {
+    let url = Scope::of(&call, &name)?.url;
+    let done = call
+        .services
+        .catalog
+        .delete_untagged(&call.who, &name)
+        .await;
+    let notice = done.map(|done| {
+        format!(
+            "Deleted {}.",
+            done.deleted_manifests.counted("untagged manifest")
+        )
+    });
+    redirect(&call, &url, notice)
 }
 
 async fn delete_tag(

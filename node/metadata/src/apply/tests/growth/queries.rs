@@ -128,6 +128,7 @@ fn walks(state: &State) -> Costs {
         manifest_digests(view, a, None),
         browse::usage(view, a),
         browse::each_manifest(view, a, |_, _| ()),
+        usage::each_unlinked_blob(view, |_| ()),
     }
 }
 
@@ -139,10 +140,9 @@ pub(super) fn costs(state: &State) -> Costs {
         .map(|file| file.unwrap().path());
     let mut all = BTreeSet::new();
     for file in files.chain([root.join("query.rs")]) {
-        let module = if file.ends_with("browse.rs") {
-            "browse::"
-        } else {
-            ""
+        let module = match file.file_stem().unwrap().to_str().unwrap() {
+            stem @ ("browse" | "usage") => format!("{stem}::"),
+            _ => String::new(),
         };
         let source = std::fs::read_to_string(file).unwrap();
         all.extend(
@@ -155,5 +155,17 @@ pub(super) fn costs(state: &State) -> Costs {
         BTreeSet::from_iter(costs.iter().map(|(name, ..)| name.clone())),
         all
     );
-    costs
+    let contents = |view: &dyn MetadataView| {
+        let contents = query::usage::Contents::read(view, &repository("a"))
+            .unwrap()
+            .unwrap();
+        contents.each_blob(view, |_, _, _| ()).unwrap();
+        contents.into_untagged(view).map(|_| 0).unwrap()
+    };
+    let usage = (
+        "usage::Contents".to_owned(),
+        Growth::Linear,
+        state.steps(contents),
+    );
+    [costs, vec![usage]].concat()
 }

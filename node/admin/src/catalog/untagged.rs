@@ -1,0 +1,154 @@
+//! Deleting all untagged images of some repositories.
+
+use futures::{StreamExt as _, stream};
+use input::counted;
+use metadata::command::{Command, DeleteManifest, Publish};
+use metadata::feature_level::PLANS_LEVEL;
+use metadata::ids::LogIndex;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::{Pulls, image_name};
+use metadata::query::usage::Contents;
+use metadata::response::Response;
+use metadata::view::MetadataView;
+use metadata::{query, resource};
+use oci::{Digest, RepositoryName};
+use proto::admin::DeleteUntaggedReply;
+
+use super::Catalog;
+use crate::change::PROPOSALS_AT_ONCE;
+use crate::plan::{self, Action, Planner};
+use crate::{AdminError, Principal, Result, blocking, deadline};
+
+/// No further repository is planned beyond this many manifests.
+const PLANNED_MAX: usize = 200_000;
+const IN_USE_MS: u64 = 7 * 86_400_000;
+
+#[derive(Default)]
+struct Doomed {
+    /// The manifests of one round do not list each other.
+    rounds: Vec<(RepositoryName, Vec<Digest>)>,
+    planned_at: LogIndex,
+    has_more: bool,
+}
+
+fn plan(
+    view: &dyn MetadataView,
+    pattern: &RepositoryPattern,
+    now_ms: u64,
+) -> Result<(Doomed, Planner)> {
+    let names =
+        query::matching_repositories(view, std::slice::from_ref(pattern), None, usize::MAX)?;
+    let (mut doomed, mut planner) = (Doomed::default(), Planner::default());
+    let (text, mut count, mut pulled) = (pattern.as_str(), 0, Vec::new());
+    planner.warn(
+        names
+            .is_empty()
+            .then(|| format!("no repository matches {text}{}", plan::hint(text))),
+    );
+    for name in names {
+        doomed.has_more = count >= PLANNED_MAX;
+        // A cache evicts by itself, and has many images that are pulled by digest.
+        if doomed.has_more || mirror::cache::is_cached(view, &name)? {
+            continue;
+        }
+        let rounds = Contents::read(view, &name)?.map(|contents| contents.into_untagged(view));
+        for (depth, round) in rounds.transpose()?.into_iter().flatten().enumerate() {
+            for digest in &round {
+                let (image, reason) = (
+                    format!("{name}@{digest}"),
+                    if depth == 0 { "" } else { "a platform" },
+                );
+                if depth == 0 && is_pulled_by_digest(view, &name, digest, now_ms)? {
+                    pulled.push(image.clone());
+                }
+                planner.effect(Action::DeleteImage, image, reason);
+            }
+            count += round.len();
+            doomed.rounds.push((name.clone(), round));
+        }
+    }
+    planner.warn(pulled.first().map(|first| {
+        let images = counted(pulled.len(), "untagged image");
+        format!("clients have pulled {images} in the last week, such as {first}; a deployment may name such a digest")
+    }));
+    doomed.planned_at = view.applied();
+    Ok((doomed, planner))
+}
+
+/// Whether its last pull was recent, and after it had lost its tags.
+fn is_pulled_by_digest(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+    now_ms: u64,
+) -> Result<bool> {
+    let Some(pull) = resource::get::<Pulls>(view, &image_name(name, digest))? else {
+        return Ok(false);
+    };
+    let since = query::manifest(view, name, digest)?.and_then(|record| record.unneeded_since);
+    let now = query::time(view)?.0;
+    let untagged_ms = since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
+    Ok(now_ms.saturating_sub(pull.body.unix_ms) < untagged_ms.min(IN_USE_MS))
+}
+
+impl Catalog {
+    /// Deletes the images that no tag, index or image set needs, with their platforms. They can be restored.
+    pub async fn delete_untagged(
+        &self,
+        principal: &Principal,
+        repositories: &str,
+    ) -> Result<DeleteUntaggedReply> {
+        if repositories.contains('*') {
+            principal.authority()?.require(repositories)?;
+            if !matches!(principal, Principal::Operator) {
+                self.registry.require_deletes()?;
+            }
+        } else {
+            self.may_delete(principal, &RepositoryName::parse(repositories)?)?;
+        }
+        let (admin, pattern) = (self.admin.clone(), repositories.parse()?);
+        admin.log.require_level(PLANS_LEVEL, deadline()).await?;
+        admin.read_unchecked(|_| Ok(())).await?;
+        let planned = blocking(move || admin.look(|view| plan(view, &pattern, admin.now_ms())));
+        let (doomed, planner) = planned.await?;
+        self.admin.admit(planner, false)?;
+        let (catalog, who) = (self.clone(), principal.name().to_owned());
+        self.admin
+            .tracked(async move { catalog.delete_doomed(&who, doomed).await })
+            .await
+    }
+
+    /// Apply refuses a manifest that was pushed, tagged or listed since the plan.
+    async fn delete_doomed(&self, who: &str, doomed: Doomed) -> Result<DeleteUntaggedReply> {
+        let mut reply = DeleteUntaggedReply {
+            has_more: doomed.has_more,
+            ..DeleteUntaggedReply::default()
+        };
+        for (name, round) in doomed.rounds {
+            let delete = |digest| {
+                let repository = name.clone();
+                let command = Command::Publish(Publish {
+                    removed: vec![DeleteManifest { repository, digest }],
+                    planned_at: doomed.planned_at,
+                    removes_tags: true,
+                    ..Publish::default()
+                });
+                self.admin.log.propose(command, who, deadline())
+            };
+            let mut outcomes = stream::iter(round)
+                .map(delete)
+                .buffer_unordered(PROPOSALS_AT_ONCE);
+            while let Some(outcome) = outcomes.next().await {
+                match outcome?.response {
+                    _ if self.admin.work.is_closing() => {
+                        return Err(AdminError::Unavailable("this node is stopping".to_owned()));
+                    }
+                    Response::Rejected(_) => reply.skipped_manifests += 1,
+                    _ => reply.deleted_manifests += 1,
+                }
+            }
+            self.usages.remove(&name);
+        }
+        Ok(reply)
+    }
+}
