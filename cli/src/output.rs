@@ -60,6 +60,11 @@ pub(crate) fn due(at_ms: u64, now_ms: u64) -> String {
     }
 }
 
+/// This machine's time, in Unix milliseconds.
+pub(crate) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000)
+}
+
 /// A moment on the clocks of people, in UTC: `2026-11-25 14:30:00`.
 pub(crate) fn moment(unix_ms: u64) -> String {
     // The end of the year 9999, beyond which formatting panics.

@@ -227,13 +227,24 @@ groups:
   - name: argosy-resources
     rules:
       - alert: ArgosyDiskSpaceLow
-        expr: argosy_storage_disk_free_bytes / argosy_storage_disk_total_bytes < 0.1
+        # The second half is for nodes older than 0.5.0.
+        expr: (argosy_storage_disk_room_ratio or argosy_storage_disk_free_bytes / argosy_storage_disk_total_bytes) < 0.1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: The blob file system of {{ $labels.instance }} has {{ $value | humanizePercentage }} free.
-          description: Grow the disk, add a node or delete images. Below storage.min_free_bytes the node rejects pushes.
+          summary: A disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left for pushes.
+          description: Run `clusterctl usage`, and delete images, grow the disk or add a node.
+          runbook: deploy/docs/troubleshooting.md#free-a-full-disk
+
+      - alert: ArgosyDiskFillingUp
+        expr: predict_linear(argosy_storage_disk_room_ratio[1h], 6 * 3600) < 0 and argosy_storage_disk_room_ratio < 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: At the rate of the last hour, a disk of {{ $labels.instance }} is full within six hours.
+          description: Run `clusterctl usage` to see which repository grows.
           runbook: deploy/docs/troubleshooting.md#free-a-full-disk
 
       - alert: ArgosyStorageUnhealthy
@@ -290,6 +301,16 @@ groups:
           summary: The HTTPS certificate of {{ $labels.instance }} is missing or has less than 14 days left.
           description: Replace tls.certificate_file and tls.key_file. With ACME, look for "failed to order a certificate" in the leader's log.
           runbook: deploy/docs/tls.md#replace-a-certificate
+
+      - alert: ArgosyTokenExpiring
+        expr: max by (job) (argosy_tokens_expiring) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A token that is in use in cluster {{ $labels.job }} has less than 14 days left.
+          description: "`clusterctl health` names it. Give its user a new token, and revoke the old one."
+          runbook: deploy/docs/access.md#add-robots-and-tokens
 
   - name: argosy-webhooks
     rules:

@@ -479,6 +479,48 @@ tests:
           - labels: '{alertname="ArgosyStorageUnhealthy", severity="critical", job="argosy", instance="a", health="full"}'
             value: 1
 
+  - name: a disk with a high floor fills up
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_storage_disk_room_ratio{job="argosy", instance="a"}
+        values: 0.45-0.005x80
+      - series: argosy_storage_disk_free_bytes{job="argosy", instance="a"}
+        values: 50x80
+      - series: argosy_storage_disk_total_bytes{job="argosy", instance="a"}
+        values: 100x80
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="ArgosyDiskFillingUp", severity="warning", job="argosy", instance="a"}'
+            value: 1
+      - expr: *firing
+        eval_time: 79m
+        exp_samples:
+          - labels: '{alertname="ArgosyDiskFillingUp", severity="warning", job="argosy", instance="a"}'
+            value: 1
+          - labels: '{alertname="ArgosyDiskSpaceLow", severity="warning", job="argosy", instance="a"}'
+            value: 1
+
+  - name: a token is about to expire
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_tokens_expiring{job="argosy", instance="a"}
+        values: 0x9 2x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="ArgosyTokenExpiring", severity="warning", job="argosy"}'
+            value: 1
+
   - name: file descriptors run out
     interval: 1m
     input_series:

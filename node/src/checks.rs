@@ -41,6 +41,7 @@ pub(crate) struct Checks {
     pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::search::Finding>>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) disks: crate::disks::Disks,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
     pub(crate) pending: Pending,
@@ -95,13 +96,17 @@ impl Checks {
 
     pub(crate) async fn findings(&self) -> Findings {
         let node = self.raft.node_id();
-        let findings = self.admin.findings(&self.registry).await;
+        let (findings, disks) = tokio::join!(
+            self.admin.findings(&self.registry),
+            self.disks.warnings(node)
+        );
         let mut findings = findings.unwrap_or_else(|error| Findings {
             problems: vec![format!("node {node} failed to check itself: {error}")],
             ..Findings::default()
         });
         findings.problems.extend(self.autopilot.lost_majority());
         findings.warnings.extend(self.autopilot.warnings());
+        findings.warnings.extend(disks);
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
         self.note_authority(&mut findings);
         let is_unusable = |tls: &Arc<Tls>| {

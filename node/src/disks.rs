@@ -3,10 +3,39 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytesize::ByteSize;
+use metadata::ids::NodeId;
 use proto::admin::{LocalUsage, NodeUsage};
 use registry::Registry;
 use storage::blob::{BlobStore as _, DirectoryBlobs, Room};
 use storage::error::BlobError;
+
+/// Below this share of room, `health` warns. `ArgosyDiskSpaceLow` has the same threshold.
+const LOW_ROOM: f64 = 0.1;
+
+/// The share of its bytes or of its inodes that a file system has left, whichever is less.
+pub(crate) fn share_left(room: &Room) -> f64 {
+    let share = |left: u64, all: u64| {
+        if all == 0 {
+            1.0
+        } else {
+            left as f64 / all as f64
+        }
+    };
+    share(room.room_bytes, room.capacity_bytes).min(share(room.inodes.1, room.inodes.0))
+}
+
+fn warning(node: NodeId, room: &Room) -> Option<String> {
+    (share_left(room) < LOW_ROOM).then(|| {
+        let left = if room.inodes.1 < room.inodes.0 / 10 {
+            input::counted(room.inodes.1, "inode")
+        } else {
+            ByteSize(room.room_bytes).display().iec().to_string()
+        };
+        let directory = room.directory.display();
+        format!("node {node} is short of disk space: {directory} has {left} left for pushes; see `clusterctl usage`")
+    })
+}
 
 #[derive(Clone)]
 pub(crate) struct Disks {
@@ -30,6 +59,12 @@ impl Disks {
         Ok(rooms)
     }
 
+    /// A disk that cannot be asked shows in the node's readiness.
+    pub(crate) async fn warnings(&self, node: NodeId) -> Vec<String> {
+        let rooms = self.rooms().await.unwrap_or_default();
+        Vec::from_iter(rooms.iter().filter_map(|room| warning(node, room)))
+    }
+
     pub(crate) async fn usage(&self) -> Result<LocalUsage, BlobError> {
         let mut usage = LocalUsage {
             node: Some(NodeUsage {
@@ -46,5 +81,32 @@ impl Disks {
             *usage.uploads.entry(repository.to_string()).or_default() += bytes;
         }
         Ok(usage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_tenth_of_the_bytes_or_inodes_warns() {
+        for (room_bytes, inodes, left) in [
+            (100, (0, 0), None),
+            (99, (1000, 1000), Some("99 B")),
+            (900, (1000, 99), Some("99 inodes")),
+        ] {
+            let room = Room {
+                directory: "/data".into(),
+                capacity_bytes: 1000,
+                room_bytes,
+                inodes,
+            };
+            let said = warning(NodeId(2), &room);
+            assert_eq!(said.is_some(), left.is_some(), "{said:?}");
+            assert!(
+                said.zip(left)
+                    .is_none_or(|(said, left)| said.contains(left))
+            );
+        }
     }
 }

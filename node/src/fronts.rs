@@ -68,6 +68,7 @@ impl Parts<'_> {
             access: self.security.access.clone(),
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
+            disks: self.disks(),
             tls_hosts: self.config.raw.tls.host_list(),
             pending: self.remotes.pending.clone(),
         }

@@ -1,7 +1,5 @@
 //! `clusterctl audit`.
 
-use std::time::UNIX_EPOCH;
-
 use clap::{Args, Subcommand};
 use proto::admin::{ListEventsRequest, RetentionRequest, VerifyEventsReply, VerifyEventsRequest};
 use proto::record::Event;
@@ -52,7 +50,7 @@ pub(crate) struct Filter {
 }
 
 fn since_unix_ms(text: &str) -> Result<u64, &'static str> {
-    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
+    let now_ms = output::now_ms();
     let ago = duration_ms(text).ok().map(|ms| now_ms.saturating_sub(ms));
     ago.or_else(|| input::moment(text, now_ms)).ok_or(
         "expected a duration such as 24h, or a time such as 2026-12-24 or '2026-12-24 18:00'",

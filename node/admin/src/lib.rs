@@ -61,6 +61,7 @@ pub use change::Change;
 pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
+pub use health::expiring_tokens;
 pub use namespaces::{Namespace, QuotaUse};
 pub use plan::{Held, Review, ReviewOptions, Reviewed};
 pub use preview::Preview;

@@ -105,7 +105,7 @@ impl Admin {
                     .map(|grant| grant.body)
                     .collect(),
                 robots: crate::accounts::robots_of(view, &team, None)?,
-                tokens: tokens::list(view, None, |owner| {
+                tokens: tokens::list(view, None, self.now_ms(), |owner| {
                     Ok(team.owns(&tokens::team_of(view, owner)?))
                 })?,
                 rules: documents::get(view, &team, &RULES.map(str::to_owned), false)?

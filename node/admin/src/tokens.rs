@@ -45,6 +45,8 @@ pub struct ListedToken {
     pub description: String,
     /// Absent: never.
     pub expires_unix_ms: Option<u64>,
+    /// By the clock of the node that lists it.
+    pub is_expired: bool,
     /// The highest role that it has; empty: its owner's.
     pub role: String,
     /// The patterns that it is limited to; empty: its owner's.
@@ -240,11 +242,11 @@ impl Admin {
                 Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
             );
         }
-        let new = personal::generate();
+        let (new, issued_unix_ms) = (personal::generate(), self.now_ms());
         let reply = CreateTokenReply {
             id: new.id,
             token: new.token,
-            expires_unix_ms: lifetime.map_or(0, |_| self.now_ms() + request.lifetime_ms),
+            expires_unix_ms: lifetime.map_or(0, |_| issued_unix_ms + request.lifetime_ms),
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
         };
         self.change_unchecked(principal, |view| {
@@ -276,6 +278,7 @@ impl Admin {
                 role: request.role.to_lowercase(),
                 repositories: request.repositories,
                 is_login,
+                issued_unix_ms,
             };
             let put = resource::put::<Tokens>(&reply.id, token, Some(ABSENT))?;
             Ok(Vec::from_iter(expired.into_iter().chain([put])).into())
@@ -326,7 +329,9 @@ impl Admin {
         require_any(principal)?;
         self.read_unchecked(|view| {
             let manager = Manager::of(view, principal)?;
-            list(view, after, |owner| manager.manages(view, owner))
+            list(view, after, self.now_ms(), |owner| {
+                manager.manages(view, owner)
+            })
         })
         .await
     }
@@ -336,7 +341,9 @@ impl Admin {
         require_any(principal)?;
         self.read_unchecked(|view| {
             Manager::of(view, principal)?;
-            list(view, None, |owner| Ok(owner == principal.name()))
+            list(view, None, self.now_ms(), |owner| {
+                Ok(owner == principal.name())
+            })
         })
         .await
     }
@@ -373,6 +380,7 @@ impl Admin {
 pub(crate) fn list(
     view: &dyn MetadataView,
     after: Option<&str>,
+    now_ms: u64,
     is_wanted: impl Fn(&str) -> Result<bool>,
 ) -> Result<Vec<ListedToken>> {
     let mut page = Vec::new();
@@ -385,6 +393,7 @@ pub(crate) fn list(
                 owner: token.body.owner,
                 description: token.body.description,
                 expires_unix_ms: Some(token.body.expires_unix_ms).filter(|ms| *ms > 0),
+                is_expired: (1..=now_ms).contains(&token.body.expires_unix_ms),
                 role: token.body.role,
                 repositories: token.body.repositories,
             });

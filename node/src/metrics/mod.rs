@@ -16,13 +16,13 @@ use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use runtime::{JobStatus, Shutdown};
-use storage::blob::BlobStore;
+use storage::blob::BlobStore as _;
 use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
 use self::page::Page;
 use crate::certificates;
-use crate::disks::Disks;
+use crate::disks::{self, Disks};
 
 /// Reads the metrics of a node's parts.
 #[derive(Clone)]
@@ -51,13 +51,12 @@ impl Collector {
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
+        tokens(&mut page, &self.raft, self.work.clock().unix_ms())?;
         jobs(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
         // A disk that fails must not take with it what tells so.
-        if let Err(error) =
-            blob_directory(&mut page, &self.registry, self.disks.blobs.as_ref()).await
-        {
+        if let Err(error) = blob_directory(&mut page, &self.registry, &self.disks).await {
             tracing::warn!(%error, "failed to collect some metrics");
         }
         Ok([page.0.gather(), prometheus::gather()].concat())
@@ -109,6 +108,14 @@ fn backups(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
         let help = "Time between two scheduled backups.";
         page.gauge("argosy_backup_interval_seconds", help, interval_ms / 1000);
     }
+    Ok(())
+}
+
+fn tokens(page: &mut Page, raft: &RaftNode, now_ms: u64) -> Result<(), String> {
+    let expiring = log::read(raft, |view| admin::expiring_tokens(view, now_ms));
+    let count = expiring.map_err(|error| error.to_string())?.len() as u64;
+    let help = "Long-lived tokens in use that expire within two weeks, or have expired.";
+    page.gauge("argosy_tokens_expiring", help, count);
     Ok(())
 }
 
@@ -168,13 +175,9 @@ fn expiries(page: &mut Page, credentials: &Credentials, tls: Option<&tls::Tls>) 
 }
 
 /// What the blob directory is asked for, up to what it does not answer. Its health comes first.
-async fn blob_directory(
-    page: &mut Page,
-    registry: &Registry,
-    blobs: &dyn BlobStore,
-) -> Result<(), String> {
+async fn blob_directory(page: &mut Page, registry: &Registry, disks: &Disks) -> Result<(), String> {
     repair(page, registry).await?;
-    disk(page, blobs).await?;
+    disk(page, disks).await?;
     scrub(page, registry).await?;
     broken_images(page, registry).await
 }
@@ -219,7 +222,15 @@ fn consensus(page: &mut Page, raft: &RaftNode) {
     );
 }
 
-async fn disk(page: &mut Page, blobs: &dyn BlobStore) -> Result<(), String> {
+async fn disk(page: &mut Page, disks: &Disks) -> Result<(), String> {
+    let (blobs, rooms) = (
+        &disks.blobs,
+        disks.rooms().await.map_err(|error| error.to_string())?,
+    );
+    let help =
+        "Share of the fullest data file system that pushes may still write, in bytes or inodes.";
+    let least = rooms.iter().map(disks::share_left).fold(1.0, f64::min);
+    page.gauge("argosy_storage_disk_room_ratio", help, least);
     let usage = blobs.usage().await.map_err(|error| error.to_string())?;
     let total = "Size of the blob file system in bytes.";
     page.gauge("argosy_storage_disk_total_bytes", total, usage.total_bytes);

@@ -156,7 +156,7 @@ def test_commands_explain_and_list(cluster):
     token = admin(node, "token", "create", "gina", "--expires", "never", "--description", "laptop")
     listed = admin(node, "token", "list")
     expected = {"id": token["id"], "owner": "user:gina", "expires_unix_ms": None, "description": "laptop"}
-    assert {**expected, "role": "", "repositories": [], "last_used_unix_ms": None} in listed
+    assert {**expected, "role": "", "repositories": [], "last_used_unix_ms": None, "is_expired": False} in listed
     assert token["token"] not in json.dumps(listed)
     admin(node, "group", "remove", "release team")
     assert admin(node, "grant", "list", "group:release team") == []

@@ -92,6 +92,7 @@ pub(crate) async fn run(
 async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
     let uses = BTreeMap::from_iter(all::<TokenUse>(endpoints, "token-use").await?);
     let used = |id: &String| uses.get(id).map(|used| used.unix_ms);
+    let is_expired = |token: &AccessToken| (1..=output::now_ms()).contains(&token.expires_unix_ms);
     output::list(
         format,
         &all::<AccessToken>(endpoints, "token").await?,
@@ -107,7 +108,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             [
                 id.clone(),
                 token.owner.clone(),
-                expiry(token.expires_unix_ms),
+                expiry(token.expires_unix_ms) + if is_expired(token) { " (expired)" } else { "" },
                 token.description.clone(),
                 used(id).map_or("-".to_owned(), output::moment),
                 format!("{} {}", token.role, token.repositories.join(","))
@@ -120,6 +121,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
                 "id": id,
                 "owner": token.owner,
                 "expires_unix_ms": Some(token.expires_unix_ms).filter(|ms| *ms > 0),
+                "is_expired": is_expired(token),
                 "description": token.description,
                 "role": token.role,
                 "repositories": token.repositories,

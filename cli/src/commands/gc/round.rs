@@ -1,6 +1,6 @@
 //! `clusterctl gc run`.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use input::{counted, plural};
 use proto::admin::{
@@ -111,7 +111,7 @@ fn print_waiting(waiting: &[(&str, u64)]) {
 }
 
 fn print_unfinished(done: &GcRunNowReply) {
-    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs() * 1000);
+    let now_ms = output::now_ms();
     let shown = done.unfinished.len().min(REPOSITORIES_SHOWN);
     let (named, others) = done.unfinished.split_at(shown);
     let others = others.iter().map(|one| one.kept_for_ms).max().map(|ms| {

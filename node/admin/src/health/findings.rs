@@ -31,6 +31,7 @@ impl Admin {
             }));
             findings.cluster_warnings.extend(admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?);
             findings.cluster_warnings.extend(admin.look(|view| super::bucket::warnings(view, admin.now_ms()))?);
+            findings.cluster_warnings.extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
             admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
             let upgrade = admin.look(crate::upgrade::status)?;
             findings.cluster_warnings.extend(upgrade.is_held.then(|| {

@@ -3,6 +3,8 @@
 mod bucket;
 mod findings;
 mod survival;
+mod tokens;
 mod verdict;
 
+pub use self::tokens::expiring_tokens;
 pub(crate) use verdict::verdict;

@@ -202,3 +202,36 @@ async fn a_login_acts_as_its_user_and_ends_with_a_logout_a_new_password_or_its_t
     fixture.jump(30 * DAY);
     assert!(as_client(&third).await.is_none());
 }
+
+/// After a use of the token, and `later` without one.
+async fn warnings_after(lifetime: Duration, used_after: Duration, later: Duration) -> Vec<String> {
+    let (fixture, admin, token) = with_token(lifetime).await;
+    fixture.jump(used_after);
+    log_in(&admin, &token).await.unwrap();
+    fixture.pass(10).await;
+    fixture.jump(later);
+    let listed = admin.tokens(OPERATOR, None).await.unwrap();
+    assert_eq!(listed[0].is_expired, used_after + later > lifetime);
+    let findings = admin.findings(&fixture.registry()).await.unwrap();
+    findings.cluster_warnings
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_lived_token_in_use_warns_two_weeks_ahead_and_after_its_end() {
+    for (lifetime, used_after, later, verb) in [
+        (90, 75, 0, None),
+        (90, 75, 1, Some("expires")),
+        (90, 70, 8, None),
+        (90, 89, 2, Some("expired")),
+        (90, 89, 8, None),
+        (30, 29, 0, None),
+        (31, 29, 0, Some("expires")),
+    ] {
+        let said = warnings_after(lifetime * DAY, used_after * DAY, later * DAY).await;
+        let start = |verb| format!("a token of user:ann that was used this week {verb} at 2030-");
+        let is_right = verb.map_or(said.is_empty(), |verb| {
+            said.concat().starts_with(&start(verb))
+        });
+        assert!(is_right, "{lifetime} {used_after} {later}: {said:?}");
+    }
+}
