@@ -90,6 +90,8 @@ enum Command {
     Status(status::Arguments),
     /// Check that every node serves pulls and pushes, no image is broken and no job is failing. Exits with 1 if not.
     Health,
+    /// List the latest refused, failed and slow requests of all nodes.
+    Requests(commands::requests::Arguments),
     /// Show background jobs.
     #[command(subcommand)]
     Job(health::JobCommand),
@@ -247,6 +249,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Status(status) => status::run(&nodes()?, output, status).await,
         Command::Health => health::run(&nodes()?, output).await,
         Command::Job(health::JobCommand::List) => health::list_jobs(&nodes()?, output).await,
+        Command::Requests(wanted) => commands::requests::run(&nodes()?, output, wanted).await,
         Command::Debug(command) => commands::debug::run(&nodes()?, output, command).await,
         Command::Check => check::run(&nodes()?, output).await,
         Command::Member(command) => member::run(&nodes()?, output, command).await,

@@ -30,7 +30,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     (
         "Monitoring",
         &[
-            "health", "status", "job", "audit", "events", "webhook", "check", "debug",
+            "health", "status", "requests", "job", "audit", "events", "webhook", "check", "debug",
         ],
     ),
     (

@@ -236,6 +236,7 @@ impl Node {
             blobs: &stores.blobs,
             remotes: &remotes,
             bucket: &bucket,
+            requests: Default::default(),
         };
         let collector = parts.collector(&credentials, &work);
         otlp::export_metrics(collector.clone(), &work);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::Response;
 use http_body::{Frame, SizeHint};
-use runtime::{RequestScope, Visit};
+use runtime::RequestScope;
 
 /// What a body can carry.
 pub(crate) trait Carried: Unpin + Send + 'static {
@@ -18,9 +18,6 @@ pub(crate) trait Carried: Unpin + Send + 'static {
     /// Sees the length of each frame.
     fn count(&mut self, _bytes: usize) {}
 }
-
-/// The client is served for as long as the body lives.
-impl Carried for Visit {}
 
 impl Carried for runtime::trace::Span {}
 

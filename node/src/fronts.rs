@@ -10,6 +10,7 @@ use admin::snapshot::Snapshots;
 use consensus::RaftNode;
 use futures::future::OptionFuture;
 use metadata::ids::NodeId;
+use metadata::log::MetadataLog as _;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
 use runtime::{Clients, Shutdown};
@@ -51,6 +52,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) membership: &'a crate::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
+    pub(crate) requests: admin::requests::RecentRequests,
 }
 
 impl Parts<'_> {
@@ -120,6 +122,7 @@ pub(crate) fn services(
         reporter: Reporter {
             settings: config.raw.redacted(),
             collector: parts.collector(keeper.credentials(), work),
+            requests: parts.requests.clone(),
         },
         stop: work.token(),
     };
@@ -184,6 +187,7 @@ pub(crate) fn serve_http(
         gate,
     );
     front.attach(parts.remotes, calls);
+    front.record_in(parts.requests.clone(), parts.raft.node_id());
     let https = security.tls.clone().map(|tls| Https {
         plain: front.clone().plain_router(tls.clone()),
         tls,

@@ -40,7 +40,8 @@ class Json:
 
     def answered(self, request_id):
         """The status in the line that ends a request."""
-        return [line["status"] for line in self.of(request_id) if {"path", "status"} <= line.keys()]
+        lines = [line for line in self.of(request_id) if line["target"] != "access_log"]
+        return [line["status"] for line in lines if {"path", "status"} <= line.keys()]
 
 
 class Human:
@@ -55,7 +56,7 @@ class Human:
         return [line for line in self.lines if f'request_id="{request_id}"' in line]
 
     def answered(self, request_id):
-        found = [re.search(r" path=\S+ status=(\d+)", line) for line in self.of(request_id)]
+        found = [re.search(r" path=\S+ status=(\d+)", line) for line in self.of(request_id) if "access_log" not in line]
         return [int(one[1]) for one in found if one]
 
 
@@ -75,6 +76,8 @@ def logs():
             check(node_1.of("put-3"), "the upload's owner does not name the PUT that another node passed on")
             check(node_2.of(refused), "the refused connection is in no line")
             check(node_1.answered(failed) == [503], "the failed request has no line with its status")
+            (access,) = (str(line) for line in node_1.of(failed) if "access_log" in str(line))
+            check("503" in access and "duration_ms" in access, f"the access log has {access}")
             without_secrets(cluster, upload)
 
 

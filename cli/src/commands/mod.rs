@@ -29,6 +29,7 @@ mod remote;
 mod removal;
 pub(crate) mod repair;
 pub(crate) mod repo;
+pub(crate) mod requests;
 pub(crate) mod route;
 pub(crate) mod scrub;
 pub(crate) mod skipped;

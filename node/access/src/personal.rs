@@ -33,6 +33,23 @@ pub fn id_of(text: &str) -> Option<&str> {
     (id.len() == 16 && secret.len() == 64).then_some(id)
 }
 
+/// `text` with only the ID of each token in it.
+pub fn without_secrets(text: &str) -> String {
+    let mut parts = text.split(PREFIX);
+    let mut shown = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_hex = |c: char| c.is_ascii_hexdigit();
+        shown.push_str(PREFIX);
+        match part.split_once('_') {
+            Some((id, secret)) if id.len() == 16 && secret.starts_with(is_hex) => {
+                shown.extend([id, "_…", secret.trim_start_matches(is_hex)]);
+            }
+            _ => shown.push_str(part),
+        }
+    }
+    shown
+}
+
 /// A random token needs no slow hash, and comparing hashes leaks nothing of it.
 pub(crate) fn hash(token: &str) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(token))

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use metadata::ids::NodeId;
-use proto::admin::{EdgeCache, GcRound, HealthVerdict, LocalUsage, Member, StatusReply};
+use proto::admin::{
+    EdgeCache, GcRound, HealthVerdict, ListRequestsRequest, LocalUsage, Member, RequestList,
+    StatusReply,
+};
 use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
@@ -35,6 +38,11 @@ pub trait Nodes: Send + Sync + 'static {
 
     /// What each member has on its disk besides counted copies; `None` for one that does not respond.
     async fn usages(&self) -> Vec<(NodeId, Option<LocalUsage>)> {
+        Vec::new()
+    }
+
+    /// Each member's recent requests; `None` for one that does not respond.
+    async fn requests(&self, _wanted: &ListRequestsRequest) -> Vec<(NodeId, Option<RequestList>)> {
         Vec::new()
     }
 }
@@ -117,7 +125,7 @@ pub struct NodeReport {
 /// One node's map service. Clones share everything.
 #[derive(Clone)]
 pub struct Cluster {
-    nodes: Arc<dyn Nodes>,
+    pub(crate) nodes: Arc<dyn Nodes>,
     latest: Arc<Mutex<Option<(Instant, ClusterMap)>>>,
 }
 

@@ -30,6 +30,7 @@ mod principal;
 mod releases;
 mod remotes;
 mod removal;
+pub mod requests;
 mod retention;
 mod retention_pause;
 mod routes;

@@ -66,6 +66,7 @@ const OPEN: &[&str] = &[
     "Gc/RestoreTag",
     "Gc/TagHistory",
     "Health/Check",
+    "Health/ListRequests",
     "Plans/Run",
     "Policies/Apply",
     "Policies/ApplyRelease",

@@ -2,7 +2,7 @@
 
 use admin::cluster::Cluster;
 use proto::admin::health_server::{Health, HealthServer};
-use proto::admin::{HealthRequest, HealthVerdict};
+use proto::admin::{HealthRequest, HealthVerdict, ListRequestsRequest, RequestList};
 use tonic::Request;
 
 use super::caller::Caller;
@@ -18,5 +18,10 @@ pub(super) fn service(cluster: Cluster) -> HealthServer<HealthService> {
 impl Health for HealthService {
     async fn check(&self, request: Request<HealthRequest>) -> Reply<HealthVerdict> {
         reply(self.0.health(&Caller::of(&request)?.principal).await)
+    }
+
+    async fn list_requests(&self, request: Request<ListRequestsRequest>) -> Reply<RequestList> {
+        let who = Caller::of(&request)?.principal;
+        reply(self.0.requests(&who, request.get_ref()).await)
     }
 }

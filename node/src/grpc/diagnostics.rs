@@ -1,7 +1,11 @@
 //! The gRPC adapter for what only this node knows.
 
+use admin::requests::RecentRequests;
 use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};
-use proto::admin::{DiagnosticsReport, DiagnosticsRequest, LocalUsage, LocalUsageRequest};
+use proto::admin::{
+    DiagnosticsReport, DiagnosticsRequest, ListRequestsRequest, LocalUsage, LocalUsageRequest,
+    RequestList,
+};
 use rpc::Reply;
 use tonic::{Request, Response, Status};
 
@@ -11,6 +15,16 @@ use crate::metrics::Collector;
 pub(crate) struct Reporter {
     pub(crate) settings: String,
     pub(crate) collector: Collector,
+    pub(crate) requests: RecentRequests,
+}
+
+impl Reporter {
+    pub(super) fn own_requests(&self, wanted: &ListRequestsRequest) -> RequestList {
+        RequestList {
+            requests: self.requests.list(wanted),
+            unreachable_nodes: Vec::new(),
+        }
+    }
 }
 
 pub(super) fn service(reporter: Reporter) -> DiagnosticsServer<Reporter> {
@@ -27,6 +41,10 @@ impl Diagnostics for Reporter {
                 .unwrap_or_else(|error| format!("# failed to collect metrics: {error}\n")),
             warnings: crate::telemetry::recent_warnings(),
         }))
+    }
+
+    async fn list_requests(&self, request: Request<ListRequestsRequest>) -> Reply<RequestList> {
+        Ok(Response::new(self.own_requests(request.get_ref())))
     }
 
     async fn usage(&self, _: Request<LocalUsageRequest>) -> Reply<LocalUsage> {

@@ -106,6 +106,19 @@ impl Nodes for AdminParts {
         self.on_all(async { own.await.ok() }, call).await
     }
 
+    async fn requests(
+        &self,
+        wanted: &wire::ListRequestsRequest,
+    ) -> Vec<(NodeId, Option<wire::RequestList>)> {
+        let call = |channel| async move {
+            DiagnosticsClient::new(channel)
+                .list_requests(wanted.clone())
+                .await
+        };
+        let own = self.reporter.own_requests(wanted);
+        self.on_all(async { Some(own) }, call).await
+    }
+
     async fn collect_on_leader(&self) -> admin::Result<wire::GcRound> {
         let reply = rpc::collect_on_leader(&self.members(), true)
             .await

@@ -21,6 +21,8 @@ pub(super) const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-
 pub(super) const OCI_CHUNK_MIN_LENGTH: HeaderName = HeaderName::from_static("oci-chunk-min-length");
 /// The log index of the state that an answer saw or made.
 pub(super) const ARGOSY_REVISION: HeaderName = HeaderName::from_static("argosy-revision");
+/// The ID of the node that responded.
+pub(super) const ARGOSY_NODE: HeaderName = HeaderName::from_static("argosy-node");
 /// The log index that the answering node must have.
 pub(super) const ARGOSY_MIN_REVISION: HeaderName = HeaderName::from_static("argosy-min-revision");
 /// How new the answer to a read must be.

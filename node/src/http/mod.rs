@@ -4,10 +4,10 @@
 //! headers. Bodies are streams in both directions.
 
 mod access;
-mod access_log;
 mod blobs;
 mod browser;
 mod cors;
+mod exchange;
 mod headers;
 mod lists;
 mod location;
@@ -36,6 +36,7 @@ mod web;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use admin::requests::RecentRequests;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -57,7 +58,7 @@ pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};
 
 use self::access::Need;
-use crate::carried::carry;
+use self::exchange::Exchange;
 use crate::takeover::Pending;
 use request::Head;
 
@@ -101,6 +102,8 @@ pub struct Front {
     policies: OnceLock<Arc<policy::Policies>>,
     pending: OnceLock<Pending>,
     calls: OnceLock<rpc::WebCalls>,
+    /// With this node's ID.
+    requests: OnceLock<(RecentRequests, HeaderValue)>,
 }
 
 /// What the main port serves besides `/v2/`.
@@ -161,6 +164,7 @@ impl Front {
             policies: OnceLock::new(),
             pending: OnceLock::new(),
             calls: OnceLock::new(),
+            requests: OnceLock::new(),
         })
     }
 
@@ -171,6 +175,11 @@ impl Front {
         self.mirror.get_or_init(|| remotes.cache.clone());
         self.policies.get_or_init(|| remotes.policies.clone());
         self.pending.get_or_init(|| remotes.pending.clone());
+    }
+
+    /// Keeps the requests that were refused, failed or were slow, and names this node in its responses.
+    pub(crate) fn record_in(&self, requests: RecentRequests, node: metadata::ids::NodeId) {
+        self.requests.get_or_init(|| (requests, node.0.into()));
     }
 
     fn pending_reason(&self) -> Option<String> {
@@ -216,29 +225,24 @@ impl Front {
 
 /// The distribution API.
 async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -> Response {
-    let visit = front.clients.enter();
-    let (parts, mut body) = request.into_parts();
+    let (mut exchange, mut body) =
+        Exchange::begin(front.clone(), request, Some(front.clients.enter()));
     // A client that waits for `100 Continue` has not sent the body; asking for it only to drop it helps nobody.
-    let waits_to_send = parts.headers.contains_key(http::header::EXPECT);
-    let origin = front.options.locations.origin(&parts);
-    let mut head = Head::new(parts, front.options.request_deadline);
-    let outcome = front.answer(&mut head, &mut body).await;
-    let refusal = outcome
-        .as_ref()
-        .err()
-        .and_then(HttpError::refusal)
-        .map(str::to_owned);
+    let waits_to_send = exchange
+        .head
+        .parts
+        .headers
+        .contains_key(http::header::EXPECT);
+    let origin = front.options.locations.origin(&exchange.head.parts);
+    let outcome = front.answer(&mut exchange.head, &mut body).await;
     if outcome.is_err() && !waits_to_send && !http_body::Body::is_end_stream(&body) {
         request::drain(body);
     }
     let mut response = outcome.unwrap_or_else(|error| {
-        trace::log_error(&error);
+        exchange.note_error(&error);
         error.into_response(&responses::request_id())
     });
-    if let Some(gate) = &front.gate {
-        gate.log(&head, &response, refusal.as_deref());
-    }
-    let (answered, seen) = (response.headers_mut(), &head.caller.seen);
+    let (answered, seen) = (response.headers_mut(), &exchange.head.caller.seen);
     if let Some(revision) = seen.revision() {
         // An answer that names the very state it was read from knows better.
         answered
@@ -258,7 +262,7 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     }
     let version = HeaderValue::from_static("registry/2.0");
     answered.insert(headers::DOCKER_API_VERSION, version);
-    carry(visit, response)
+    exchange.respond(response)
 }
 
 impl Front {

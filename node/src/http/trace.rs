@@ -60,7 +60,8 @@ pub(super) async fn around<F: Future<Output = Response>>(
 pub(super) fn loggable(path: &str) -> String {
     const UPLOADS: &str = "/blobs/uploads/";
     let Some((before, rest)) = path.rsplit_once(UPLOADS) else {
-        return path.to_owned();
+        // The REST API revokes a token by its ID or by itself.
+        return access::personal::without_secrets(path);
     };
     let id = rest.split('/').next().unwrap_or("");
     match id.char_indices().nth(UPLOAD_ID_SHOWN) {

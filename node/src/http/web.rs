@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use web::{Call, Routes, Server, WebServices};
 
 use super::cors::Cors;
+use super::exchange::Exchange;
 use super::location::Locations;
 use super::peer::Peer;
 use super::request::{self, Head};
@@ -27,6 +28,7 @@ const TURNS: usize = 16;
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
 const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
+const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
 
 /// The extension of a gRPC-Web response that refuses access, although its HTTP status is 200.
 #[derive(Clone)]
@@ -63,17 +65,16 @@ impl Web {
 
     pub(super) async fn serve(self: Arc<Web>, request: Request<Body>) -> Response {
         let (parts, body) = request.into_parts();
-        let mut head = Head::new(parts, self.front.options.request_deadline);
-        let mut call = self.anonymous(&head.parts);
-        let mut response = match web::static_file(&head.parts, self.services.has_ui) {
-            Some(file) => file,
-            None => {
-                let outcome = self.handle(&mut head, &mut call, body).await;
-                self.respond(&head, &call, outcome).await
-            }
-        };
+        if let Some(mut file) = web::static_file(&parts, self.services.has_ui) {
+            browser::add_security_headers(file.headers_mut());
+            return file;
+        }
+        let (mut call, request) = (self.anonymous(&parts), Request::from_parts(parts, body));
+        let (mut exchange, body) = Exchange::begin(self.front.clone(), request, None);
+        let outcome = self.handle(&mut exchange.head, &mut call, body).await;
+        let mut response = self.respond(&mut exchange, &call, outcome).await;
         browser::add_security_headers(response.headers_mut());
-        response
+        exchange.respond(response)
     }
 
     async fn handle(
@@ -95,7 +96,12 @@ impl Web {
             path.starts_with("/ui"),
             matches!(
                 path,
-                "/ui/cluster" | "/api/v1/cluster" | "/api/v1/health" | HEALTH_CALL
+                "/ui/cluster"
+                    | "/api/v1/cluster"
+                    | "/api/v1/health"
+                    | "/api/v1/requests"
+                    | HEALTH_CALL
+                    | REQUESTS_CALL
             ),
         );
         let needs_quorum = !(is_map
@@ -146,25 +152,16 @@ impl Web {
 
     async fn respond(
         &self,
-        head: &Head,
+        exchange: &mut Exchange,
         call: &Call,
         outcome: Result<Response, HttpError>,
     ) -> Response {
-        let refusal = outcome
-            .as_ref()
-            .err()
-            .and_then(HttpError::refusal)
-            .map(str::to_owned);
         if let Err(error) = &outcome {
-            super::trace::log_error(error);
+            exchange.note_error(error);
         }
-        let response = web::render(call, &head.parts, outcome).await;
-        if let Some(gate) = &self.front.gate {
-            let denial = response
-                .extensions()
-                .get::<Denial>()
-                .map(|denial| denial.0.as_str());
-            gate.log(head, &response, refusal.as_deref().or(denial));
+        let mut response = web::render(call, &exchange.head.parts, outcome).await;
+        if let Some(Denial(reason)) = response.extensions_mut().remove() {
+            exchange.note_refusal(reason);
         }
         // A download streams within the budget of blob transfers.
         if response

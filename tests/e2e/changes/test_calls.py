@@ -42,6 +42,7 @@ OPEN = {
     "Gc/RestoreTag": ("maintain", "tag restore shop/app:gone --dry-run"),
     "Gc/TagHistory": ("pull", "tag history shop/app:live"),
     "Health/Check": ("admin", "health"),
+    "Health/ListRequests": ("admin", "requests"),
     "Policies/Apply": ("owner", "immutable add shop/app --dry-run"),
     "Policies/ApplyRelease": ("push", "release apply next.json --dry-run"),
     "Policies/EnsureScan": ("push", "scan wait shop/app:live"),

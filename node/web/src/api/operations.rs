@@ -11,7 +11,7 @@ use http::StatusCode;
 use http::request::Parts;
 use proto::admin::{
     AccessChange, AddWebhookReply, AddWebhookRequest, EventFeed, GcRound, GcStatusReply,
-    HealthVerdict, ListWebhooksReply, UsageReport,
+    HealthVerdict, ListRequestsRequest, ListWebhooksReply, RequestList, UsageReport,
 };
 use proto::record::Event;
 use proto::resource::SnapshotRecord;
@@ -29,6 +29,7 @@ pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(get_cluster))
         .routes(routes!(get_health))
+        .routes(routes!(list_requests))
         .routes(routes!(get_usage))
         .routes(routes!(get_gc))
         .routes(routes!(dry_run_gc))
@@ -52,6 +53,20 @@ struct Pause {
 struct Explanation {
     /// Sentences.
     lines: Vec<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Requests {
+    /// A pattern such as `team/*`.
+    repository: Option<String>,
+    /// A pattern such as `robot:*`.
+    principal: Option<String>,
+    /// From the header `X-Request-Id`.
+    id: Option<String>,
+    /// `refused`, `not-found`, `failed` or `slow`.
+    kind: Option<String>,
+    /// 50 by default, at most 1000.
+    limit: Option<u32>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -115,6 +130,24 @@ async fn get_cluster(call: Extension<Call>) -> Result<Json<ClusterMap>> {
 #[utoipa::path(get, path = "/health", tag = "operations", responses((status = OK, body = HealthVerdict)))]
 async fn get_health(call: Extension<Call>) -> Result<Json<HealthVerdict>> {
     Ok(Json(call.services.cluster.health(&call.who).await?))
+}
+
+/// List the latest refused, failed and slow requests of all nodes. It needs no quorum.
+#[utoipa::path(get, path = "/requests", tag = "operations", params(Requests), responses((status = OK, body = RequestList)))]
+async fn list_requests(
+    call: Extension<Call>,
+    Query(wanted): Query<Requests>,
+) -> Result<Json<RequestList>> {
+    let wanted = ListRequestsRequest {
+        repository: wanted.repository.unwrap_or_default(),
+        principal: wanted.principal.unwrap_or_default(),
+        request_id: wanted.id.unwrap_or_default(),
+        kind: wanted.kind.unwrap_or_default(),
+        limit: wanted.limit.unwrap_or(0),
+    };
+    Ok(Json(
+        call.services.cluster.requests(&call.who, &wanted).await?,
+    ))
 }
 
 /// Get where the space is, by reason, by repository and by node.

@@ -1,0 +1,101 @@
+//! `clusterctl requests`.
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser as NonEmpty;
+use proto::admin::health_client::HealthClient;
+use proto::admin::{ListRequestsRequest, RecentRequest};
+use serde_json::json;
+
+use crate::client::{CommandError, Endpoints, request};
+use crate::output::{self, Format};
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Only requests for these repositories, such as shop/api or 'shop/*'.
+    #[arg(long, value_name = "PATTERN", value_parser = NonEmpty::new())]
+    repository: Option<String>,
+    /// Only requests by this principal, such as ann or 'robot:*'. It also finds their failed logins.
+    #[arg(long, value_name = "PATTERN", value_parser = NonEmpty::new())]
+    principal: Option<String>,
+    /// Only the request with this ID, from the header X-Request-Id or from an error.
+    #[arg(long, value_parser = NonEmpty::new())]
+    id: Option<String>,
+    /// Only requests of this kind.
+    #[arg(long, value_parser = ["refused", "not-found", "failed", "slow"])]
+    kind: Option<String>,
+    /// Maximum number of requests to list.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let wanted = request(ListRequestsRequest {
+        repository: arguments.repository.unwrap_or_default(),
+        principal: arguments.principal.unwrap_or_default(),
+        request_id: arguments.id.unwrap_or_default(),
+        kind: arguments.kind.unwrap_or_default(),
+        limit: arguments.limit,
+    });
+    let mut health = HealthClient::new(endpoints.connection().await?);
+    let listed = health.list_requests(wanted).await?.into_inner();
+    match format {
+        Format::Json => println!("{:#}", json!(listed)),
+        Format::Table if listed.requests.is_empty() => {
+            println!(
+                "no refused, failed or slow request matches; a node forgets them when it restarts"
+            );
+        }
+        Format::Table => output::rows(
+            [
+                "WHEN (UTC)",
+                "NODE",
+                "WHO",
+                "CLIENT",
+                "REQUEST",
+                "OUTCOME",
+                "TOOK",
+                "BYTES",
+                "ID",
+                "REASON",
+            ],
+            listed.requests.iter().map(row),
+        ),
+    }
+    for node in &listed.unreachable_nodes {
+        output::remark(
+            "warning",
+            &format!("node {node} did not report its requests"),
+        );
+    }
+    Ok(())
+}
+
+fn row(one: &RecentRequest) -> [String; 10] {
+    let path = one
+        .path
+        .strip_prefix("/v2/")
+        .filter(|_| !one.repository.is_empty());
+    let path = match (path, one.path.rsplit_once("sha256:")) {
+        (Some("token"), _) => format!("token for {}", one.repository),
+        (Some(_), Some((start, hex))) => {
+            format!("{}sha256:{hex:.12}", start.trim_start_matches("/v2/"))
+        }
+        _ => path.unwrap_or(&one.path).to_owned(),
+    };
+    [
+        output::moment(one.unix_ms),
+        one.node_id.to_string(),
+        one.principal.clone(),
+        one.client.clone(),
+        format!("{} {path}", one.method),
+        format!("{} {}", one.status, one.kind),
+        output::duration(one.duration_ms),
+        output::size(one.received_bytes + one.sent_bytes),
+        one.request_id.clone(),
+        one.reason.clone(),
+    ]
+}

@@ -1,0 +1,213 @@
+//! The latest requests that were refused, failed or were slow: each node's list, and the search of all of them.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metadata::resource::Invalid;
+use oci::glob_matches;
+use proto::admin::{ListRequestsRequest, RecentRequest, RequestList};
+
+use crate::cluster::Cluster;
+use crate::{Principal, Result};
+
+/// Of each kind, so that a flood of one kind leaves the others.
+const KEPT: usize = 1000;
+const LISTED: usize = 50;
+const TEXT_MAX_BYTES: usize = 500;
+
+/// Why a request is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A status of 4xx, or a rule that hides an image.
+    Refused,
+    /// What it asked for does not exist.
+    NotFound,
+    /// A status of 5xx, or a transfer that broke off.
+    Failed,
+    /// It succeeded, but took long for its size.
+    Slow,
+}
+
+const KIND_NAMES: [&str; 4] = ["refused", "not-found", "failed", "slow"];
+
+/// One node's list, in memory. Clones share it.
+#[derive(Clone, Default)]
+pub struct RecentRequests(Arc<Mutex<[VecDeque<RecentRequest>; 4]>>);
+
+impl RecentRequests {
+    fn lock(&self) -> MutexGuard<'_, [VecDeque<RecentRequest>; 4]> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Displaces the oldest of its kind.
+    pub fn add(&self, kind: Kind, mut request: RecentRequest) {
+        KIND_NAMES[kind as usize].clone_into(&mut request.kind);
+        let RecentRequest {
+            principal,
+            method,
+            path,
+            reason,
+            ..
+        } = &mut request;
+        for text in [principal, method, path, reason] {
+            text.truncate(text.floor_char_boundary(TEXT_MAX_BYTES));
+            text.shrink_to_fit();
+        }
+        let list = &mut self.lock()[kind as usize];
+        list.truncate(KEPT - 1);
+        list.push_front(request);
+    }
+
+    /// Newest first.
+    pub fn list(&self, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
+        // Requests must not wait for the patterns.
+        let all = self.lock().clone().into_iter().flatten();
+        newest(all.filter(|one| is_wanted(wanted, one)).collect(), wanted)
+    }
+}
+
+fn newest(mut requests: Vec<RecentRequest>, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
+    requests.sort_by_key(|one| Reverse(one.unix_ms));
+    requests.truncate(match wanted.limit as usize {
+        0 => LISTED,
+        limit => limit.min(KEPT),
+    });
+    requests
+}
+
+fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
+    let matches = |pattern: &str, text: &str| pattern.is_empty() || glob_matches(pattern, text);
+    let is_named = |account: &str| {
+        let bare = account.split_once(':').map(|(_, name)| name);
+        [Some(account), bare]
+            .into_iter()
+            .flatten()
+            .any(|name| matches(&wanted.principal, name))
+    };
+    // Every push asks for a manifest that does not exist yet.
+    let filters = [
+        &wanted.principal,
+        &wanted.repository,
+        &wanted.request_id,
+        &wanted.kind,
+    ];
+    if one.kind == KIND_NAMES[Kind::NotFound as usize] && filters.iter().all(|text| text.is_empty())
+    {
+        return false;
+    }
+    // Only the reason of a failed login names its account.
+    let mut tried = one.reason.split(' ').filter(|word| word.contains(':'));
+    (is_named(&one.principal) || (one.principal == "unknown" && tried.any(is_named)))
+        && matches(&wanted.repository, &one.repository)
+        && ["", &one.request_id].contains(&&*wanted.request_id)
+        && ["", &one.kind].contains(&&*wanted.kind)
+}
+
+impl Cluster {
+    /// From every node that responds. It needs no quorum.
+    pub async fn requests(
+        &self,
+        principal: &Principal,
+        wanted: &ListRequestsRequest,
+    ) -> Result<RequestList> {
+        principal.authorize()?;
+        if !wanted.kind.is_empty() && !KIND_NAMES.contains(&&*wanted.kind) {
+            return Err(
+                Invalid(format!("the kind must be one of {}", KIND_NAMES.join(", "))).into(),
+            );
+        } else if wanted.repository.len().max(wanted.principal.len()) > TEXT_MAX_BYTES {
+            return Err(Invalid(format!("a pattern has at most {TEXT_MAX_BYTES} bytes")).into());
+        }
+        let mut all = RequestList::default();
+        for (node, listed) in self.nodes.requests(wanted).await {
+            let Some(listed) = listed else {
+                all.unreachable_nodes.push(node.0);
+                continue;
+            };
+            let own = listed.requests.into_iter();
+            all.requests.extend(own.map(|one| RecentRequest {
+                node_id: node.0,
+                ..one
+            }));
+        }
+        all.requests = newest(all.requests, wanted);
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(unix_ms: u64, principal: &str, reason: &str) -> RecentRequest {
+        RecentRequest {
+            unix_ms,
+            request_id: format!("r{unix_ms}"),
+            repository: "shop/api".to_owned(),
+            principal: principal.to_owned(),
+            reason: reason.to_owned(),
+            ..RecentRequest::default()
+        }
+    }
+
+    #[test]
+    fn a_flood_of_refusals_is_bounded_and_displaces_no_failure() {
+        let recent = RecentRequests::default();
+        recent.add(Kind::Failed, request(1, "user:ann", &"é".repeat(9000)));
+        (2..5000).for_each(|time| recent.add(Kind::Refused, request(time, "anonymous", "")));
+        assert_eq!(recent.lock().each_ref().map(VecDeque::len), [KEPT, 0, 1, 0]);
+        assert_eq!(
+            recent.list(&ListRequestsRequest::default())[0].unix_ms,
+            4999
+        );
+        let by_id = ListRequestsRequest {
+            request_id: "r1".to_owned(),
+            ..ListRequestsRequest::default()
+        };
+        let [failed] = &recent.list(&by_id)[..] else {
+            panic!("not one")
+        };
+        assert_eq!(
+            (&*failed.kind, failed.reason.len()),
+            ("failed", TEXT_MAX_BYTES)
+        );
+    }
+
+    #[test]
+    fn only_a_search_lists_what_was_not_found() {
+        let recent = RecentRequests::default();
+        recent.add(Kind::NotFound, request(1, "user:ann", ""));
+        let mut wanted = ListRequestsRequest::default();
+        assert_eq!(recent.list(&wanted), []);
+        wanted.repository = "shop/api".to_owned();
+        assert_eq!(recent.list(&wanted).len(), 1);
+    }
+
+    #[test]
+    fn a_principal_is_found_by_its_bare_name_and_after_a_failed_login() {
+        let recent = RecentRequests::default();
+        recent.add(
+            Kind::Refused,
+            request(1, "robot:ci", "robot:ci needs the role push"),
+        );
+        recent.add(
+            Kind::Refused,
+            request(2, "unknown", "the token of robot:ci has expired"),
+        );
+        recent.add(Kind::Slow, request(3, "user:ann", "about robot:ci"));
+        for (principal, repository, found) in [
+            ("ci", "", &[2, 1][..]),
+            ("robot:*", "shop/*", &[2, 1]),
+            ("ann", "shop/api", &[3]),
+            ("", "shop", &[]),
+        ] {
+            let listed = recent.list(&ListRequestsRequest {
+                principal: principal.to_owned(),
+                repository: repository.to_owned(),
+                ..ListRequestsRequest::default()
+            });
+            assert_eq!(Vec::from_iter(listed.iter().map(|one| one.unix_ms)), found);
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! One request from its head to its last byte, for the access log and for the list of recent requests.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use access::Scope;
+use admin::requests::Kind;
+use axum::body::{Body, HttpBody as _};
+use axum::response::Response;
+use http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use http::{HeaderValue, Method, Request, StatusCode};
+use proto::admin::RecentRequest;
+use responses::HttpError;
+use runtime::{RequestScope, Visit};
+
+use super::access::Gate;
+use super::headers::{self, DOCKER_CONTENT_DIGEST};
+use super::peer::Peer;
+use super::request::Head;
+use super::{Front, token, trace};
+use crate::carried::{self, Carried};
+use crate::config::AccessLog;
+
+/// nginx's status for a client that left before the response.
+const CLIENT_LEFT: u16 = 499;
+/// A request is slow if it takes longer than this, and its bytes at [`SLOW_BYTES_PER_MS`].
+const SLOW: Duration = Duration::from_secs(1);
+/// 80 Mbit/s.
+const SLOW_BYTES_PER_MS: u64 = 10_000;
+
+/// Records its request when it is dropped: after the last byte, or when the client leaves.
+pub(super) struct Exchange {
+    pub(super) head: Head,
+    front: Arc<Front>,
+    scope: Option<RequestScope>,
+    started: Instant,
+    received: Option<Arc<AtomicU64>>,
+    sent_bytes: u64,
+    outcome: Outcome,
+    /// The client is served for as long as this lives.
+    _visit: Option<Visit>,
+}
+
+#[derive(Default)]
+struct Outcome {
+    /// `None` until there is a response.
+    status: Option<StatusCode>,
+    length_bytes: u64,
+    digest: Option<HeaderValue>,
+    /// Why access was refused, which the client may not learn.
+    refusal: Option<String>,
+    error: Option<String>,
+}
+
+struct Received(Arc<AtomicU64>);
+
+impl Carried for Received {
+    fn count(&mut self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
+impl Carried for Exchange {
+    fn count(&mut self, bytes: usize) {
+        self.sent_bytes += bytes as u64;
+    }
+}
+
+impl Exchange {
+    pub(super) fn begin(
+        front: Arc<Front>,
+        request: Request<Body>,
+        visit: Option<Visit>,
+    ) -> (Exchange, Body) {
+        let (parts, mut body) = request.into_parts();
+        let received = (!body.is_end_stream()).then(Arc::<AtomicU64>::default);
+        if let Some(received) = &received {
+            body = carried::wrap(Received(received.clone()), body);
+        }
+        let exchange = Exchange {
+            head: Head::new(parts, front.options.request_deadline),
+            front,
+            scope: RequestScope::current(),
+            started: Instant::now(),
+            received,
+            sent_bytes: 0,
+            outcome: Outcome::default(),
+            _visit: visit,
+        };
+        (exchange, body)
+    }
+
+    pub(super) fn note_error(&mut self, error: &HttpError) {
+        trace::log_error(error);
+        self.outcome.refusal = error.refusal().map(str::to_owned);
+        self.outcome.error = Some(error.internal().unwrap_or(error.message()).to_owned());
+    }
+
+    /// For a response whose status does not show that access was refused.
+    pub(super) fn note_refusal(&mut self, reason: String) {
+        self.outcome.refusal = Some(reason);
+    }
+
+    /// Ends with the response's body.
+    pub(super) fn respond(mut self, mut response: Response) -> Response {
+        if let Some((_, node)) = self.front.requests.get() {
+            response
+                .headers_mut()
+                .insert(headers::ARGOSY_NODE, node.clone());
+        }
+        let announced = headers::text(response.headers(), CONTENT_LENGTH);
+        let length = announced.and_then(|length| length.parse().ok());
+        self.outcome.length_bytes = length
+            .filter(|_| self.head.parts.method != Method::HEAD && !response.body().is_end_stream())
+            .unwrap_or(0);
+        self.outcome.status = Some(response.status());
+        self.outcome.digest = response.headers().get(DOCKER_CONTENT_DIGEST).cloned();
+        // A download must not keep the caller's right to write.
+        self.head.caller.permit = None;
+        carried::carry(self, response)
+    }
+
+    fn received_bytes(&self) -> u64 {
+        self.received
+            .as_ref()
+            .map_or(0, |bytes| bytes.load(Ordering::Relaxed))
+    }
+
+    /// `None` for what is routine.
+    fn kind(&self, duration: Duration) -> Option<Kind> {
+        let (parts, outcome) = (&self.head.parts, &self.outcome);
+        let (path, bytes) = (parts.uri.path(), self.received_bytes() + self.sent_bytes);
+        let is_poll = path == "/api/v1/events";
+        let kind = match outcome.status.map(|status| status.as_u16()) {
+            _ if outcome.refusal.is_some() => Some(Kind::Refused),
+            None => Some(Kind::Failed).filter(|_| !is_poll),
+            Some(500..) => Some(Kind::Failed),
+            // Most pulls begin with this challenge.
+            Some(401) if !parts.headers.contains_key(AUTHORIZATION) => None,
+            // A push asks for each blob before it sends it.
+            Some(404) if parts.method == Method::HEAD && path.contains("/blobs/") => None,
+            Some(404) => Some(Kind::NotFound).filter(|_| path.starts_with("/v2/")),
+            Some(400..) => Some(Kind::Refused),
+            _ => Some(Kind::Failed).filter(|_| self.sent_bytes < outcome.length_bytes),
+        };
+        let is_slow = duration > SLOW + Duration::from_millis(bytes / SLOW_BYTES_PER_MS);
+        kind.or((is_slow && !is_poll).then_some(Kind::Slow))
+    }
+
+    fn principal(&self) -> &str {
+        match (&self.head.session, &self.head.redirected_for) {
+            (Some(session), _) => session.principal(),
+            (None, Some(name)) => name,
+            (None, None) if self.outcome.refusal.is_some() => "unknown",
+            (None, None) => "anonymous",
+        }
+    }
+
+    fn reason(&self) -> Option<String> {
+        let (outcome, sent) = (&self.outcome, self.sent_bytes);
+        match outcome.refusal.as_ref().or(outcome.error.as_ref()) {
+            Some(reason) => Some(without_secrets(reason)),
+            None if outcome.status.is_none() => {
+                Some("the client left before the response".to_owned())
+            }
+            None => (sent < outcome.length_bytes).then(|| {
+                format!(
+                    "the response broke off after {sent} of {} bytes",
+                    outcome.length_bytes
+                )
+            }),
+        }
+    }
+
+    fn repository(&self) -> Option<oci::RepositoryName> {
+        let uri = &self.head.parts.uri;
+        if uri.path() == token::PATH {
+            let fields = Vec::from_iter(form_urlencoded::parse(uri.query()?.as_bytes()));
+            let scopes = fields.iter().filter(|(key, _)| key == "scope");
+            let scopes = Scope::parse_all(scopes.map(|(_, scope)| scope.as_ref())).ok()?;
+            return scopes.iter().find_map(Scope::repository);
+        }
+        let rest = uri.path().strip_prefix("/v2/")?;
+        let ends = ["/manifests/", "/blobs/", "/tags/", "/referrers/"].map(|part| rest.rfind(part));
+        oci::RepositoryName::parse(&rest[..ends.into_iter().max()??]).ok()
+    }
+
+    fn is_logged(&self, gate: &Gate, kind: Option<Kind>) -> bool {
+        let (head, path) = (&self.head, self.head.parts.uri.path());
+        // The challenge on `/v2/` starts every pull and refuses nobody.
+        let is_refused = self.outcome.refusal.is_some()
+            || self.outcome.status == Some(StatusCode::FORBIDDEN)
+            || (self.outcome.status == Some(StatusCode::UNAUTHORIZED)
+                && path.trim_end_matches('/') != "/v2");
+        match gate.access_log {
+            AccessLog::Off => false,
+            AccessLog::All => true,
+            AccessLog::Auto => {
+                is_refused
+                    || matches!(kind, Some(Kind::Slow | Kind::Failed))
+                    || head.redirected_for.is_some()
+                    || (head.session.is_some()
+                        && (path == token::PATH || path.contains("/manifests/")))
+            }
+        }
+    }
+
+    fn record(&self, gate: &Gate) {
+        let (parts, duration) = (&self.head.parts, self.started.elapsed());
+        let kind = self.kind(duration);
+        let is_logged = self.is_logged(gate, kind);
+        if !is_logged && kind.is_none() {
+            return;
+        }
+        let status = self
+            .outcome
+            .status
+            .map_or(CLIENT_LEFT, |status| status.as_u16());
+        let client = Peer::client(parts, &gate.trusted_proxies);
+        let (path, reason) = (trace::loggable(parts.uri.path()), self.reason());
+        if is_logged {
+            tracing::info!(
+                target: crate::telemetry::ACCESS_LOG,
+                principal = self.principal(),
+                %client,
+                method = parts.method.as_str(),
+                path,
+                status,
+                digest = self.outcome.digest.as_ref().and_then(|digest| digest.to_str().ok()),
+                reason,
+                duration_ms = rpc::milliseconds(duration),
+                "access"
+            );
+        }
+        if let (Some(kind), Some((recent, _))) = (kind, self.front.requests.get()) {
+            let request = RecentRequest {
+                request_id: self.scope.iter().map(RequestScope::id).collect(),
+                unix_ms: gate.access.clock().unix_ms(),
+                principal: self.principal().to_owned(),
+                client: client.to_string(),
+                method: parts.method.to_string(),
+                path,
+                repository: self
+                    .repository()
+                    .map(|name| name.to_string())
+                    .unwrap_or_default(),
+                // gRPC-Web refuses a call in a successful response.
+                status: match (kind, status) {
+                    (Kind::Refused, 200) => 403,
+                    _ => status.into(),
+                },
+                duration_ms: rpc::milliseconds(duration),
+                received_bytes: self.received_bytes(),
+                sent_bytes: self.sent_bytes,
+                reason: reason.unwrap_or_default(),
+                ..RecentRequest::default()
+            };
+            recent.add(kind, request);
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        match (&self.front.gate, &self.scope) {
+            (Some(gate), Some(scope)) => scope.enter(|| self.record(gate)),
+            (Some(gate), None) => self.record(gate),
+            (None, _) => {}
+        }
+    }
+}
+
+/// An error may quote a token, or a URL with a login or a signature.
+fn without_secrets(reason: &str) -> String {
+    let words = reason.split(' ').map(|word| match word.split_once('?') {
+        Some((url, _)) if url.contains('/') => input::without_password(url),
+        _ => input::without_password(word),
+    });
+    access::personal::without_secrets(&Vec::from_iter(words).join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_keeps_no_login_signature_or_token() {
+        let token = access::personal::generate();
+        let reason = format!(
+            "GET https://u:pw@s3/b/x?X-Amz-Signature=abc failed for \"{}\"; why?",
+            token.token
+        );
+        assert_eq!(
+            without_secrets(&reason),
+            format!(
+                "GET https://(hidden)@s3/b/x failed for \"argosy_{}_…\"; why?",
+                token.id
+            )
+        );
+    }
+}
