@@ -12,6 +12,7 @@ use quick_cache::sync::Cache;
 use runtime::Clock;
 use sha2::{Digest as _, Sha256};
 
+use crate::basic::Refusal;
 use crate::cache::{self, ByteCache, Weighed};
 use crate::error::{AccessError, SourceError};
 use crate::login::{Login, Proof};
@@ -28,6 +29,7 @@ use crate::{jwt, password};
 const IDENTITIES_BYTES: u64 = 16 << 20;
 const PERMISSIONS_BYTES: u64 = 32 << 20;
 const ACCEPTED_MAX: usize = 20_000;
+const REFUSED_MAX: usize = 1000;
 /// Each Argon2 hash takes 19 MiB.
 const HASHERS_MAX: usize = 4;
 const LDAP_CONNECTIONS: usize = 16;
@@ -118,6 +120,7 @@ pub struct Access {
     permissions: ByteCache<(String, bool), CachedPermissions>,
     /// Passwords that were right the last time. They are not throttled: behind a proxy, an attacker has their address.
     pub(crate) accepted: Cache<[u8; 32], ()>,
+    pub(crate) refused: Cache<[u8; 32], Refusal>,
     salt: [u8; 32],
     pub(crate) equal_logins: EqualLogins,
     pub(crate) hashers: Pool,
@@ -149,6 +152,7 @@ impl Access {
             identities: cache::of_bytes(IDENTITIES_BYTES),
             permissions: cache::of_bytes(PERMISSIONS_BYTES),
             accepted: Cache::new(ACCEPTED_MAX),
+            refused: Cache::new(REFUSED_MAX),
             salt: rand::random(),
             equal_logins: EqualLogins::default(),
             // Half the cores, so that a flood of logins leaves the rest to pulls.

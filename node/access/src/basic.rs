@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use metadata::ids::LogIndex;
 use metadata::{log, resource};
 
 use crate::authenticate::Access;
@@ -14,6 +15,30 @@ use crate::sources::Sources;
 use crate::subject::{Name, Subject};
 use crate::{jwt, password, personal, throttle};
 
+/// Docker sends a wrong password five times for each layer. The repeats are not checked or counted again, so that the
+/// user is told 401 and not 429, and a directory does not lock the account.
+const REFUSAL_MS: u64 = 3000;
+
+/// A password that has just been found wrong.
+#[derive(Clone)]
+pub(crate) struct Refusal {
+    reason: String,
+    /// Of the resources and of the login files. A change to either may have made the password right.
+    state: (LogIndex, u64),
+    since_ms: u64,
+}
+
+/// Takes `robot:NAME` or `user:NAME` as the name that goes with a token. Basic authentication splits it at its colon.
+fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'a str) {
+    let is_token = |secret| personal::id_of(secret).is_some() || jwt::header(secret).is_ok();
+    match password.split_once(':') {
+        Some((name, secret)) if matches!(user, "robot" | "user") && is_token(secret) => {
+            (name, secret)
+        }
+        _ => (user.strip_prefix("robot:").unwrap_or(user), password),
+    }
+}
+
 impl Access {
     pub(crate) async fn basic(
         &self,
@@ -23,6 +48,7 @@ impl Access {
         user: &str,
         password: &str,
     ) -> Result<Session, AccessError> {
+        let (user, password) = without_kind(user, password);
         if let Some(id) = personal::id_of(password) {
             return self.admit(key, sources, self.personal_token(id, password)?, u64::MAX);
         }
@@ -42,18 +68,33 @@ impl Access {
             return Err(AccessError::bad("the password is too long"));
         }
         // A result that is not remembered is not worth waiting for.
+        let ldap = sources.ldap.as_ref();
+        let is_cached = ldap.is_none_or(|ldap| !ldap.options.cache_time.is_zero());
         let mut _turn = None;
-        if sources
-            .ldap
-            .as_ref()
-            .is_none_or(|ldap| !ldap.options.cache_time.is_zero())
-        {
+        if is_cached {
             _turn = Some(self.equal_logins.turn(key).await?);
         }
-        match self.cached(&key, sources)? {
-            Some(session) => Ok(session),
-            None => self.password(key, sources, client, name, password).await,
+        if let Some(session) = self.cached(&key, sources)? {
+            return Ok(session);
         }
+        let state = (self.revision()?, sources.generation);
+        let recent = self.refused.get(&key).filter(|refusal| {
+            let age_ms = self.clock.unix_ms().checked_sub(refusal.since_ms);
+            refusal.state == state && age_ms.is_some_and(|age_ms| age_ms < REFUSAL_MS)
+        });
+        if let Some(refusal) = recent {
+            return Err(AccessError::BadCredentials(refusal.reason));
+        }
+        let outcome = self.password(key, sources, client, name, password).await;
+        if let (Err(AccessError::BadCredentials(reason)), true) = (&outcome, is_cached) {
+            let refusal = Refusal {
+                reason: reason.clone(),
+                state,
+                since_ms: self.clock.unix_ms(),
+            };
+            self.refused.insert(key, refusal);
+        }
+        outcome
     }
 
     fn personal_token(&self, id: &str, token: &str) -> Result<Login, AccessError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use access::{Access, AccessError, Credentials, Mode, Role, Scope, Session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, WWW_AUTHENTICATE};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use ipnet::IpNet;
@@ -16,7 +16,7 @@ use responses::HttpError;
 use super::location::Locations;
 use super::peer::Peer;
 use super::request::{Head, has_role};
-use super::{Front, token};
+use super::{Front, challenge, headers, token};
 use crate::config::{AccessLog, Challenge};
 
 /// The `service` of this registry's own tokens.
@@ -333,10 +333,15 @@ impl Front {
             let origin = self.options.locations.origin(parts);
             origin.or_else(|| Locations::OfRequest.origin(parts))
         };
+        let needs_basic = || {
+            headers::text(&parts.headers, USER_AGENT.as_str()).is_some_and(challenge::needs_basic)
+        };
         let target = match &gate.access.options().token_server {
             _ if gate.challenge == Challenge::Basic || parts.uri.path() == token::PATH => None,
             Some(server) => Some((server.realm.clone(), server.service.as_str())),
-            None => own_origin().map(|origin| (origin + token::PATH, SERVICE)),
+            None => own_origin()
+                .filter(|origin| !(origin.starts_with("https://") && needs_basic()))
+                .map(|origin| (origin + token::PATH, SERVICE)),
         };
         let challenge = match target {
             None => format!("Basic realm=\"{SERVICE}\""),

@@ -6,6 +6,7 @@
 mod access;
 mod blobs;
 mod browser;
+mod challenge;
 mod cors;
 mod exchange;
 mod headers;
