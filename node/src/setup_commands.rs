@@ -185,11 +185,20 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
     } else {
         host
     };
-    let registry = match config.raw.http.listen.rsplit(':').next() {
-        Some(port) if port != "443" => format!("{host}:{port}"),
-        _ => host,
+    let port = config.raw.http.listen.rsplit(':').next().unwrap_or("443");
+    let is_balanced = !identity.load_balancer.is_empty();
+    let registry = if is_balanced || port == "443" {
+        host
+    } else {
+        format!("{host}:{port}")
     };
     let mut report = first_steps(machine, config, token);
+    if is_balanced {
+        report += &format!(
+            "\nPoint {registry} at the load balancer. Have it forward TCP from port 443 to port {port} of each node, with the PROXY protocol.\n\
+             For HAProxy, put the nodes' addresses in haproxy-tcp.cfg, which the package has in share/doc/argosy.\n"
+        );
+    }
     if let Some(file) = ca_file {
         report += &format!(
             "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n",

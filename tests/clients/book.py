@@ -24,7 +24,7 @@ STORIES = {
         ("troubleshooting.md", ["Free a full disk"]),
         ("certificates.md", ["Rotate the secret"]),
         ("membership.md", ["Change a node's address", "Add a node", "Replace a dead node", "Remove a node"]),
-        ("load-balancing.md", ["Kill a node during a push", "Stop the leader"]),
+        ("load-balancing.md", ["Kill a node during a push", "Stop the leader", "Terminate TLS at HAProxy"]),
         ("backup.md", ["Test a restore"]),
     ),
     "manual": (
@@ -260,7 +260,7 @@ def deliver(machines, directory):
     run(DEPLOY / "build/dist", "--binaries", Path(binary()).parent, directory)
     for number in (*NODES, BALANCER):
         home = machines.file(number, "/root")
-        for file in (*directory.glob("*.tar.gz"), directory / "SHA256SUMS", DEPLOY / "haproxy.cfg"):
+        for file in (*directory.glob("*.tar.gz"), directory / "SHA256SUMS", *DEPLOY.glob("haproxy*.cfg")):
             shutil.copy(file, home)
         (machines.file(number, "/etc/containers")).mkdir(exist_ok=True)
         for name, text in PODMAN.items():

@@ -4,8 +4,10 @@ mod found;
 mod machine;
 mod restore;
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use rand::distr::{Alphanumeric, SampleString as _};
 use toml::Table;
 use trust::{ClusterSecret, Invitation, TokenError, TrustError};
@@ -55,14 +57,49 @@ fn failed(error: impl ToString) -> SetupError {
 #[derive(Debug, clap::Args)]
 pub struct Identity {
     /// The DNS name or IP address under which clients reach the registry. Repeat it for several.
-    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME")]
+    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME", value_parser = bare_host)]
     pub host: Vec<String>,
+    /// The IP address or CIDR range of a load balancer, which the nodes then trust to name its clients. Repeat it for several.
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESS", value_parser = balancer_address)]
+    pub load_balancer: Vec<String>,
     /// Order the certificate by ACME, with this contact. This accepts the CA's terms of service.
     #[arg(long, value_name = "EMAIL", conflicts_with = "tls_cert")]
     acme: Option<String>,
     /// The directory of another ACME CA than Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "acme")]
     acme_directory: Option<String>,
+}
+
+fn bare_host(text: &str) -> Result<String, String> {
+    let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let rest = rest.split('/').next().unwrap_or_default();
+    let has_port = |(name, port): &(&str, &str)| {
+        port.parse::<u16>().is_ok() && (!name.contains(':') || name.ends_with(']'))
+    };
+    match rest.rsplit_once(':').filter(has_port) {
+        Some((name, port)) => Err(format!(
+            "it takes a bare name; write --host {}, and for port {port} add --http :{port}",
+            name.trim_matches(['[', ']'])
+        )),
+        None if rest != text => Err(format!("it takes a bare name; write --host {rest}")),
+        None => Ok(text.to_owned()),
+    }
+}
+
+fn balancer_address(text: &str) -> Result<String, &'static str> {
+    let text = text.trim();
+    let range = text
+        .parse::<IpNet>()
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    match range {
+        Ok(range) if range.prefix_len() == 0 || range.addr().is_unspecified() => {
+            Err("name the load balancer's own address, or any client could claim any address")
+        }
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err(
+            "it takes the IP address from which the load balancer connects, such as 10.0.0.10, without a port",
+        ),
+    }
 }
 
 impl Identity {
@@ -77,9 +114,7 @@ impl Identity {
             let is_numeric = host.chars().all(|c| c.is_ascii_digit() || ".:".contains(c));
             if host
                 .parse()
-                .map_or(is_numeric, |address: std::net::IpAddr| {
-                    address.is_unspecified()
-                })
+                .map_or(is_numeric, |address: IpAddr| address.is_unspecified())
             {
                 return Err(SetupError::Usage(format!(
                     "--host {host} is no address that clients can reach"
@@ -136,6 +171,11 @@ fn begin<'a>(
     mut settings: Table,
 ) -> Result<Installation<'a>, SetupError> {
     set(&mut settings, "registry", "read_level", "tags");
+    if !identity.load_balancer.is_empty() {
+        let addresses = identity.load_balancer.clone();
+        set(&mut settings, "http", "trusted_proxies", addresses);
+        set(&mut settings, "http", "proxy_protocol", true);
+    }
     if let Some(email) = &identity.acme {
         set(&mut settings, "acme", "domains", identity.host.clone());
         set(&mut settings, "acme", "email", &**email);
@@ -224,4 +264,46 @@ pub async fn join(machine: &Machine, token: &str, is_edge: bool) -> Result<Joini
         unconfirmed,
         other_sections,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_with_a_port_or_a_scheme_is_told_what_to_write() {
+        for name in ["registry.example.com", "10.0.0.1", "fd00::1"] {
+            assert_eq!(bare_host(name).as_deref(), Ok(name));
+        }
+        for (text, advice) in [
+            (
+                "a.example:443",
+                "--host a.example, and for port 443 add --http :443",
+            ),
+            (
+                "[fd00::1]:8443",
+                "--host fd00::1, and for port 8443 add --http :8443",
+            ),
+            ("https://a.example/", "--host a.example"),
+        ] {
+            assert!(bare_host(text).unwrap_err().ends_with(advice), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_load_balancer_is_an_address_but_not_everybody() {
+        for text in ["10.0.0.10", "10.0.0.0/28", "fd00::10"] {
+            assert_eq!(balancer_address(text).as_deref(), Ok(text));
+        }
+        for text in [
+            "lb.example",
+            "10.0.0.10:443",
+            "0.0.0.0/0",
+            "::/0",
+            "0.0.0.0",
+            "",
+        ] {
+            assert!(balancer_address(text).is_err(), "{text}");
+        }
+    }
 }

@@ -62,7 +62,9 @@ def test_nothing_is_overwritten(fleet):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("init --host https://a.test", "without a scheme or port"),
+        ("init --host https://a.test", "write --host a.test"),
+        ("init --host a.test:443", "add --http :443"),
+        ("init --host a.test --load-balancer lb.test", "IP address"),
         ("init --host a.test --zone Upper", "lower-case"),
         ("init --host a.test --tls-cert missing --tls-key missing", "No such file"),
         ("init --host 10.0.0.300", "no address"),
