@@ -105,7 +105,7 @@ def secret_rotated():
         check("HTTP/2 200" in before and "grpc-status: 16" not in before, f"refused too early: {before}")
         check("grpc-status: 16" in after, f"who connected before is still let in: {after}")
         refused = clusterctl(first, "--identity", operator, "status", check=False)
-        check(refused.returncode == 3 and "certificate" in refused.stderr, f"an operator of the old secret: {refused}")
+        check(refused.returncode == 3 and "different secret" in refused.stderr, f"an operator of the old secret: {refused}")
         failures = [failure for one in traffic for failure in one.failures]
         check(not failures and all(len(one.done) > 10 for one in traffic), f"{failures[:3]}")
         check([node.process.pid for node in cluster.nodes] == processes, "a node was restarted")

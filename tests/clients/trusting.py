@@ -122,7 +122,7 @@ def own_authority():
         said = clusterctl(first, "--identity", identity(home, operator, ours), "--output", "json", "status")
         check(len(json.loads(said)["nodes"]) == 3, said)
         wrong = clusterctl(first, "status", check=False)
-        check(wrong.returncode == 3 and "certificate" in wrong.stderr and len(wrong.stderr.splitlines()) == 1, f"{wrong}")
+        check(wrong.returncode == 3 and "different secret" in wrong.stderr and len(wrong.stderr.splitlines()) == 1, f"{wrong}")
         first.stop()
         first.environment["ARGOSY__GRPC__CERTIFICATE_FILE"], first.environment["ARGOSY__GRPC__KEY_FILE"] = map(str, node_9)
         refused_start(first, 1, "issued to node 9, not to this node")

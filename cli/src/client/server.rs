@@ -28,6 +28,7 @@ pub(crate) struct Server {
     pub(crate) origin: String,
     http: reqwest::Client,
     authorization: Option<HeaderValue>,
+    has_ca: bool,
 }
 
 /// The origin of a URL as people type it. The default scheme is HTTPS.
@@ -84,6 +85,7 @@ impl Server {
             origin,
             http: http.map_err(|error| usage(error.to_string()))?,
             authorization,
+            has_ca: !ca_pem.is_empty(),
         })
     }
 
@@ -150,27 +152,16 @@ impl Server {
         if !error.is_connect() {
             return Status::unknown(format!("{}: {cause}; the outcome is unknown", self.origin));
         }
-        // That is how rustls reports a failed handshake.
-        let is_tls =
-            std::iter::successors(std::error::Error::source(error), |error| error.source())
-                .filter_map(|error| error.downcast_ref::<std::io::Error>())
-                .any(|error| {
-                    error
-                        .get_ref()
-                        .and_then(|inner| inner.downcast_ref::<std::io::Error>())
-                        .unwrap_or(error)
-                        .kind()
-                        == std::io::ErrorKind::InvalidData
-                });
-        let mut status = Status::unavailable(format!(
-            "{}: {cause:.100}{}",
-            self.origin,
-            if is_tls {
-                "; a private CA needs `login --ca-file` or SSL_CERT_FILE"
-            } else {
-                ""
-            }
-        ));
+        let for_trust = if self.has_ca {
+            "the --ca-file of this login does not hold its CA, and a load balancer may have a certificate of its own"
+        } else {
+            "pass its CA to `login --ca-file`, or set SSL_CERT_FILE"
+        };
+        let reason = match trust::Cause::behind(error) {
+            Some(known) => known.explain(for_trust),
+            None => format!("{cause:.100}"),
+        };
+        let mut status = Status::unavailable(format!("{}: {reason}", self.origin));
         status.metadata_mut().insert(
             proto::error_code::KEY,
             MetadataValue::from_static(UNREACHABLE),

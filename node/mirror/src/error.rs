@@ -57,13 +57,15 @@ impl From<reqwest::Error> for MirrorError {
         // A redirect's URL may be signed.
         let host = error
             .url()
-            .and_then(|url| url.host_str())
-            .unwrap_or("the remote registry")
-            .to_owned();
-        MirrorError::Unavailable(format!(
-            "{host}: {}",
-            trust::web::describe(&error.without_url())
-        ))
+            .map_or("the remote registry", |url| url.authority());
+        // It may have a login too.
+        let host = host.rsplit('@').next().unwrap_or_default().to_owned();
+        let reason = match trust::Cause::behind(&error) {
+            Some(cause) => cause.explain("pass its CA with --ca-file"),
+            None if error.is_timeout() => "the request timed out".to_owned(),
+            None => trust::web::describe(&error.without_url()),
+        };
+        MirrorError::Unavailable(format!("{host}: {reason}"))
     }
 }
 

@@ -134,9 +134,14 @@ pub fn describe(error: &Error) -> String {
         Error::Generic { source, .. } => source.to_string(),
         _ => error.to_string(),
     };
-    for cause in causes(error).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
+    if let Some(cause) = trust::Cause::behind(error) {
+        // First, because the line is cut.
+        text = format!("{} ({text})", cause.explain(trust::web::NAME_THE_CA));
+    } else {
+        for cause in causes(error).map(ToString::to_string) {
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
         }
     }
     let kind = match Failure::of(error) {

@@ -4,6 +4,7 @@ use std::error::Error;
 
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
+use crate::cause::Cause;
 use crate::credentials::Credentials;
 use crate::live::{HANDSHAKE_TIMEOUT, LiveCredentials};
 
@@ -90,32 +91,33 @@ pub fn relay_target(host: &str) -> Option<u64> {
 
 /// Why whoever answered is not the one that was meant, if that is what an error of a connection comes from.
 pub fn refused_certificate(error: &(dyn Error + 'static)) -> Option<String> {
-    let mut cause = error;
-    let said = loop {
-        let text = cause.to_string();
-        if text.starts_with("invalid peer certificate") {
-            break text;
+    let reason = match Cause::of(error)? {
+        Cause::OtherName(_) => "node ID mismatch: the peer's certificate is for another node",
+        Cause::Expired => "the peer's certificate has expired",
+        Cause::NotValidYet => "the peer's certificate is not valid yet; check the clocks",
+        Cause::UnknownIssuer | Cause::SelfSigned => {
+            "the peer belongs to another cluster, or has a different secret"
         }
-        cause = cause.source()?;
+        Cause::BadCertificate(reason) => {
+            return Some(format!("the peer's certificate cannot be used ({reason})"));
+        }
+        _ => return None,
     };
-    Some(if said.contains("not valid for name") {
-        "node ID mismatch: the peer's certificate is for another node".into()
-    } else if said.contains("certificate expired") {
-        format!("the peer's certificate has expired ({said})")
-    } else {
-        format!("the peer belongs to another cluster, or has a different secret ({said})")
-    })
+    Some(reason.to_owned())
 }
 
 /// Why a connection did not come about: the innermost reason, or what a refused certificate means.
 pub fn no_connection(error: &(dyn Error + 'static)) -> String {
-    refused_certificate(error).unwrap_or_else(|| {
-        let mut innermost = error;
-        while let Some(source) = innermost.source() {
-            innermost = source;
-        }
-        innermost.to_string()
-    })
+    let explained = || Some(Cause::of(error)?.to_string());
+    refused_certificate(error)
+        .or_else(explained)
+        .unwrap_or_else(|| {
+            let mut innermost = error;
+            while let Some(source) = innermost.source() {
+                innermost = source;
+            }
+            innermost.to_string()
+        })
 }
 
 fn client_tls(credentials: &Credentials) -> ClientTlsConfig {
@@ -130,22 +132,18 @@ fn client_tls(credentials: &Credentials) -> ClientTlsConfig {
 mod tests {
     use std::io;
 
+    use tokio_rustls::rustls::{self, CertificateError};
+
     use super::*;
 
     #[test]
     fn a_refused_certificate_is_told_in_words() {
         for (reason, words) in [
-            (
-                "certificate expired: verification time 9 (UNIX)",
-                "has expired",
-            ),
-            (
-                "certificate not valid for name \"node-2.argosy\"",
-                "node ID mismatch",
-            ),
-            ("UnknownIssuer", "has a different secret"),
+            (CertificateError::Expired, "has expired"),
+            (CertificateError::NotValidForName, "node ID mismatch"),
+            (CertificateError::UnknownIssuer, "has a different secret"),
         ] {
-            let error = io::Error::other(format!("invalid peer certificate: {reason}"));
+            let error = io::Error::other(rustls::Error::from(reason));
             let said = no_connection(&error);
             assert!(said.contains(words), "{said}");
         }

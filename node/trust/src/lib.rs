@@ -9,6 +9,7 @@
 //! See `node/docs/decisions/0018-one-secret.md`.
 
 mod bearer;
+mod cause;
 mod credentials;
 mod dialer;
 mod error;
@@ -25,6 +26,7 @@ pub mod web;
 pub mod x509;
 
 pub use bearer::{ANY_NODE, Bearer};
+pub use cause::Cause;
 pub use credentials::Credentials;
 pub use dialer::{Dialer, no_connection, refused_certificate, relay_origin, relay_target};
 pub use error::{TokenError, TrustError};

@@ -8,6 +8,8 @@ pub use rustls_pki_types::CertificateDer;
 use rustls_pki_types::TrustAnchor;
 pub use verifier::{names_a_host, tls_config};
 
+use crate::Cause;
+
 /// The system's CAs, or Mozilla's where it has none, as in the container image.
 static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
@@ -56,8 +58,14 @@ pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
     }
 }
 
-/// An error with its causes: libraries keep those, such as an unknown CA, out of their own message.
+/// The remedy for an untrusted certificate, where the setting's name is not known.
+pub const NAME_THE_CA: &str = "name its CA in the CA file for this server";
+
+/// An error with its cause and a remedy: libraries keep the cause, such as an unknown CA, out of their own message.
 pub fn describe(error: &dyn std::error::Error) -> String {
+    if let Some(cause) = Cause::behind(error) {
+        return format!("{error}: {}", cause.explain(NAME_THE_CA));
+    }
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes
         .map(ToString::to_string)

@@ -71,12 +71,12 @@ impl Settings {
     }
 
     pub(super) fn parse(&mut self, text: &str, source: &Source) -> Result<(), String> {
-        let mut document = yaml(text.trim_start_matches('\u{feff}'))?;
+        const EXPECTED: &str = "expected the YAML of Docker's registry, in one document; pass a TOML file with --config";
+        let document = yaml(text.trim_start_matches('\u{feff}'));
+        let mut document = document.map_err(|reason| format!("{EXPECTED} ({reason})"))?;
         document.apply_merge().map_err(|error| error.to_string())?;
         if !document.is_mapping() {
-            return Err(
-                "expected the YAML of Docker's registry; pass a TOML file with --config".to_owned(),
-            );
+            return Err(EXPECTED.to_owned());
         }
         self.flatten(String::new(), &document, source);
         Ok(())
