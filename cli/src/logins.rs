@@ -1,9 +1,10 @@
 //! The tokens that `clusterctl login` has stored, one for each server.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -68,27 +69,37 @@ impl Logins {
             .map_err(|error| failed(error.to_string()))
     }
 
-    /// Only its owner can read the file.
-    pub(crate) fn save(&self) -> Result<(), CommandError> {
+    /// Changes the file under a lock, so that commands that run at once lose nothing. Only its owner can read it.
+    pub(crate) fn update<T>(change: impl FnOnce(&mut Logins) -> T) -> Result<T, CommandError> {
         let directory = directory().ok_or_else(|| {
             CommandError::Usage("neither HOME nor XDG_CONFIG_HOME is set".to_owned())
         })?;
-        let write = || -> io::Result<()> {
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&directory)?;
-            let mut file = tempfile::NamedTempFile::new_in(&directory)?;
-            file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.as_file().sync_all()?;
-            file.persist(directory.join("logins.json"))?;
-            Ok(())
-        };
-        write().map_err(|error| {
+        let failed = |error: io::Error| {
             CommandError::Refused(format!(
                 "failed to write to {}: {error}",
                 directory.display()
             ))
-        })
+        };
+        let _lock = lock(&directory).map_err(failed)?;
+        let mut logins = Logins::load()?;
+        let outcome = change(&mut logins);
+        logins.save(&directory).map_err(failed)?;
+        Ok(outcome)
     }
+
+    fn save(&self, directory: &Path) -> io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(&serde_json::to_vec_pretty(self)?)?;
+        file.as_file().sync_all()?;
+        file.persist(directory.join("logins.json"))?;
+        Ok(())
+    }
+}
+
+/// A file of its own, because `logins.json` is replaced.
+fn lock(directory: &Path) -> io::Result<File> {
+    let mut builder = std::fs::DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(directory)?;
+    let file = File::create(directory.join("logins.lock"))?;
+    file.lock().map(|()| file)
 }

@@ -56,6 +56,16 @@ pub(crate) fn origin(text: &str) -> Result<String, CommandError> {
         })
 }
 
+/// Whether what is sent to an [`origin`] leaves this machine unencrypted.
+pub(crate) fn is_exposed(origin: &str) -> bool {
+    Url::parse(origin).is_ok_and(|url| {
+        let host = url.host_str().unwrap_or_default();
+        let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+        let is_local = address.map_or(host == "localhost", |address| address.is_loopback());
+        url.scheme() == "http" && !is_local
+    })
+}
+
 impl Server {
     /// `authorization` is the header's value, and `ca_pem` may be empty.
     pub(crate) fn new(
@@ -220,6 +230,25 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_plain_http_to_another_machine_is_exposed() {
+        for origin in [
+            "http://registry.example.com",
+            "http://10.0.0.1:5000",
+            "http://localhost.example",
+        ] {
+            assert!(is_exposed(origin), "{origin}");
+        }
+        for origin in [
+            "https://10.0.0.1",
+            "http://localhost:5000",
+            "http://127.0.0.2",
+            "http://[::1]:5000",
+        ] {
+            assert!(!is_exposed(origin), "{origin}");
+        }
+    }
 
     #[test]
     fn a_server_is_https_unless_it_says_otherwise() {

@@ -44,6 +44,7 @@ impl Arguments {
         &self,
         anonymous: Server,
     ) -> Result<Option<(String, String)>, CommandError> {
+        let exposed = Some(anonymous.origin.clone()).filter(|origin| server::is_exposed(origin));
         match access(anonymous)
             .await?
             .who_am_i(request(WhoAmIRequest {}))
@@ -53,6 +54,14 @@ impl Arguments {
             Ok(_) => return Ok(None),
             Err(CommandError::Denied(_)) => {}
             Err(error) => return Err(error),
+        }
+        if let Some(origin) = exposed {
+            output::remark(
+                "warning",
+                &format!(
+                    "{origin} is plain HTTP, so the password and the token travel unencrypted; use https:// if the registry has it"
+                ),
+            );
         }
         let mut username = self.username.clone().unwrap_or_default();
         if self.username.is_none() && !self.password_stdin && std::io::stdin().is_terminal() {
@@ -80,16 +89,12 @@ pub(crate) async fn login(
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
-    let (origin, mut logins) = (server::origin(&arguments.url)?, Logins::load()?);
-    // Before a token is made that could not be kept.
-    logins.save()?;
-    let earlier = logins.servers.remove(&origin);
+    let origin = server::origin(&arguments.url)?;
+    // It also shows that the file can be written, before a token is made that could not be kept.
+    let earlier = Logins::update(|logins| logins.servers.get(&origin).cloned())?;
     let ca_pem = match &arguments.ca_file {
         Some(path) => read_text(Some(path))?,
-        None => earlier
-            .as_ref()
-            .map(|login| login.ca_pem.clone())
-            .unwrap_or_default(),
+        None => earlier.unwrap_or_default().ca_pem,
     };
     let credentials = arguments
         .credentials(Server::new(origin.clone(), None, &ca_pem)?)
@@ -121,11 +126,11 @@ pub(crate) async fn login(
         token: presented.unwrap_or(reply.token),
         ca_pem,
     };
-    let replaced = earlier.filter(|earlier| earlier.token != login.token);
-    logins.servers.insert(origin.clone(), login);
-    logins.current.clone_from(&origin);
-    logins.save()?;
-    if let Some(replaced) = replaced {
+    let replaced = Logins::update(|logins| {
+        logins.current.clone_from(&origin);
+        logins.servers.insert(origin.clone(), login.clone())
+    })?;
+    if let Some(replaced) = replaced.filter(|replaced| replaced.token != login.token) {
         // It expires anyway.
         drop(revoke(&replaced, &origin).await);
     }
@@ -171,20 +176,15 @@ async fn revoke(login: &Login, origin: &str) -> Result<Option<bool>, CommandErro
 }
 
 pub(crate) async fn logout(flags: &Access, format: Format) -> Result<(), CommandError> {
-    let mut logins = Logins::load()?;
-    let origin = flags
-        .server()
-        .map(server::origin)
-        .transpose()?
-        .unwrap_or_else(|| logins.current.clone());
-    let login = logins
-        .servers
-        .remove(&origin)
-        .ok_or_else(|| CommandError::Refused("there is no stored login".to_owned()))?;
-    if logins.current == origin {
-        logins.current.clear();
-    }
-    logins.save()?;
+    let named = flags.server().map(server::origin).transpose()?;
+    let (origin, login) = Logins::update(|logins| {
+        let origin = named.unwrap_or_else(|| logins.current.clone());
+        if logins.current == origin {
+            logins.current.clear();
+        }
+        logins.servers.remove_entry(&origin)
+    })?
+    .ok_or_else(|| CommandError::Refused("there is no stored login".to_owned()))?;
     let is_revoked = if login.token.is_empty() {
         Some(true)
     } else {

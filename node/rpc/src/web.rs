@@ -15,6 +15,7 @@ use crate::{GcFront, access, audit, calls, content, events, health, plans, polic
 
 /// A status travels in the headers, of which proxies take as little as 4 KiB.
 const MESSAGE_MAX_CHARS: usize = 700;
+const GRPC_WEB: http::HeaderValue = http::HeaderValue::from_static("application/grpc-web+proto");
 
 /// The services behind the calls.
 pub struct WebAdapters {
@@ -78,10 +79,9 @@ impl WebCalls {
         )
         .then(|| status.message().to_owned());
         let mut response = status.into_http();
-        response.headers_mut().insert(
-            http::header::CONTENT_TYPE,
-            http::HeaderValue::from_static("application/grpc-web+proto"),
-        );
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, GRPC_WEB);
         (response, refusal)
     }
 
@@ -101,7 +101,7 @@ impl WebCalls {
             path.strip_prefix(&proto::admin_path(""))
                 .unwrap_or_default(),
         )?;
-        // As HTTP/1.1, so that the layer refuses plain gRPC; and with no extension of the connection.
+        // As HTTP/1.1, so that the layer refuses other types; and with no extension of the connection.
         let mut request = http::Request::builder()
             .method(&parts.method)
             .uri(path)
@@ -110,6 +110,11 @@ impl WebCalls {
                 review: Review::default(),
             });
         if let Some(content_type) = parts.headers.get(http::header::CONTENT_TYPE) {
+            // Envoy's gRPC-Web filter renames the type. The frames of a request are the same in both protocols.
+            let content_type = match content_type.as_bytes() {
+                b"application/grpc" | b"application/grpc+proto" => GRPC_WEB,
+                _ => content_type.clone(),
+            };
             request = request.header(http::header::CONTENT_TYPE, content_type);
         }
         let request = request

@@ -8,6 +8,7 @@ pub use rustls_pki_types::CertificateDer;
 use rustls_pki_types::TrustAnchor;
 pub use verifier::{names_a_host, tls_config};
 
+use self::verifier::names_a_server;
 use crate::Cause;
 
 /// The system's CAs, or Mozilla's where it has none, as in the container image.
@@ -19,6 +20,10 @@ static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
         system
     }
 });
+
+/// Server certificates that somebody has added to the system's CAs, as curl and Docker accept them.
+static SELF_SIGNED_SERVERS: LazyLock<Vec<CertificateDer<'static>>> =
+    LazyLock::new(|| Vec::from_iter(ROOTS.iter().filter(|root| names_a_server(root)).cloned()));
 
 /// The public CAs.
 pub fn roots() -> &'static [CertificateDer<'static>] {
@@ -48,10 +53,11 @@ pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("argosy/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none());
-    match more
+    let servers = Vec::from_iter(SELF_SIGNED_SERVERS.iter().chain(more).cloned());
+    match servers
         .iter()
         .any(names_a_host)
-        .then(|| tls_config(&ROOTS, more))
+        .then(|| tls_config(&ROOTS, &servers))
     {
         Some(Ok(tls)) => builder.tls_backend_preconfigured(tls),
         _ => builder.tls_certs_only(certificates(more)),

@@ -58,7 +58,7 @@ OPEN = {
 LISTS = {
     "Audit/List": ("owner", "audit list --limit 1000"),
     "Content/ListRepositories": ("pull", "repo list"),
-    "Content/Usage": ("owner", "usage"),
+    "Content/Usage": ("owner", "usage --limit 1000"),
     "Events/ListWebhooks": ("owner", "webhook list"),
     "Policies/FindVulnerability": ("pull", "scan find openssl"),
     "Policies/Get": ("owner", "get"),
@@ -158,7 +158,7 @@ def test_a_position_in_another_repository_reveals_nothing(node, shop):
     assert status(response)[0] == INVALID
 
 
-def test_no_cookie_no_other_origin_and_no_plain_grpc(node, root):
+def test_no_cookie_no_other_origin_and_no_other_type(node, root):
     path, form = ("argosy.admin.v1.Access/WhoAmI", {"Content-Type": "application/x-www-form-urlencoded"})
     assert b"user:root" in send(node, root, path).body
     body = urlencode({"user": "root", "password": PASSWORD}).encode()
@@ -167,5 +167,5 @@ def test_no_cookie_no_other_origin_and_no_plain_grpc(node, root):
     assert node.registry().request("GET", "/ui/access/users", cookies).status == 200
     assert send(node, None, path, headers={**TYPE, **cookies, "Origin": node.url}).status == 401
     assert send(node, root, path, headers={**TYPE, "Origin": "http://elsewhere.test"}).status == 403
-    assert send(node, root, path, headers={"Content-Type": "application/grpc"}).status == 400
+    assert send(node, root, path, headers={"Content-Type": "text/plain"}).status == 400
     assert caller(basic("root"), node).request("GET", f"/api/grpc/{path}", TYPE).status == 405

@@ -2,11 +2,12 @@
 
 import json
 import stat
+import subprocess
 from pathlib import Path
 
 from harness import pki
-from harness.cluster import Cluster, binary
-from harness.logins import PASSWORD, add_user, remote, set_password
+from harness.cluster import Cluster, binary, wait_for
+from harness.logins import PASSWORD, add_user, caller, remote, set_password
 from harness.probes import admin, wait_for_level
 from harness.shell import run
 
@@ -83,3 +84,37 @@ def test_an_htpasswd_user_gets_a_session_over_tls_with_a_private_ca(tmp_path):
         assert remote(None, None, "logout").returncode == 0
         STORE.write_text(saved)
         assert who() is None
+
+
+def test_a_self_signed_certificate_is_trusted_through_the_system(tmp_path):
+    def self_signed(name):
+        key, file = tmp_path / f"{name}.key", tmp_path / f"{name}.crt"
+        subject = ["-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1"]
+        run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", file, *subject)
+        return key, file
+
+    (key, file), (_, other) = self_signed("own"), self_signed("other")
+    with Cluster(1, f'[tls]\ncertificate_file = "{file}"\nkey_file = "{key}"\n') as cluster:
+        (node,) = cluster.nodes
+        refused = log_in(node.host, "ann", PASSWORD, "--ca-file", other).stderr
+        assert "self-signed" in refused
+        assert "does not hold its CA" in refused
+        run(binary("clusterctl"), "login", node.host, SSL_CERT_FILE=str(file))
+
+
+def test_a_login_that_waits_for_its_password_keeps_one_that_came_meanwhile(node, root):
+    other = node.url.replace("127.0.0.1", "localhost")
+    command = [binary("clusterctl"), "login", node.url, "--password-stdin"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, text=True) as slow:
+        wait_for(STORE.exists, "the first login has read the file", 30)
+        assert remote(None, None, "login", other, "--password-stdin", stdin=root).returncode == 0
+        slow.communicate(root, 60)
+    assert set(json.loads(STORE.read_text())["servers"]) == {node.url, other}
+
+
+def test_a_call_whose_type_envoy_has_renamed_is_served(node, root):
+    headers = {"Content-Type": "application/grpc", "TE": "trailers"}
+    path = "/api/grpc/argosy.admin.v1.Access/WhoAmI"
+    reply = caller(f"Bearer {root}", node).request("POST", path, headers, bytes(5))
+    assert (reply.status, reply.header("Content-Type")) == (200, "application/grpc-web+proto")
+    assert b"user:root" in reply.body

@@ -12,6 +12,7 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
+use x509_parser::extensions::GeneralName;
 
 #[derive(Debug)]
 struct Verifier {
@@ -47,6 +48,17 @@ pub fn tls_config(
 pub fn names_a_host(certificate: &CertificateDer<'_>) -> bool {
     x509_parser::parse_x509_certificate(certificate)
         .is_ok_and(|(_, parsed)| matches!(parsed.subject_alternative_name(), Ok(Some(_))))
+}
+
+/// Unlike [`names_a_host`], false for a CA whose alternative name is an email address, as some public ones have.
+pub(super) fn names_a_server(certificate: &CertificateDer<'_>) -> bool {
+    let is_server = |name: &GeneralName<'_>| {
+        matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_))
+    };
+    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
+        let names = parsed.subject_alternative_name().ok().flatten();
+        names.is_some_and(|names| names.value.general_names.iter().any(is_server))
+    })
 }
 
 fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
