@@ -13,13 +13,10 @@ use trust::{Bearer, ClusterSecret, Credentials, TrustError};
 use crate::client::{CommandError, Endpoints, server};
 use crate::invocation::{self, Invocation};
 use crate::logins::Logins;
+use crate::{installed, output};
 
-/// In the data directory of a node that was started without configuration, below where it was started.
-const OWN_SECRET: &str = "argosy-data/secret";
 const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
-/// Of a node that `deploy/argosy.service` runs.
-const SERVICE_SOCKET: &str = "/run/argosy/admin.sock";
-/// How long a node may take to answer there; one that starts does so when it has read its log.
+/// How long a node may take to answer on its socket; one that starts does so when it has read its log.
 const SOCKET_TIME: Duration = Duration::from_secs(15);
 /// Far more than certificates and addresses take.
 const ACCESS_MAX_BYTES: u64 = 1 << 20;
@@ -96,7 +93,9 @@ enum Source<'a> {
 impl Access {
     /// Where the secret of the cluster is, if there is one here.
     pub(crate) fn secret_file(&self) -> Option<&Path> {
-        self.secret_file.as_deref().or_else(|| existing(OWN_SECRET))
+        self.secret_file
+            .as_deref()
+            .or_else(|| installed::own_secret())
     }
 
     /// The nodes, and a certificate for them.
@@ -117,9 +116,7 @@ impl Access {
         }
         let credentials = match self.source(matches) {
             Some(Source::Identity(file)) => Credentials::load_bundle(file).map_err(unusable)?,
-            Some(Source::Secret(file)) => ClusterSecret::load(file)
-                .and_then(|secret| Credentials::issue(&secret, Bearer::Operator))
-                .map_err(unusable)?,
+            Some(Source::Secret(file)) => issue(file, &mut invocation)?,
             Some(Source::Socket(file)) => {
                 let (members, credentials) = ask_node(file)?;
                 if std::mem::take(&mut invocation.has_default_endpoints) {
@@ -145,10 +142,7 @@ impl Access {
                 let logins = Logins::load()?;
                 // Whoever names nodes may mean another cluster.
                 if logins.current.is_empty() || !invocation.has_default_endpoints {
-                    return Err(CommandError::Usage(format!(
-                        "no credentials given and no admin socket accessible at {SERVICE_SOCKET}; run `clusterctl login`, or pass \
-                         the cluster secret with --secret-file, or an operator certificate with --identity"
-                    )));
+                    return without_service(addresses, invocation);
                 }
                 return with_login(&logins.current.clone(), logins, invocation);
             }
@@ -183,8 +177,8 @@ impl Access {
         typed
             .chain(&named)
             .find_map(|(_, source)| *source)
-            .or_else(|| existing(OWN_SECRET).map(Source::Secret))
-            .or_else(|| existing(SERVICE_SOCKET).map(Source::Socket))
+            .or_else(|| installed::own_secret().map(Source::Secret))
+            .or_else(|| installed::socket().map(Source::Socket))
     }
 }
 
@@ -203,8 +197,56 @@ fn with_login(
     Ok(Endpoints::of_server(login.at(origin)?, invocation))
 }
 
-fn existing(path: &str) -> Option<&Path> {
-    Some(Path::new(path)).filter(|path| path.exists())
+/// A certificate from the secret in `file`.
+fn issue(file: &Path, invocation: &mut Invocation) -> Result<Credentials, CommandError> {
+    if file == Path::new(installed::OWN_SECRET) && installed::is_installed() {
+        note(&format!(
+            "using {}, of a node that runs without configuration, and not the node of {}",
+            file.display(),
+            installed::CONFIG
+        ));
+    }
+    invocation.secret_file = Some(file.to_owned());
+    ClusterSecret::load(file)
+        .and_then(|secret| Credentials::issue(&secret, Bearer::Operator))
+        .map_err(|error| CommandError::Usage(error.to_string()))
+}
+
+/// Without other credentials, the files of a stopped service still lead to its cluster.
+fn without_service(
+    mut addresses: Vec<String>,
+    mut invocation: Invocation,
+) -> Result<Endpoints, CommandError> {
+    const STOPPED: &str = "the service is not running here (see `systemctl status argosy`)";
+    let Some(secret) = installed::secret() else {
+        let hint = if installed::is_installed() {
+            format!("; either this is not root, or {STOPPED}")
+        } else {
+            String::new()
+        };
+        return Err(CommandError::Usage(format!(
+            "no credentials given and no admin socket accessible at {}{hint}; run `clusterctl login`, or pass \
+             the cluster secret with --secret-file, or an operator certificate with --identity",
+            installed::SOCKET
+        )));
+    };
+    let peers = installed::peers();
+    if !peers.is_empty() && std::mem::take(&mut invocation.has_default_endpoints) {
+        addresses = peers;
+    }
+    note(&format!(
+        "{STOPPED}; asking {} with {}",
+        addresses.join(", "),
+        secret.display()
+    ));
+    let credentials = issue(secret, &mut invocation)?;
+    Ok(Endpoints::new(addresses, credentials, invocation))
+}
+
+/// Once, although a command may ask for its endpoints again.
+fn note(text: &str) {
+    static SAID: std::sync::Once = std::sync::Once::new();
+    SAID.call_once(|| output::remark("note", text));
 }
 
 /// The addresses of all members and a certificate, from the node that listens on `socket`.

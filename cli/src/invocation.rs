@@ -71,6 +71,21 @@ fn in_one_line(page: &str) -> String {
     }
 }
 
+/// For a failed command about images: people paste names as docker knows them.
+pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
+    const COMMANDS: [&str; 6] = ["repo", "tag", "manifest", "scan", "usage", "can-i"];
+    let words = words.iter().filter_map(|word| word.to_str());
+    let mut names = words.skip_while(|word| !COMMANDS.contains(word));
+    let mut is_value = false;
+    names.find_map(|word| {
+        let is_name = !std::mem::replace(&mut is_value, word.starts_with('-'));
+        let (host, rest) = word.split_once('/').filter(|_| is_name)?;
+        let is_host = host.starts_with(char::is_alphanumeric) && host.contains(['.', ':']);
+        (is_host && !rest.starts_with('/'))
+            .then(|| format!("if {host} is this registry, leave out the host: {rest}"))
+    })
+}
+
 /// Whether a flag was typed; otherwise its value is from a variable, or a default.
 pub(crate) fn is_typed(matches: &ArgMatches, flag: &str) -> bool {
     matches.value_source(flag) == Some(ValueSource::CommandLine)
@@ -83,6 +98,8 @@ pub(crate) struct Invocation {
     flags: String,
     /// Neither flag nor variable says where nodes are.
     pub(crate) has_default_endpoints: bool,
+    /// Where the certificate comes from, if from a secret.
+    pub(crate) secret_file: Option<std::path::PathBuf>,
     pub(crate) review: Review,
 }
 
@@ -104,6 +121,7 @@ impl Invocation {
         }
         Invocation {
             flags,
+            secret_file: None,
             review: Review::of(matches),
             has_default_endpoints: matches.value_source("endpoints")
                 == Some(ValueSource::DefaultValue),
@@ -229,5 +247,19 @@ mod tests {
         let (own, global) = help.split_once("Global options:").unwrap();
         assert!(own.contains("--learner"), "{help}");
         assert!(global.contains("--endpoints"), "{help}");
+    }
+
+    #[test]
+    fn a_name_with_a_host_gets_a_hint() {
+        let hint = |line: &str| host_hint(&Vec::from_iter(line.split(' ').map(OsString::from)));
+        let given = hint("clusterctl tag list a.test:5000/shop/api").unwrap();
+        assert!(given.ends_with("leave out the host: shop/api"), "{given}");
+        for line in [
+            "clusterctl tag list shop/api:v1.2",
+            "clusterctl tag list a --secret-file a.b/c",
+            "clusterctl import a.b/c",
+        ] {
+            assert_eq!(hint(line), None, "{line}");
+        }
     }
 }

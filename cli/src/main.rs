@@ -13,6 +13,7 @@ mod confirm;
 mod hold;
 mod holders;
 mod image_list;
+mod installed;
 mod invocation;
 mod logins;
 mod loss;
@@ -225,7 +226,11 @@ async fn main() -> ExitCode {
     match done {
         Ok(()) | Err(CommandError::DryRun) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("clusterctl: {error}");
+            let is_reached = !error.may_pass();
+            let words = Vec::from_iter(std::env::args_os());
+            let hint = invocation::host_hint(&words).filter(|_| is_reached);
+            let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+            eprintln!("clusterctl: {error}{hint}");
             ExitCode::from(error.exit_code())
         }
     }

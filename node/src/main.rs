@@ -6,9 +6,10 @@
 mod distribution_commands;
 mod recovery_commands;
 mod serve_command;
+mod settings;
 mod setup_commands;
 
-use std::ffi::OsString;
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,9 +17,11 @@ use std::sync::LazyLock;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use node::config::{self, ConfigError, Loaded};
+use node::config::{Loaded, Source};
 use node::fsck::FsckOptions;
 use node::preflight;
+
+use crate::settings::Settings;
 
 /// See decision 15.
 #[global_allocator]
@@ -145,77 +148,12 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Validate the configuration, and the files and addresses that it names. Run it where the node runs.
+    /// Validate the configuration, and the files and addresses that it names. Run it where the node runs. The default file is /etc/argosy.toml.
     Check(Settings),
-    /// Print every setting and its source.
+    /// Print every setting and its source. The default file is /etc/argosy.toml.
     Show(Settings),
     /// Print the TOML file that equals a config.yml of Docker's registry and its REGISTRY_* variables, with their secrets.
     Convert(Settings),
-}
-
-/// Where settings come from. Flags beat ARGOSY__SECTION__KEY variables, which beat the file.
-#[derive(Debug, Args)]
-struct Settings {
-    /// A config.yml of Docker's registry. REGISTRY_* variables override it, and Argosy's own settings override both.
-    #[arg(value_name = "CONFIG_YML")]
-    distribution: Option<PathBuf>,
-    /// TOML configuration file. ARGOSY__SECTION__KEY variables override it, and flags override both.
-    #[arg(long, env = "ARGOSY_CONFIG")]
-    config: Option<PathBuf>,
-    /// Node ID (node.id).
-    #[arg(long)]
-    node_id: Option<String>,
-    /// Data directory (node.data_dir).
-    #[arg(long)]
-    data: Option<String>,
-    /// Listen address of the registry API (http.listen).
-    #[arg(long)]
-    http: Option<String>,
-    /// Listen address for peers and clusterctl (grpc.listen).
-    #[arg(long)]
-    grpc: Option<String>,
-    /// Log format: human or json (telemetry.format).
-    #[arg(long)]
-    log_format: Option<String>,
-    /// Log level or filter, such as warn, info or debug (telemetry.level).
-    #[arg(long)]
-    log_level: Option<String>,
-}
-
-impl Settings {
-    fn load(self) -> Result<Loaded, ConfigError> {
-        let flags: Vec<(&str, &str, String)> = [
-            ("node-id", "node.id", self.node_id),
-            ("data", "node.data_dir", self.data),
-            ("http", "http.listen", self.http),
-            ("grpc", "grpc.listen", self.grpc),
-            ("log-format", "telemetry.format", self.log_format),
-            ("log-level", "telemetry.level", self.log_level),
-        ]
-        .into_iter()
-        .filter_map(|(flag, key, value)| value.map(|value| (flag, key, value)))
-        .collect();
-        // Variables of others may be no text, over which `vars` panics.
-        let text = |text: OsString| text.to_string_lossy().into_owned();
-        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        config::load_with_distribution(
-            self.config.as_deref(),
-            self.distribution.as_deref(),
-            environment,
-            &flags,
-        )
-    }
-
-    fn then(self, command: impl FnOnce(&Loaded) -> ExitCode) -> ExitCode {
-        self.load().map_or_else(
-            |error| refuse(&error),
-            |mut loaded| {
-                // A command that needs an intact data directory reports the damage itself.
-                drop(node::enroll::identify(&mut loaded.config));
-                command(&loaded)
-            },
-        )
-    }
 }
 
 /// As a release build does. Unoptimised builds unwind, because they share their dependencies with the tests.
@@ -241,7 +179,7 @@ fn main() -> ExitCode {
             |runtime| runtime.block_on(setup_commands::run(command)),
         ),
         Command::Serve(settings) => settings
-            .load()
+            .load_to_serve()
             .map_or_else(|error| refuse(&error), serve_command::serve),
         Command::AcceptCopy(AcceptCopy { directory }) => accept_copy(&directory),
         Command::Recover(Recover { settings, without }) => settings
@@ -261,10 +199,14 @@ fn main() -> ExitCode {
             };
             node::fsck::run(&options).print(output == Output::Json)
         }
-        Command::Config(ConfigCommand::Check(settings)) => settings.then(check),
-        Command::Config(ConfigCommand::Show(settings)) => {
-            settings.then(|loaded| print(loaded, &loaded.describe()))
+        Command::Config(ConfigCommand::Check(settings)) => {
+            let settings = settings.or_installed();
+            let file = settings.file();
+            settings.then(|loaded| check(loaded, file))
         }
+        Command::Config(ConfigCommand::Show(settings)) => settings
+            .or_installed()
+            .then(|loaded| print(loaded, &loaded.describe())),
         Command::Config(ConfigCommand::Convert(settings)) => {
             settings.then(|loaded| print(loaded, &loaded.converted()))
         }
@@ -345,13 +287,27 @@ fn refuse_arguments(error: &clap::Error) -> ExitCode {
     ExitCode::from(2)
 }
 
-fn check(loaded: &Loaded) -> ExitCode {
+/// What a verdict is about. `file` may be empty, and then is no setting's source.
+fn checked(loaded: &Loaded, file: Option<PathBuf>) -> String {
+    let sources = loaded.sources.values().filter_map(|source| match source {
+        Source::File(path) => Some(path),
+        _ => None,
+    });
+    let files = BTreeSet::from_iter(sources.chain(&file).map(|path| path.display().to_string()));
+    if files.is_empty() {
+        return "no file was read, only variables, flags and defaults; name one with --config"
+            .to_owned();
+    }
+    format!("checked {}", Vec::from_iter(files).join(" and "))
+}
+
+fn check(loaded: &Loaded, file: Option<PathBuf>) -> ExitCode {
     for warning in &loaded.warnings {
         eprintln!("argosy: {warning}");
     }
     match preflight::check(&loaded.config) {
         Ok(()) => {
-            println!("the configuration is valid");
+            println!("the configuration is valid\n{}", checked(loaded, file));
             let members = loaded.config.raw.cluster.members.len();
             if members > 0 && members.is_multiple_of(2) {
                 let fewer = members - 1;

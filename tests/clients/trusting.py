@@ -184,7 +184,7 @@ def secret_refused():
         other = secret.write(os.path.join(home, "other"))
         image = first.registry().image("team/app", "v1")
         wrong = clusterctl(first, "--secret-file", other, "status", check=False)
-        check(wrong.returncode == 3 and "certificate" in wrong.stderr and len(wrong.stderr.splitlines()) == 1, f"{wrong}")
+        check(wrong.returncode == 3 and f"different secret than {other}" in wrong.stderr and len(wrong.stderr.splitlines()) == 1, f"{wrong}")
         exposed = shutil.copy(other, os.path.join(home, "exposed"))
         os.chmod(exposed, 0o640)
         clusterctl(first, "--secret-file", os.environ["CLUSTERCTL_SECRET_FILE"], "status", CLUSTERCTL_IDENTITY="/nowhere")

@@ -10,7 +10,7 @@ use proto::admin::admin_client::AdminClient;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
-use trust::{ANY_NODE, Credentials, Dialer};
+use trust::{ANY_NODE, Cause, Credentials, Dialer};
 
 use super::server::Server;
 use super::{CommandError, Connection, STATUS_TIME, request_until, status};
@@ -261,13 +261,34 @@ impl Endpoints {
                     self.first.store(number, Ordering::Relaxed);
                     return Ok(channel);
                 }
-                Err(error) => failures.push(format!("{address}: {}", trust::no_connection(&error))),
+                Err(error) => failures.push(format!("{address}: {}", self.reason(address, &error))),
             }
         }
         if self.invocation.has_default_endpoints {
             failures.push("set node addresses with --endpoints or CLUSTERCTL_ENDPOINTS".to_owned());
         }
         Err(CommandError::Unreachable(failures.join("; ")))
+    }
+
+    fn reason(&self, address: &str, error: &tonic::transport::Error) -> String {
+        let reason = trust::no_connection(error);
+        let port = address.rsplit(':').next().unwrap_or_default();
+        match (Cause::of(error), &self.invocation.secret_file) {
+            (Some(cause), _)
+                if (cause == Cause::NotTls || cause.is_untrusted())
+                    && matches!(port, "5000" | "443") =>
+            {
+                format!(
+                    "{port} is the registry's port; use the gRPC port, which is 5100 by default"
+                )
+            }
+            (Some(Cause::NotTls), _) => format!("{reason}; use the gRPC port, not the registry's"),
+            (Some(cause), Some(file)) if cause.is_untrusted() => format!(
+                "{reason} than {}, or this is not its gRPC port",
+                file.display()
+            ),
+            _ => reason,
+        }
     }
 
     fn endpoint(&self, address: &str, relay_to: Option<u64>) -> Result<Endpoint, CommandError> {

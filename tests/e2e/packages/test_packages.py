@@ -121,3 +121,20 @@ def test_tarball_installs(machine):
 def test_checksums_hold_for_a_second_build(dist, tmp_path):
     run(*DIST, tmp_path)
     assert run("sha256sum", "--check", dist / "SHA256SUMS", cwd=tmp_path).count(": OK") == 3
+
+
+def test_commands_find_the_installed_node_whether_or_not_it_runs(machine):
+    machine.type("dpkg --install /mnt/*.deb; cd /var/tmp; argosy init --host a.test --grpc 127.0.0.1:5100")
+    assert "checked /etc/argosy.toml" in machine.type("argosy config check")
+    assert "checked /etc/argosy.toml" in machine.type("argosy config check /etc/argosy.toml")
+    assert "service is not running here" in machine.type("clusterctl health 2>&1 || test $? = 3")
+
+    machine.type("systemd-run --unit bare --working-directory /var/tmp sh -c 'exec argosy serve > bare.log 2>&1'")
+    health = "cd /var/tmp; clusterctl health 2>&1"
+    wait_for(lambda: machine.answers(health, "using argosy-data/secret"), "the bare node runs", 30)
+    machine.type("systemctl stop bare; grep -q 'ignoring /etc/argosy.toml' /var/tmp/bare.log; systemctl start argosy")
+    wait_for(lambda: machine.answers(health, "the cluster is healthy"), "the service responds", 30)
+    assert "registry's port" in machine.type("clusterctl --endpoints 127.0.0.1:5000 health 2>&1 || true")
+
+    machine.type("printf '[http]\\ntrusted_proxy = []\\n' >> /etc/argosy.toml")
+    assert "trusted_proxy" in machine.type("argosy config check 2>&1 || test $? = 2")

@@ -1,0 +1,115 @@
+//! The flags with which the commands of `argosy` find their configuration.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use node::config::{self, ConfigError, Loaded};
+use node::setup::SERVICE_CONFIG;
+
+use crate::refuse;
+
+/// Where settings come from. Flags beat ARGOSY__SECTION__KEY variables, which beat the file.
+#[derive(Debug, Args)]
+pub(crate) struct Settings {
+    /// A config.yml of Docker's registry. REGISTRY_* variables override it, and Argosy's own settings override both.
+    #[arg(value_name = "CONFIG_YML")]
+    distribution: Option<PathBuf>,
+    /// TOML configuration file. ARGOSY__SECTION__KEY variables override it, and flags override both.
+    #[arg(long, env = "ARGOSY_CONFIG")]
+    config: Option<PathBuf>,
+    /// Node ID (node.id).
+    #[arg(long)]
+    node_id: Option<String>,
+    /// Data directory (node.data_dir).
+    #[arg(long)]
+    data: Option<String>,
+    /// Listen address of the registry API (http.listen).
+    #[arg(long)]
+    http: Option<String>,
+    /// Listen address for peers and clusterctl (grpc.listen).
+    #[arg(long)]
+    grpc: Option<String>,
+    /// Log format: human or json (telemetry.format).
+    #[arg(long)]
+    log_format: Option<String>,
+    /// Log level or filter, such as warn, info or debug (telemetry.level).
+    #[arg(long)]
+    log_level: Option<String>,
+}
+
+impl Settings {
+    /// The file on the command line.
+    pub(crate) fn file(&self) -> Option<PathBuf> {
+        self.config.as_ref().or(self.distribution.as_ref()).cloned()
+    }
+
+    /// The service's file, if this machine has one and no other is named.
+    fn installed(&self) -> Option<&'static Path> {
+        // An error, such as a lack of permission, is for whoever reads the file to report.
+        let is_there = |path: &&Path| path.try_exists().unwrap_or(true);
+        Some(Path::new(SERVICE_CONFIG)).filter(|path| self.file().is_none() && is_there(path))
+    }
+
+    /// For commands that only look.
+    pub(crate) fn or_installed(mut self) -> Settings {
+        self.config = self.installed().map(Path::to_owned).or(self.config);
+        self
+    }
+
+    /// A node without a file keeps its released defaults, and says so.
+    pub(crate) fn load_to_serve(self) -> Result<Loaded, ConfigError> {
+        let ignored = self.installed();
+        let mut loaded = self.load()?;
+        loaded.warnings.extend(ignored.map(|_| {
+            format!(
+                "ignoring {SERVICE_CONFIG}, so this is a separate registry with its data in {}; to run this machine's node in \
+                 the foreground, use `runuser -u argosy -- argosy serve --config {SERVICE_CONFIG}`",
+                loaded.config.raw.node.data_dir.display()
+            )
+        }));
+        Ok(loaded)
+    }
+
+    pub(crate) fn load(mut self) -> Result<Loaded, ConfigError> {
+        let is_toml = |path: &mut PathBuf| {
+            path.extension()
+                .is_some_and(|end| end.eq_ignore_ascii_case("toml"))
+        };
+        if self.config.is_none() {
+            self.config = self.distribution.take_if(is_toml);
+        }
+        let flags: Vec<(&str, &str, String)> = [
+            ("node-id", "node.id", self.node_id),
+            ("data", "node.data_dir", self.data),
+            ("http", "http.listen", self.http),
+            ("grpc", "grpc.listen", self.grpc),
+            ("log-format", "telemetry.format", self.log_format),
+            ("log-level", "telemetry.level", self.log_level),
+        ]
+        .into_iter()
+        .filter_map(|(flag, key, value)| value.map(|value| (flag, key, value)))
+        .collect();
+        // Variables of others may be no text, over which `vars` panics.
+        let text = |text: OsString| text.to_string_lossy().into_owned();
+        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        config::load_with_distribution(
+            self.config.as_deref(),
+            self.distribution.as_deref(),
+            environment,
+            &flags,
+        )
+    }
+
+    pub(crate) fn then(self, command: impl FnOnce(&Loaded) -> ExitCode) -> ExitCode {
+        self.load().map_or_else(
+            |error| refuse(&error),
+            |mut loaded| {
+                // A command that needs an intact data directory reports the damage itself.
+                drop(node::enroll::identify(&mut loaded.config));
+                command(&loaded)
+            },
+        )
+    }
+}
