@@ -122,9 +122,19 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         .members
         .iter()
         .filter(|member| all.iter().all(|status| status.node_id != member.id));
-    let mut problems = Vec::from_iter(silent.map(|member| match &*member.refusal {
-        "" => format!("node {} is unreachable", member.id),
-        refusal => format!("node {} does not take part: {refusal}", member.id),
+    let mut problems = Vec::from_iter(silent.map(|member| {
+        let (id, address) = (member.id, &member.grpc_address);
+        let mut others = own.members.iter();
+        let successor = others.find(|other| other.id > id && other.grpc_address == *address);
+        match (successor.filter(|_| !address.is_empty()), &*member.refusal) {
+            (Some(new), _) => format!(
+                "node {id} is gone: {address} has rejoined as node {}, as after a replaced disk; autopilot or \
+                 `clusterctl member remove {id}` completes the replacement",
+                new.id
+            ),
+            (None, "") => format!("node {id} is unreachable"),
+            (None, refusal) => format!("node {id} does not take part: {refusal}"),
+        }
     }));
     let foreign = all.iter().filter(|status| {
         ![&*own.cluster_id, &*status.cluster_id].contains(&"")
@@ -328,5 +338,23 @@ mod tests {
             verdict(&own, &[other]).problems[0],
             "the cluster has no quorum"
         );
+    }
+
+    #[test]
+    fn a_replaced_disk_is_one_fault() {
+        let member = |id| proto::admin::Member {
+            id,
+            grpc_address: "10.0.0.3:5100".to_owned(),
+            refusal: "node ID mismatch".to_owned(),
+            ..Default::default()
+        };
+        let own = StatusReply {
+            node_id: 4,
+            members: vec![member(3), member(4)],
+            ..StatusReply::default()
+        };
+        let problems = absent_members(&own, &[&own]);
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].starts_with("node 3 is gone: 10.0.0.3:5100 has rejoined as node 4"));
     }
 }
