@@ -61,8 +61,9 @@ pub(crate) async fn run(
     match command {
         Command::Add(add) => {
             let done = format!(
-                "added upstream {0}; pull from it as {0}/REPOSITORY",
-                add.name.to_lowercase()
+                "{1} upstream {0}; pull from it as {0}/REPOSITORY",
+                add.name.to_lowercase(),
+                if add.replace { "saved" } else { "added" }
             );
             let upstream = Upstream {
                 endpoint: Some(add.connection.endpoint(add.url)?),
@@ -96,6 +97,9 @@ pub(crate) async fn run(
                 .into_inner()
                 .upstreams;
             print(format, &listed);
+            if format == Format::Table && !listed.is_empty() {
+                warn_of_failures(endpoints).await?;
+            }
         }
         Command::Remove { name } => {
             let done = format!("removed upstream {name} and its cache");
@@ -108,6 +112,17 @@ pub(crate) async fn run(
                 &done,
             )
             .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Each node knows only of its own fetches, so this asks for the cluster's jobs.
+async fn warn_of_failures(endpoints: &Endpoints) -> Result<(), CommandError> {
+    for job in super::health::any_verdict(endpoints).await?.jobs {
+        if let Some(name) = job.name.strip_prefix("upstream:") {
+            let text = format!("{name} fails on node {}: {}", job.node_id, job.last_error);
+            output::remark("warning", &text);
         }
     }
     Ok(())

@@ -50,6 +50,9 @@ pub enum AdminError {
     /// What the request would create exists.
     #[error("{0} already exists")]
     Exists(String),
+    /// It exists, and the request did not ask to replace it.
+    #[error("{0} already exists; to change it, repeat all its settings with --replace")]
+    Replaceable(String),
     /// The cluster's configuration does not allow it.
     #[error("{0}")]
     Precondition(String),

@@ -1,9 +1,10 @@
 //! Upstreams of the pull-through cache, and sync rules.
 
+mod sync_rules;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use access::Name;
 use access::vault::Vault;
 use metadata::command::{ChangeResources, Command, PutResource};
 use metadata::event;
@@ -13,7 +14,7 @@ use mirror::cache::{self, Cache, Upstreams};
 use mirror::sync::{self, Progress, Rules};
 use mirror::{MirrorError, normalize_endpoint};
 use prost::Message as _;
-use proto::admin::{AddSyncRequest, AddUpstreamRequest, SyncStatus, UpstreamStatus};
+use proto::admin::{AddUpstreamRequest, UpstreamStatus};
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
 
 use crate::change::Proposal;
@@ -166,6 +167,37 @@ fn after<K: Kind>(
         .ok_or_else(|| too_many(K::NAME))
 }
 
+/// The note about settings that a replacement drops by not repeating them.
+fn omitted(old: &Upstream, new: &Upstream) -> Option<String> {
+    let given = |one: &Upstream| {
+        let endpoint = one.endpoint.clone().unwrap_or_default();
+        [
+            ("--default", one.is_default),
+            ("--ttl", one.ttl_ms != Remotes::DEFAULT_TTL_MS),
+            ("--max-size", one.max_bytes > 0),
+            (
+                "--max-idle",
+                one.max_idle_ms != Remotes::DEFAULT_MAX_IDLE_MS,
+            ),
+            ("--username", !endpoint.username.is_empty()),
+            ("--ca-file", !endpoint.ca_pem.is_empty()),
+            (
+                "--credential-helper",
+                !endpoint.credential_helper.is_empty(),
+            ),
+        ]
+    };
+    let pairs = given(old).into_iter().zip(given(new));
+    let flags =
+        Vec::from_iter(pairs.filter_map(|((flag, was), (_, is))| (was && !is).then_some(flag)));
+    (!flags.is_empty()).then(|| {
+        format!(
+            "the earlier {} no longer applies, because it was not repeated",
+            flags.join(", ")
+        )
+    })
+}
+
 fn too_many(kind: &str) -> AdminError {
     AdminError::Precondition(format!(
         "a cluster has at most {REMOTES_MAX} of the kind {kind}"
@@ -181,7 +213,7 @@ fn put<K: Kind>(
 ) -> Result<PutResource> {
     let existing = resource::get::<K>(view, name)?.map(|stored| stored.revision);
     if existing.is_some() && !replace {
-        return Err(AdminError::Exists(format!("the {} {name}", K::NAME)));
+        return Err(AdminError::Replaceable(format!("the {} {name}", K::NAME)));
     }
     Ok(resource::put_command::<K>(
         name,
@@ -241,22 +273,36 @@ impl Remotes {
         );
         let endpoint = upstream.endpoint.get_or_insert_default();
         let namespace = normalize_endpoint(endpoint)?;
+        let login = RemoteSecret {
+            password: request.password.clone(),
+            proxy: request.proxy.clone(),
+            url: endpoint.url.clone(),
+        };
         let secret = self.secret(
             &cache::secret_name(&name),
             endpoint,
             request.password,
             request.proxy,
         )?;
+        // Only a warning: behind an air gap, an upstream is never reachable.
+        let failure = self.cache.connector().probe(endpoint, &login).await.err();
         upstream.namespace = if upstream.namespace.is_empty() {
             namespace
         } else {
             upstream.namespace.to_lowercase()
         };
-        let put =
-            |view: &dyn MetadataView| put::<Upstreams>(view, &name, upstream, request.replace);
-        self.admin
-            .change(principal, |view| self.proposal(view, put(view)?, secret))
-            .await
+        let mut reset = None;
+        let propose = |view: &dyn MetadataView| {
+            let before = resource::get::<Upstreams>(view, &name)?;
+            reset = before.and_then(|before| omitted(&before.body, &upstream));
+            let put = put::<Upstreams>(view, &name, upstream, request.replace)?;
+            self.proposal(view, put, secret)
+        };
+        let mut prepared = self.admin.prepare(principal, propose).await?;
+        let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));
+        prepared.planner.warn(failure);
+        prepared.planner.note(reset);
+        self.admin.commit(principal, prepared).await
     }
 
     /// One entry, or an old sync rule would make the run that the new one asks for.
@@ -329,128 +375,5 @@ impl Remotes {
     pub async fn upstreams(&self, principal: &Principal) -> Result<Vec<UpstreamStatus>> {
         self.admin.read(principal, |_| Ok(())).await?;
         Ok(self.cache.statuses().await?)
-    }
-
-    /// Adds a sync rule. Unless it is manual, its first run starts at once.
-    pub async fn add_sync(&self, principal: &Principal, request: AddSyncRequest) -> Result<Change> {
-        principal.authorize()?;
-        let (name, mut rule) = (
-            Name::account(&request.name)?,
-            request.rule.unwrap_or_default(),
-        );
-        let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
-        normalize_endpoint(endpoint)?;
-        let login = RemoteSecret {
-            password: request.password.clone(),
-            proxy: request.proxy.clone(),
-            url: endpoint.url.clone(),
-        };
-        let secret = self.secret(
-            &sync::secret_name(name),
-            endpoint,
-            request.password,
-            request.proxy,
-        )?;
-        if let Some(source) = rule
-            .endpoint
-            .as_ref()
-            .filter(|_| sync::follows_source(&rule))
-        {
-            self.cache.connector().check_feed(source, &login).await?;
-        }
-        for prefix in [&mut rule.strip_prefix, &mut rule.add_prefix] {
-            *prefix = prefix.trim_matches('/').to_owned();
-        }
-        let put = |view: &dyn MetadataView| put::<Rules>(view, name, rule, request.replace);
-        self.admin
-            .change(principal, |view| self.proposal(view, put(view)?, secret))
-            .await
-    }
-
-    /// Removes a sync rule. What it copied stays.
-    pub async fn remove_sync(&self, principal: &Principal, name: &str) -> Result<Change> {
-        let name = Name::account(name)?;
-        let name = name.as_str();
-        self.admin
-            .change(principal, |view| {
-                resource::get::<Rules>(view, name)?
-                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
-                Ok(Proposal {
-                    last: Some(resource::delete::<Rules>(name, None)),
-                    ..vec![
-                        resource::delete::<Progress>(name, None),
-                        Vault::delete_command(&sync::secret_name(name)),
-                    ]
-                    .into()
-                })
-            })
-            .await
-    }
-
-    /// Requests a run that starts after now, and returns its number.
-    pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
-        let name = Name::account(name)?;
-        loop {
-            let read = self.admin.read(principal, |view| {
-                let rule = resource::get::<Rules>(view, name.as_str())?
-                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
-                Ok(match resource::get::<Progress>(view, name.as_str())? {
-                    Some(stored) => (stored.body, stored.revision),
-                    None => (
-                        SyncProgress {
-                            requested: 0,
-                            ..fresh_progress(view, &rule.name, &rule.body)?
-                        },
-                        ABSENT,
-                    ),
-                })
-            });
-            let (mut progress, revision) = read.await?;
-            progress.requested += 1;
-            let run = progress.requested;
-            let put = resource::put::<Progress>(name.as_str(), progress, Some(revision))?;
-            match self.admin.propose(put, principal.name()).await {
-                // The worker saved its progress meanwhile.
-                Err(AdminError::Conflict) => {}
-                outcome => return outcome.map(|_| run),
-            }
-        }
-    }
-
-    /// Compares both sides of a rule. The differences are the run's failures.
-    pub async fn verify_sync(
-        &self,
-        principal: &Principal,
-        name: &str,
-    ) -> Result<proto::resource::SyncRun> {
-        let name = Name::account(name)?;
-        let rule = self
-            .admin
-            .read(principal, |view| {
-                Ok(resource::get::<Rules>(view, name.as_str())?)
-            })
-            .await?;
-        let rule = rule.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
-        Ok(Box::pin(sync::verify(&self.cache, rule)).await?)
-    }
-
-    /// Every sync rule with its progress.
-    pub async fn syncs(&self, principal: &Principal) -> Result<Vec<SyncStatus>> {
-        self.admin
-            .read(principal, |view| {
-                let rules = resource::list::<Rules>(view, "", None, usize::MAX)?.into_iter();
-                rules
-                    .map(|rule| {
-                        let progress =
-                            resource::get::<Progress>(view, &rule.name)?.map(|stored| stored.body);
-                        Ok(SyncStatus {
-                            name: rule.name,
-                            rule: Some(rule.body),
-                            progress,
-                        })
-                    })
-                    .collect()
-            })
-            .await
     }
 }

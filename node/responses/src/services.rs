@@ -54,6 +54,7 @@ impl From<AdminError> for HttpError {
             AdminError::Invalid(_) | AdminError::Corrupt(_) => (StatusCode::BAD_REQUEST, "INVALID"),
             AdminError::NotFound(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),
             AdminError::Exists(_)
+            | AdminError::Replaceable(_)
             | AdminError::Conflict
             | AdminError::Held(_)
             | AdminError::Precondition(_) => (StatusCode::CONFLICT, "CONFLICT"),

@@ -24,7 +24,7 @@ pub fn of_admin(error: AdminError) -> Status {
         AdminError::EventsGone { .. } => Status::out_of_range(message),
         AdminError::Invalid(_) => Status::invalid_argument(message),
         AdminError::NotFound(_) => Status::not_found(message),
-        AdminError::Exists(_) => Status::already_exists(message),
+        AdminError::Exists(_) | AdminError::Replaceable(_) => Status::already_exists(message),
         AdminError::Precondition(_) | AdminError::Held(_) => Status::failed_precondition(message),
         AdminError::Corrupt(_) => Status::data_loss(message),
         AdminError::NoSpace(_) | AdminError::Throttled(_) => Status::resource_exhausted(message),

@@ -14,7 +14,7 @@ from harness.cluster import FULL_DISK, Cluster, binary, wait_for
 from harness.engine import isolated_machine
 from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.logins import PASSWORD, add_user, bearer, caller
-from harness.probes import admin, attempt, samples
+from harness.probes import admin, attempt, samples, wait_for_level
 from harness.registry import expect, in_parallel, sha256
 from harness.remotes import client, distribution, tap
 from harness.shell import run
@@ -41,6 +41,7 @@ def test_the_cluster_fetches_once_and_outlasts_its_upstream(stable_leader, origi
     with Cluster() as cluster, tap(origin) as upstream:
         node, everywhere = cluster.nodes[0], cluster.registry()
         admin(node, "upstream", "add", "up", upstream.url)
+        upstream.seen.clear()
         assert set(in_parallel(lambda _: pull(everywhere, "up/team/app", "v1"), range(30), 30)) == {first}
         wait_for(lambda: admin(node, "upstream", "list")[0]["cached_manifests"] == 3, "the image is stored", 30)
         downloads = [one.path for one in upstream.seen if one.method == "GET"]
@@ -131,6 +132,7 @@ def test_ranges_do_not_wait_and_a_broken_download_resumes(origin):
     with Cluster(1) as cluster, tap(origin) as upstream:
         node, registry, upstream.after = cluster.nodes[0], cluster.registry(), stall_and_break
         admin(node, "upstream", "add", "up", upstream.url)
+        upstream.seen.clear()
         for wanted, part in (("5-9", data[5:10]), ("-100", data[-100:])):
             assert expect(registry.blob("up/app", digest, headers={"Range": f"bytes={wanted}"}), 206).body == part
         gate.set()
@@ -168,9 +170,10 @@ def test_a_redirect_to_a_registry_that_names_its_own_scope_gets_no_login(origin)
         front.before, back.before = redirect, challenge
         add = ["upstream", "add", "up", front.url, "--username", "me", "--password-stdin"]
         run(binary("clusterctl"), "--endpoints", cluster.nodes[0].grpc, *add, stdin="secret")
+        probed = back.count("GET", "/token")
         assert pull(cluster.registry(), "up/app", "v1") == image
         assert cluster.registry().tag_names("up/app") == ["v1"]
-        assert back.count("GET", "/token") == 2
+        assert back.count("GET", "/token") == probed + 2
         assert not any((one.authorization or "").startswith("Basic") for one in back.seen)
 
 
@@ -292,3 +295,19 @@ def test_health_warns_while_an_upstream_fails(origin):
             upstream.after = lambda exchange: None
             assert [registry.manifest("up/app", tag).status for tag in ("v1", "absent")] == [200, 404]
             assert "upstream:up" not in str(admin(node, "health"))
+
+
+def test_add_tries_the_address_and_names_what_a_replacement_drops(origin):
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        wait_for_level(node, 5)
+        wrong = origin.replace("http:", "https:")
+        assert attempt(node, "upstream", "add", "up", wrong, "--strict").returncode == 1
+        (warning,) = admin(node, "upstream", "add", "up", wrong, "--max-size", "1GiB")["warnings"]
+        assert f"{origin.removeprefix('http://')}: the server does not speak TLS" in warning
+        assert "write http://" in warning
+        expect(cluster.registry().manifest("up/app", "v1"), 503)
+        assert "up fails on node 1" in attempt(node, "upstream", "list").stderr
+        assert "--replace" in attempt(node, "upstream", "add", "up", origin).stderr
+        (note,) = admin(node, "upstream", "add", "up", origin, "--replace", "--strict")["warnings"]
+        assert "--max-size no longer applies" in note

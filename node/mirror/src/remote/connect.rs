@@ -18,6 +18,7 @@ use super::resolve::Resolver;
 use crate::{MirrorError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const HUB_URL: &str = "https://registry-1.docker.io";
 const HUB_HOSTS: [&str; 4] = [
     "docker.io",
@@ -52,6 +53,19 @@ impl Connector {
                 "a login or proxy belongs to its URL; set both with `add --replace`".to_owned(),
             )),
         }
+    }
+
+    /// Tries the address and the login, and says why they do not work from this node.
+    pub async fn probe(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
+        let remote = self.connect(endpoint, secret)?;
+        let outcome = tokio::time::timeout(PROBE_TIMEOUT, remote.probe()).await;
+        outcome.unwrap_or_else(|_| {
+            Err(MirrorError::Unavailable(format!(
+                "{} has not responded in {} s",
+                endpoint.url,
+                PROBE_TIMEOUT.as_secs()
+            )))
+        })
     }
 
     /// Refuses a source that responds, but not with an event feed. One that is unreachable may have it.

@@ -140,6 +140,23 @@ impl Remote {
             .map_or(true, |response| response.status().is_server_error())
     }
 
+    async fn probe(&self) -> Result<()> {
+        let request = self.small(Method::GET, self.url(""));
+        let has_login = self.authenticator.has_login();
+        let response = if has_login {
+            self.send(request, "").await?
+        } else {
+            self.execute(request.build()?).await?
+        };
+        // Docker Hub challenges everybody there, and still serves anonymous pulls.
+        if !has_login && response.status() == reqwest::StatusCode::UNAUTHORIZED {
+            return Ok(());
+        }
+        http::success(response, "the registry API /v2/")
+            .await
+            .map(drop)
+    }
+
     fn url(&self, path: &str) -> Url {
         let mut url = self.base.clone();
         url.set_path(&format!("/v2/{path}"));

@@ -1,0 +1,139 @@
+//! Adding, running and listing sync rules.
+
+use access::Name;
+use access::vault::Vault;
+use metadata::resource::{self, ABSENT};
+use metadata::view::MetadataView;
+use mirror::normalize_endpoint;
+use mirror::sync::{self, Progress, Rules};
+use proto::admin::{AddSyncRequest, SyncStatus};
+use proto::resource::{RemoteSecret, SyncProgress};
+
+use super::{Remotes, fresh_progress, put};
+use crate::change::Proposal;
+use crate::{AdminError, Change, Principal, Result};
+
+impl Remotes {
+    /// Adds a sync rule. Unless it is manual, its first run starts at once.
+    pub async fn add_sync(&self, principal: &Principal, request: AddSyncRequest) -> Result<Change> {
+        principal.authorize()?;
+        let (name, mut rule) = (
+            Name::account(&request.name)?,
+            request.rule.unwrap_or_default(),
+        );
+        let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
+        normalize_endpoint(endpoint)?;
+        let login = RemoteSecret {
+            password: request.password.clone(),
+            proxy: request.proxy.clone(),
+            url: endpoint.url.clone(),
+        };
+        let secret = self.secret(
+            &sync::secret_name(name),
+            endpoint,
+            request.password,
+            request.proxy,
+        )?;
+        if let Some(source) = rule
+            .endpoint
+            .as_ref()
+            .filter(|_| sync::follows_source(&rule))
+        {
+            self.cache.connector().check_feed(source, &login).await?;
+        }
+        for prefix in [&mut rule.strip_prefix, &mut rule.add_prefix] {
+            *prefix = prefix.trim_matches('/').to_owned();
+        }
+        let put = |view: &dyn MetadataView| put::<Rules>(view, name, rule, request.replace);
+        self.admin
+            .change(principal, |view| self.proposal(view, put(view)?, secret))
+            .await
+    }
+
+    /// Removes a sync rule. What it copied stays.
+    pub async fn remove_sync(&self, principal: &Principal, name: &str) -> Result<Change> {
+        let name = Name::account(name)?;
+        let name = name.as_str();
+        self.admin
+            .change(principal, |view| {
+                resource::get::<Rules>(view, name)?
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                Ok(Proposal {
+                    last: Some(resource::delete::<Rules>(name, None)),
+                    ..vec![
+                        resource::delete::<Progress>(name, None),
+                        Vault::delete_command(&sync::secret_name(name)),
+                    ]
+                    .into()
+                })
+            })
+            .await
+    }
+
+    /// Requests a run that starts after now, and returns its number.
+    pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
+        let name = Name::account(name)?;
+        loop {
+            let read = self.admin.read(principal, |view| {
+                let rule = resource::get::<Rules>(view, name.as_str())?
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                Ok(match resource::get::<Progress>(view, name.as_str())? {
+                    Some(stored) => (stored.body, stored.revision),
+                    None => (
+                        SyncProgress {
+                            requested: 0,
+                            ..fresh_progress(view, &rule.name, &rule.body)?
+                        },
+                        ABSENT,
+                    ),
+                })
+            });
+            let (mut progress, revision) = read.await?;
+            progress.requested += 1;
+            let run = progress.requested;
+            let put = resource::put::<Progress>(name.as_str(), progress, Some(revision))?;
+            match self.admin.propose(put, principal.name()).await {
+                // The worker saved its progress meanwhile.
+                Err(AdminError::Conflict) => {}
+                outcome => return outcome.map(|_| run),
+            }
+        }
+    }
+
+    /// Compares both sides of a rule. The differences are the run's failures.
+    pub async fn verify_sync(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<proto::resource::SyncRun> {
+        let name = Name::account(name)?;
+        let rule = self
+            .admin
+            .read(principal, |view| {
+                Ok(resource::get::<Rules>(view, name.as_str())?)
+            })
+            .await?;
+        let rule = rule.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+        Ok(Box::pin(sync::verify(&self.cache, rule)).await?)
+    }
+
+    /// Every sync rule with its progress.
+    pub async fn syncs(&self, principal: &Principal) -> Result<Vec<SyncStatus>> {
+        self.admin
+            .read(principal, |view| {
+                let rules = resource::list::<Rules>(view, "", None, usize::MAX)?.into_iter();
+                rules
+                    .map(|rule| {
+                        let progress =
+                            resource::get::<Progress>(view, &rule.name)?.map(|stored| stored.body);
+                        Ok(SyncStatus {
+                            name: rule.name,
+                            rule: Some(rule.body),
+                            progress,
+                        })
+                    })
+                    .collect()
+            })
+            .await
+    }
+}
