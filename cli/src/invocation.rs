@@ -73,7 +73,7 @@ fn in_one_line(page: &str) -> String {
 
 /// For a failed command about images: people paste names as docker knows them.
 pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
-    const COMMANDS: [&str; 6] = ["repo", "tag", "manifest", "scan", "usage", "can-i"];
+    const COMMANDS: [&str; 7] = ["grant", "repo", "tag", "manifest", "scan", "usage", "can-i"];
     let words = words.iter().filter_map(|word| word.to_str());
     let mut names = words.skip_while(|word| !COMMANDS.contains(word));
     let mut is_value = false;

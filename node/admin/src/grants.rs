@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use access::kinds::{Grants, Locks, Memberships, Robots};
-use access::{Name, Role, Rule, Subject};
+use access::{LoginSource, Name, Role, Rule, Subject};
 use metadata::command::{ChangeResources, Command};
 use metadata::pattern::RepositoryPattern;
 use metadata::query;
@@ -13,7 +13,7 @@ use proto::resource as pb;
 
 use crate::accounts::deletions;
 use crate::change::Proposal;
-use crate::{Admin, AdminError, Change, PAGE, Principal, Result, plan, teams};
+use crate::{Admin, AdminError, Change, PAGE, Principal, Result, plan, teams, typos};
 
 impl Admin {
     /// Gives a subject a role on each of the patterns.
@@ -177,7 +177,7 @@ impl Admin {
         .await
     }
 
-    /// Warnings of typing errors in the subjects of new grants and memberships. A user may come from a source that only knows
+    /// Warnings of typing errors in new grants and memberships. A user may come from a source that only knows
     /// them at login.
     pub(crate) fn unknown_subjects(
         &self,
@@ -196,7 +196,10 @@ impl Admin {
                 _ => None,
             });
         }
-        let mut warnings = Vec::new();
+        let sources = self.access.options().login_sources();
+        let has_foreign_groups =
+            sources.contains(&LoginSource::Ldap) || sources.contains(&LoginSource::Oidc);
+        let mut warnings = typos::in_grants(view, change, has_foreign_groups)?;
         for subject in subjects.iter().flat_map(|text| Subject::parse(text)) {
             warnings.extend(match &subject {
                 _ if subject.created(view)?.is_some() => None,

@@ -42,6 +42,7 @@ mod teams;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod typos;
 mod upgrade;
 mod webhooks;
 

@@ -183,3 +183,17 @@ def test_an_administrators_export_does_not_undo_what_owners_did_since(node, name
     assert attempt(node, "diff", "-f", "mine.toml").returncode == 0
     revived = attempt(node, "apply", "-f", "all.toml", "--strict")
     assert (revived.returncode, "by_owner" in revived.stderr) == (1, True)
+
+
+def test_a_mistyped_grant_stops_a_strict_command(node, registry):
+    artifacts.image(registry, "orchard/api", "v1")
+    admin(node, "group", "add", "growers", "root")
+    for subject, pattern, advice in (
+        ("group:growrs", "orchard/*", "group:growrs has no members"),
+        ("group:growers", "orhcard/*", "you may mean orchard/*"),
+        ("group:growers", "registry.example.com/orchard/*", "leave out the host: orchard/*"),
+    ):
+        refused = attempt(node, "grant", "add", subject, "push", pattern, "--strict")
+        assert refused.returncode == 1
+        assert advice in refused.stdout + refused.stderr
+    assert admin(node, "grant", "add", "group:growers", "push", "vineyard/*", "--strict")["warnings"] == []
