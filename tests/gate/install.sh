@@ -50,33 +50,43 @@ install_conda() {
     cp "$1" "$prefix/packages.txt"
 }
 
-# Unpacks notation from Debian sid, the only suite that has it. An apt state of its own keeps sid out of the machine's.
-install_notation() {
-    local prefix=$tools/notation mirror
-    if [ -x "$prefix/usr/bin/notation" ]; then return; fi
+# Usage: unpack_debian NAME SUITE CHECK PACKAGE...
+# Unpacks packages of another Debian suite into $tools/NAME, and runs the command CHECK there to see that they work on
+# this machine. An apt state of its own keeps the suite out of the machine's.
+unpack_debian() {
+    local name=$1 suite=$2 check=$3 prefix=$tools/$1 mirror
+    shift 3
+    if [ -d "$prefix" ]; then return; fi
     deploy/build/packages debian-archive-keyring
     # shellcheck disable=SC2016 # apt expands the field.
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
     if [ -z "$mirror" ]; then
-        echo "run: apt knows no Debian mirror to fetch notation from; run apt-get update" >&2
+        echo "run: apt knows no Debian mirror to fetch $name from; run apt-get update" >&2
         return 1
     fi
-    echo "installing notation from Debian sid"
+    echo "installing $* from Debian $suite"
     local state=$prefix.apt
     local apt=(apt-get -qq -o "Dir::Etc::SourceList=$state/sources.list" -o Dir::Etc::SourceParts=-
         -o "Dir::State::Lists=$state/lists" -o "Dir::Cache=$state/cache" -o "APT::Sandbox::User=$(id -un)")
-    rm -rf "$prefix" "$state"
+    rm -rf "$state"
     mkdir -p "$state/lists/partial" "$state/cache"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$state/sources.list"
-    (cd "$state" && "${apt[@]}" update --error-on=any && "${apt[@]}" download notation/sid &&
-        dpkg-deb -x notation_*.deb root && root/usr/bin/notation version >/dev/null) || return 1
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" >"$state/sources.list"
+    (cd "$state" && "${apt[@]}" update --error-on=any && "${apt[@]}" download "${@/%//$suite}" &&
+        printf '%s\n' ./*.deb | xargs -I {} dpkg-deb -x {} root && cd root && sh -c "$check" >/dev/null) || return 1
     mv "$state/root" "$prefix"
     rm -rf "$state"
 }
 
 install_for_full() {
     install_conda tests/conda-packages.txt
-    install_notation
+    # Only sid has it.
+    unpack_debian notation sid 'usr/bin/notation version' notation
+    # Debian 12's Docker has neither the containerd image store nor buildx.
+    local suite
+    for suite in trixie sid; do
+        unpack_debian "docker-$suite" "$suite" 'usr/sbin/dockerd --version && usr/bin/containerd --version' \
+            docker.io docker-cli docker-buildx containerd
+    done
     # For the planted vulnerability database.
     deploy/build/packages golang-github-coreos-bbolt-dev
 }
