@@ -13,6 +13,7 @@ mod policies;
 mod releases;
 mod remotes;
 mod show;
+mod usage;
 
 use axum::Router;
 
@@ -30,4 +31,5 @@ pub(super) fn router() -> Router {
         .merge(namespaces::routes())
         .merge(releases::routes())
         .merge(remotes::routes())
+        .merge(usage::routes())
 }

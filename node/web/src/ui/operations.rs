@@ -99,15 +99,26 @@ struct GcFields {
 #[template(path = "gc.html")]
 struct GcPage<'a> {
     status: GcStatusReply,
+    waiting_bytes: u64,
     plan: Option<DryRun>,
     digest: &'a str,
     explanation: Vec<String>,
+}
+
+/// With all copies.
+async fn waiting_bytes(call: &Call) -> Result<u64> {
+    let parts = call.services.catalog.usage(&call.who, "*", 1).await?.parts;
+    let waiting = parts
+        .iter()
+        .filter(|part| matches!(&*part.name, "deleted" | "trash"));
+    Ok(waiting.map(|part| part.stored_bytes).sum())
 }
 
 async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Response> {
     let (gc, who) = (&call.services.gc, &call.who);
     let mut content = GcPage {
         status: gc.status(who).await?,
+        waiting_bytes: waiting_bytes(&call).await?,
         plan: None,
         digest: &fields.digest,
         explanation: Vec::new(),
@@ -126,8 +137,13 @@ async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Res
 
 async fn run_gc(call: Extension<Call>) -> Result<Response> {
     let notice = call.services.gc.run(&call.who).await.map(|round| {
+        let why = if round.copy_bytes == 0 {
+            " A round leaves what can still be restored or is in its grace period. `clusterctl gc run --now` frees that too."
+        } else {
+            ""
+        };
         format!(
-            "Finished a round: purged {}, removed {}, condemned {} and deleted {}, which frees {}.",
+            "Finished a round: purged {}, removed {}, condemned {} and deleted {}, which frees {}.{why}",
             round.purged_manifests.counted("manifest"),
             round.removed_links.counted("link"),
             round.condemned_blobs.counted("blob"),

@@ -15,7 +15,7 @@ pub(super) trait ShowNumber {
     fn rfc3339(&self) -> String;
     /// Of milliseconds, in the two largest units.
     fn duration(&self) -> String;
-    /// With a noun whose plural adds an s.
+    /// With a regular noun.
     fn counted(&self, noun: &str) -> String;
 }
 
@@ -50,7 +50,7 @@ impl ShowNumber for u64 {
     }
 
     fn counted(&self, noun: &str) -> String {
-        format!("{self} {noun}{}", if *self == 1 { "" } else { "s" })
+        input::counted(self, noun)
     }
 }
 

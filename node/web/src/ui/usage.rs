@@ -1,0 +1,111 @@
+//! The page that says where the space is.
+
+use askama::Template;
+use axum::extract::Query;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use proto::admin::{RepositoryUsage, UsageReport};
+use serde::Deserialize;
+
+use super::page::page;
+use super::show::ShowNumber as _;
+use crate::call::Call;
+use crate::error::Result;
+
+const LISTED: usize = 50;
+/// Of a chart's `viewBox`.
+const WIDTH: u64 = 1000;
+
+pub(super) fn routes() -> Router {
+    Router::new().route("/ui/usage", get(usage))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wanted {
+    pattern: String,
+}
+
+/// One piece of a stacked bar.
+#[derive(Debug, PartialEq, Eq)]
+struct Segment<'a> {
+    part: &'a str,
+    bytes: u64,
+    x: u64,
+    width: u64,
+}
+
+/// `full_bytes` fill the whole width.
+fn stack<'a>(parts: impl IntoIterator<Item = (&'a str, u64)>, full_bytes: u64) -> Vec<Segment<'a>> {
+    let scale = |bytes: u64| {
+        let x = u128::from(bytes) * u128::from(WIDTH) / u128::from(full_bytes.max(1));
+        u64::try_from(x).unwrap_or(WIDTH)
+    };
+    let mut before = 0;
+    let parts = parts.into_iter().filter(|(_, bytes)| *bytes > 0);
+    Vec::from_iter(parts.map(|(part, bytes)| {
+        let x = scale(before);
+        before += bytes;
+        Segment {
+            part,
+            bytes,
+            x,
+            width: (scale(before) - x).max(1),
+        }
+    }))
+}
+
+#[derive(Template)]
+#[template(path = "usage.html")]
+struct UsagePage<'a> {
+    report: UsageReport,
+    pattern: &'a str,
+}
+
+impl UsagePage<'_> {
+    fn stored_bytes(&self) -> u64 {
+        self.report.parts.iter().map(|part| part.stored_bytes).sum()
+    }
+
+    fn whole(&self) -> Vec<Segment<'_>> {
+        let parts = self.report.parts.iter();
+        let parts = parts.map(|part| (part.name.as_str(), part.stored_bytes));
+        stack(parts, self.stored_bytes())
+    }
+
+    fn bar(&self, one: &RepositoryUsage) -> Vec<Segment<'static>> {
+        let largest = self.report.repositories.first();
+        let parts = [
+            ("tagged", one.tagged_bytes),
+            ("untagged", one.untagged_bytes),
+            ("deleted", one.deleted_bytes),
+            ("unfinished", one.unfinished_bytes),
+            ("cached", one.cached_bytes),
+        ];
+        stack(parts, largest.map_or(0, |largest| largest.total_bytes))
+    }
+}
+
+async fn usage(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let (catalog, pattern) = (&call.services.catalog, wanted.pattern.trim());
+    let report = catalog.usage(&call.who, pattern, LISTED).await?;
+    page("Usage", "usage", &UsagePage { report, pattern })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_adjoin_and_a_tiny_one_stays_visible() {
+        let parts = [("a", 3 << 60), ("none", 0), ("b", 1), ("c", (1 << 60) - 1)];
+        let placed = stack(parts, 4 << 60)
+            .into_iter()
+            .map(|one| (one.part, one.x, one.width));
+        assert_eq!(
+            Vec::from_iter(placed),
+            [("a", 0, 750), ("b", 750, 1), ("c", 750, 250)]
+        );
+    }
+}
