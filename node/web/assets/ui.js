@@ -46,6 +46,49 @@ async function copy(button) {
   setTimeout(() => button.classList.remove("copied"), 1500);
 }
 
+const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+const COLLATOR = new Intl.Collator("en", { numeric: true });
+
+// A time or a size as a number, or else the text.
+function sortKey(cell) {
+  const text = (cell.querySelector("select")?.value ?? cell.textContent).trim();
+  const [, amount, unit] = text.match(/^([\d.]+) (\w+)/) ?? [];
+  if (SIZE_UNITS.includes(unit)) return amount * 1024 ** SIZE_UNITS.indexOf(unit);
+  const time = cell.querySelector(":scope > time");
+  return time ? Date.parse(time.dateTime) : text;
+}
+
+function compare(a, b) {
+  if (typeof a !== typeof b) return typeof a === "number" ? 1 : -1;
+  return typeof a === "number" ? a - b : COLLATOR.compare(a, b);
+}
+
+function sortBy(heading) {
+  const body = heading.closest("table").tBodies[0];
+  const before = heading.getAttribute("aria-sort");
+  const descends = before ? before === "ascending" : heading.classList.contains("number");
+  for (const other of heading.parentElement.cells) other.removeAttribute("aria-sort");
+  heading.setAttribute("aria-sort", descends ? "descending" : "ascending");
+  const rows = [...body.rows].map((row) => [sortKey(row.cells[heading.cellIndex]), row]);
+  rows.sort(([a], [b]) => (descends ? compare(b, a) : compare(a, b)));
+  body.append(...rows.map(([, row]) => row));
+}
+
+// Sorting one page of a longer list would mislead.
+function offerSorting() {
+  if (document.querySelector("a[rel=next]") || /[?&](after|before|skip)=/.test(location.search)) return;
+  for (const table of document.querySelectorAll("table:not(#live table)")) {
+    if (!table.tHead || table.tBodies[0].rows.length < 2 || table.querySelector("[rowspan], [colspan]")) continue;
+    for (const heading of table.tHead.querySelectorAll("th:not(:has(.hidden), :empty)")) {
+      const button = Object.assign(document.createElement("button"), { type: "button", className: "sort" });
+      button.append(...heading.childNodes);
+      button.setAttribute("aria-label", `Sort by ${button.textContent}`);
+      heading.addEventListener("click", () => sortBy(heading));
+      heading.append(button);
+    }
+  }
+}
+
 async function keepLive(live) {
   if (!document.hidden) {
     let fresh = null;
@@ -56,6 +99,7 @@ async function keepLive(live) {
     } catch {}
     document.getElementById("offline").hidden = fresh !== null;
     live.classList.toggle("stale", fresh === null);
+    for (const open of live.querySelectorAll("details[id][open]")) fresh?.querySelector(`#${open.id}`)?.setAttribute("open", "");
     if (fresh && fresh.innerHTML !== live.innerHTML) live.replaceChildren(...fresh.childNodes);
   }
   setTimeout(keepLive, 2000, live);
@@ -69,6 +113,10 @@ document.addEventListener("click", (event) => {
   if (menu) menu.setAttribute("aria-expanded", menu.getAttribute("aria-expanded") !== "true");
 });
 
+document.addEventListener("change", (event) => {
+  if (event.target.matches("select[name=sort]")) event.target.form.requestSubmit();
+});
+
 document.addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
   if (event.key === "/" && search && !event.target.closest("input, select, textarea")) {
@@ -79,6 +127,7 @@ document.addEventListener("keydown", (event) => {
 
 document.addEventListener("DOMContentLoaded", () => {
   showRelativeTimes();
+  offerSorting();
   const live = document.getElementById("live");
   if (live) setTimeout(keepLive, 2000, live);
 });

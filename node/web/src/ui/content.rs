@@ -1,4 +1,4 @@
-//! Pages of repositories, tags and images.
+//! Pages of one repository, its tags and its images.
 
 use admin::AdminError;
 use admin::catalog::{self, DeletedPage, History, SORTED_MAX, TagOrder, TagView};
@@ -8,7 +8,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use oci::RepositoryName;
-use proto::admin::{ManifestPage, Repository, RepositoryPage, TagPage};
+use proto::admin::{ManifestPage, Repository, TagPage};
 use serde::Deserialize;
 
 use super::page::{described, page, redirect};
@@ -33,9 +33,7 @@ pub(super) fn routes() -> Router {
         .route("/-/images/{reference}/delete", post(delete_image))
         .route("/-/deleted", get(deleted))
         .route("/-/deleted/{digest}/restore", post(restore));
-    Router::new()
-        .route("/ui/", get(repositories))
-        .nest("/ui/repositories/{name}", repository)
+    Router::new().nest("/ui/repositories/{name}", repository)
 }
 
 #[derive(Default, Deserialize)]
@@ -102,33 +100,6 @@ impl Scope {
 }
 
 #[derive(Template)]
-#[template(path = "repositories.html")]
-struct RepositoriesPage<'a> {
-    list: RepositoryPage,
-    wanted: Wanted,
-    host: &'a str,
-    needs_login: bool,
-}
-
-async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
-    let list = call
-        .services
-        .catalog
-        .repositories(&call.who, wanted.query(), wanted.all)
-        .await?;
-    page(
-        "Repositories",
-        SECTION,
-        &RepositoriesPage {
-            list,
-            wanted,
-            host: call.host(),
-            needs_login: call.who.session().is_some(),
-        },
-    )
-}
-
-#[derive(Template)]
 #[template(path = "tags.html")]
 struct TagsPage<'a> {
     scope: Scope,
@@ -139,6 +110,14 @@ struct TagsPage<'a> {
     draft: &'a Draft,
     sort: &'static str,
     host: &'a str,
+}
+
+impl TagsPage<'_> {
+    /// The search text, if it could be a tag and found none.
+    fn missing_tag(&self) -> Option<oci::Tag> {
+        let tag = oci::Tag::parse(self.wanted.q.trim()).ok();
+        tag.filter(|_| self.list.tags.is_empty())
+    }
 }
 
 async fn tags(

@@ -12,6 +12,7 @@ mod page;
 mod policies;
 mod releases;
 mod remotes;
+mod repositories;
 mod show;
 mod usage;
 
@@ -23,6 +24,7 @@ pub(super) use self::page::frame;
 
 pub(super) fn router() -> Router {
     content::routes()
+        .merge(repositories::routes())
         .merge(login::routes())
         .merge(accounts::routes())
         .merge(operations::routes())

@@ -52,6 +52,20 @@ struct NamespacePage<'a> {
     is_admin: bool,
 }
 
+impl NamespacePage<'_> {
+    /// How many grants share the member of the one at `index`, if that is the first of them; else 0.
+    fn rows_of_member(&self, index: impl std::borrow::Borrow<usize>) -> usize {
+        let mut start = 0;
+        for member in self.team.grants.chunk_by(|a, b| a.subject == b.subject) {
+            if start == *index.borrow() {
+                return member.len();
+            }
+            start += member.len();
+        }
+        0
+    }
+}
+
 async fn show(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
     let (admin, pattern, is_admin) = (
         &call.services.admin,

@@ -10,7 +10,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use metadata::resource::Stored;
-use proto::admin::{AddWebhookRequest, GcStatusReply, WebhookStatus};
+use proto::admin::{AddWebhookRequest, GcStatusReply, JobStatus, WebhookStatus};
 use proto::resource::{SnapshotRecord, TrustedKey};
 use serde::Deserialize;
 
@@ -54,6 +54,14 @@ impl ClusterPage {
             .iter()
             .filter(|node| node.report.is_none())
             .count() as u64
+    }
+
+    /// Those with errors, the failing ones first, and the others.
+    fn jobs(&self) -> (Vec<&JobStatus>, Vec<&JobStatus>) {
+        let mut all = Vec::from_iter(&self.map.health.jobs);
+        all.sort_by_key(|job| !job.is_failing);
+        all.into_iter()
+            .partition(|job| job.is_failing || job.failures > 0)
     }
 
     fn repairs(&self) -> u64 {

@@ -94,3 +94,25 @@ pub(super) fn severities(
         ("unknown", counts.unknown, ""),
     ]
 }
+
+/// The worst severity in one short line, with its style and with all counts for a tooltip. `None` without findings.
+pub(super) fn worst(
+    counts: &proto::admin::SeverityCounts,
+) -> Option<(String, &'static str, String)> {
+    let found = Vec::from_iter(
+        severities(counts)
+            .into_iter()
+            .filter(|(_, count, _)| *count > 0),
+    );
+    let ((name, count, style), lesser) = found.split_first()?;
+    let line = match lesser.iter().map(|(_, count, _)| count).sum::<u64>() {
+        0 => format!("{count} {name}"),
+        more => format!("{count} {name}, {more} lesser"),
+    };
+    let all = Vec::from_iter(
+        found
+            .iter()
+            .map(|(name, count, _)| format!("{count} {name}")),
+    );
+    Some((line, style, all.join(", ")))
+}

@@ -1,0 +1,106 @@
+//! The list of repositories.
+
+use std::cmp::Reverse;
+
+use admin::catalog;
+use askama::Template;
+use axum::extract::Query;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use proto::admin::RepositoryPage;
+use serde::Deserialize;
+
+use super::page::page;
+use super::show::ShowNumber as _;
+use crate::call::Call;
+use crate::error::Result;
+
+const PAGE: usize = 50;
+/// Any order but by name needs the size of each.
+const SORTED_PAGE: usize = 1000;
+
+pub(super) fn routes() -> Router {
+    Router::new().route("/ui/", get(repositories))
+}
+
+#[derive(Clone, Copy, Default, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+enum Order {
+    #[default]
+    Name,
+    Size,
+    Pushed,
+}
+
+impl Order {
+    fn key(self) -> &'static str {
+        match self {
+            Order::Name => "name",
+            Order::Size => "size",
+            Order::Pushed => "pushed",
+        }
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wanted {
+    q: String,
+    after: Option<String>,
+    all: bool,
+    sort: Order,
+}
+
+#[derive(Template)]
+#[template(path = "repositories.html")]
+struct RepositoriesPage<'a> {
+    list: RepositoryPage,
+    wanted: Wanted,
+    host: &'a str,
+    needs_login: bool,
+}
+
+impl RepositoriesPage<'_> {
+    fn total(&self) -> String {
+        let all = &self.list.repositories;
+        let bytes: u64 = all.iter().map(|one| one.total_bytes).sum();
+        let is_paged = self.list.next.is_some() || self.wanted.after.is_some();
+        format!(
+            "{}{} with {}",
+            if is_paged { "This page has " } else { "" },
+            input::counted(all.len(), "repository"),
+            bytes.size()
+        )
+    }
+}
+
+async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let query = catalog::Query {
+        search: wanted.q.clone(),
+        after: wanted.after.clone(),
+        limit: if wanted.sort == Order::Name {
+            PAGE
+        } else {
+            SORTED_PAGE
+        },
+    };
+    let catalog = &call.services.catalog;
+    let mut list = catalog.repositories(&call.who, query, wanted.all).await?;
+    match wanted.sort {
+        Order::Name => {}
+        Order::Size => list
+            .repositories
+            .sort_by_key(|one| Reverse(one.total_bytes)),
+        Order::Pushed => list
+            .repositories
+            .sort_by_key(|one| Reverse(one.pushed_unix_ms)),
+    }
+    let content = RepositoriesPage {
+        list,
+        wanted,
+        host: call.host(),
+        needs_login: call.who.session().is_some(),
+    };
+    page("Repositories", "repositories", &content)
+}
