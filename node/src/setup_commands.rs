@@ -115,7 +115,7 @@ async fn complete(command: Command) -> ExitCode {
             ),
         ),
         Err(error) => {
-            eprintln!("argosy: {}", input::printable_lines(&error.to_string()));
+            eprintln!("argosy: {}", input::printable_lines(&by_flag(&error)));
             ExitCode::from(
                 if matches!(
                     error,
@@ -128,6 +128,25 @@ async fn complete(command: Command) -> ExitCode {
             )
         }
     }
+}
+
+/// The configuration's checks name keys of a file that does not exist yet.
+fn by_flag(error: &SetupError) -> String {
+    const FLAGS: [(&str, &str); 10] = [
+        ("tls.hosts", "--host"),
+        ("acme.domains", "--host"),
+        ("acme.email", "--acme"),
+        ("acme.directory_url", "--acme-directory"),
+        ("node.data_dir", "--data"),
+        ("node.region", "--region"),
+        ("node.zone", "--zone"),
+        ("http.listen", "--http"),
+        ("grpc.listen", "--grpc"),
+        ("grpc.advertise", "--advertise"),
+    ];
+    let text = error.to_string();
+    let renamed = |(key, flag): (&str, &str)| Some(format!("{flag}{}", text.strip_prefix(key)?));
+    FLAGS.into_iter().find_map(renamed).unwrap_or(text)
 }
 
 fn next_steps(machine: &Machine, config: &Config) -> String {

@@ -79,6 +79,9 @@ pub const GRPC_WEB_PREFIX: &str = "/api/grpc";
 pub const OPERATORS_ONLY: &str =
     "this command needs an operator's credentials, such as --identity; a login is not enough";
 
+/// The reason of a `TagDecision` about a tag that retention does not apply to.
+pub const UNCOVERED: &str = "no rule covers it";
+
 /// The path of a call that is named like `Content/DeleteTag`.
 pub fn admin_path(call: &str) -> String {
     format!("/argosy.admin.v1.{call}")

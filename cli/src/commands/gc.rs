@@ -133,22 +133,24 @@ fn print_status(status: &GcStatusReply) {
     let sweep = status.sweep.unwrap_or_default();
     match &status.paused_reason {
         Some(reason) => println!("PAUSED: {}", output::printable(reason)),
-        None => println!("running   epoch {}", status.epoch),
+        None => println!("garbage collection is running"),
     }
+    let unused_ms = [
+        limits.grace_ms,
+        limits.condemn_delay_ms,
+        limits.quarantine_ms,
+    ];
     println!(
-        "an unreferenced blob is kept for {}, condemned after {}, deleted after {}; deletes can be undone for {}",
-        output::duration(limits.grace_ms),
-        output::duration(limits.condemn_delay_ms),
-        output::duration(limits.quarantine_ms),
-        output::duration(limits.undelete_ms)
+        "deletes can be undone for {}; a blob that no image uses is deleted after {}",
+        output::duration(limits.undelete_ms),
+        output::duration(unused_ms.into_iter().fold(0, u64::saturating_add))
     );
     print_waiting(status);
     println!(
-        "collected: {} blobs, {} ({} with all copies)   {} links   {} manifests   {} repositories",
+        "collected: {} blobs, {} ({} with all copies)   {} manifests   {} repositories",
         collected.blobs,
         output::size(collected.blob_bytes),
         output::size(collected.copy_bytes),
-        collected.links,
         collected.manifests,
         collected.repositories
     );
@@ -182,13 +184,16 @@ fn print_waiting(status: &GcStatusReply) {
         (waiting.deleted_manifests_since_ms, "deleted manifests"),
         (
             waiting.unreferenced_links_since_ms,
-            "links without a manifest",
+            "blobs that no image uses",
         ),
         (
             waiting.unlinked_blobs_since_ms,
             "blobs without a repository",
         ),
-        (waiting.condemned_blobs_since_ms, "condemned blobs"),
+        (
+            waiting.condemned_blobs_since_ms,
+            "blobs about to be deleted",
+        ),
         (waiting.empty_repositories_since_ms, "empty repositories"),
     ] {
         if let Some(since_ms) = since_ms {

@@ -139,6 +139,7 @@ impl Tally {
                 }
             };
         reply.freed_bytes += plan.freed.bytes;
+        reply.shared_bytes += plan.freed.shared_bytes;
         for one in plan.decisions {
             let into = if one.is_deleted {
                 (&mut reply.deleted_tags, &mut reply.tags)

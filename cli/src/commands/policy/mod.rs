@@ -77,11 +77,31 @@ async fn apply_entry(
         ..ApplyRequest::default()
     };
     // No deadline: a new quota counts what exists.
-    Ok(
-        plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted))
-            .await?
-            .into_inner(),
-    )
+    match plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted)).await {
+        Ok(reply) => Ok(reply.into_inner()),
+        Err(CommandError::Refused(text)) => {
+            let typed = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+            Err(CommandError::Refused(by_flag(
+                &text,
+                kind,
+                &Vec::from_iter(typed),
+            )))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The node names the entry and the key of a document that the user has never seen.
+fn by_flag(text: &str, kind: &str, typed: &[String]) -> String {
+    let text = text.strip_prefix(&format!("{kind} 1: ")).unwrap_or(text);
+    let renamed = text.split_once(": ").and_then(|(key, reason)| {
+        // A flag that is repeated has the singular.
+        let wanted = format!("--{}", key.replace('_', "-"));
+        let mut flags = typed.iter().filter_map(|word| word.split('=').next());
+        let flag = flags.find(|flag| *flag == wanted || Some(*flag) == wanted.strip_suffix('s'))?;
+        Some(format!("{flag}: {reason}"))
+    });
+    renamed.unwrap_or_else(|| text.to_owned())
 }
 
 async fn save(endpoints: &Endpoints, format: Format, kind: &str, entry: Value) -> Outcome {
@@ -209,4 +229,28 @@ fn image(text: &str) -> Result<proto::admin::ImageRequest, CommandError> {
         repository,
         reference,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_names_the_flag_that_was_typed() {
+        let typed = ["add", "--keep-last=x", "--key", "a"].map(String::from);
+        for (said, shown) in [
+            (
+                "retention 1: keep_last: expected a number",
+                "--keep-last: expected a number",
+            ),
+            ("retention 1: keys: expected PEM", "--key: expected PEM"),
+            (
+                "retention 1: repositories: expected a name",
+                "repositories: expected a name",
+            ),
+            ("no quorum", "no quorum"),
+        ] {
+            assert_eq!(by_flag(said, "retention", &typed), shown);
+        }
+    }
 }

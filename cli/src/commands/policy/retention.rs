@@ -154,9 +154,11 @@ fn show(done: &RetainReply, dry_run: bool) {
             one.reason.clone(),
         ]
     };
+    let all = done.untagged.iter().chain(&done.tags).cloned();
+    let (uncovered, listed): (Vec<_>, Vec<_>) = all.partition(|one| one.reason == proto::UNCOVERED);
     output::list(
         Format::Table,
-        &[&done.untagged[..], &done.tags].concat(),
+        &listed,
         ["TAG", "OUTCOME", "REASON"],
         row,
         |one| json!(one),
@@ -172,4 +174,14 @@ fn show(done: &RetainReply, dry_run: bool) {
         "tags {verb}: {}, kept: {}; that frees {freed} once they can no longer be restored",
         done.deleted_tags, done.kept_tags
     );
+    if !uncovered.is_empty() {
+        let tags = input::counted(uncovered.len(), "kept tag");
+        println!("not listed: {tags} that no rule covers");
+    }
+    if done.shared_bytes > 0 {
+        println!(
+            "{} of their layers stay, because other images use them; for untagged ones, such as old build caches, see `clusterctl usage`",
+            output::size(done.shared_bytes)
+        );
+    }
 }

@@ -64,6 +64,8 @@ pub(super) struct Freed {
     /// Indexes among them, each with a platform that keeps a tag.
     pub(super) unlisted: Vec<(Digest, Digest)>,
     pub(super) bytes: u64,
+    /// Of their blobs that other images still need.
+    pub(super) shared_bytes: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -218,7 +220,7 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
             is_deleted: kept.is_none() && deleted.is_some(),
             reason: kept
                 .or(deleted)
-                .unwrap_or_else(|| "no rule covers it".to_owned()),
+                .unwrap_or_else(|| proto::UNCOVERED.to_owned()),
         });
     }
     let mut plan = Plan {
@@ -369,10 +371,13 @@ fn freed(view: &dyn MetadataView, name: &RepositoryName, plan: &Plan) -> Read<Fr
         }
     }
     for (digest, count) in released {
+        let size_bytes = query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
         if query::referencing(view, name, &digest, count + 1)?.len() <= count
             && !query::is_linked_by(view, &digest, |other| other != name)?
         {
-            freed.bytes += query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
+            freed.bytes += size_bytes;
+        } else {
+            freed.shared_bytes += size_bytes;
         }
     }
     Ok(freed)
