@@ -79,7 +79,7 @@ pub(crate) struct CreateArguments {
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, alias = "to", value_name = "URL")]
     from: String,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct VerifyArguments {
     #[arg(value_name = "ID")]
     id: Option<String>,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, alias = "to", value_name = "URL")]
     from: String,
     /// Also have a node load each backup's metadata into a scratch database, and check its invariants.
     #[arg(long)]

@@ -42,7 +42,10 @@ impl Place {
     /// Opens a place to write to; a directory is made where there is none.
     pub(super) async fn create(url: &str) -> Result<Place, CommandError> {
         if let Some(directory) = directory_of(url) {
-            let failed = |error| CommandError::Refused(format!("{directory}: {error}"));
+            let failed = |error: std::io::Error| {
+                let hint = permission_hint(directory, &error);
+                CommandError::Refused(format!("{directory}: {error}{hint}"))
+            };
             tokio::fs::create_dir_all(directory).await.map_err(failed)?;
         }
         Place::open(url)
@@ -268,7 +271,9 @@ impl Place {
     }
 
     fn failed(&self, action: &str, error: &Error) -> CommandError {
-        let message = format!("cannot {action} {}: {}", self.name, describe(error));
+        let hint = directory_of(&self.name).map(|directory| permission_hint(directory, error));
+        let (name, hint) = (&self.name, hint.unwrap_or_default());
+        let message = format!("cannot {action} {name}: {}{hint}", describe(error));
         match Failure::of(error) {
             Failure::Unreadable => CommandError::Unreadable(message),
             _ => CommandError::Refused(message),
@@ -343,8 +348,21 @@ impl Writer {
     }
 }
 
+/// The schedule runs as the service's user, in a directory that root has often made.
+fn permission_hint(directory: &str, error: &(dyn std::error::Error + 'static)) -> String {
+    let is_denied = std::iter::successors(Some(error), |error| error.source())
+        .filter_map(|error| error.downcast_ref::<std::io::Error>())
+        .any(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+    if !is_denied {
+        return String::new();
+    }
+    format!(
+        "; for scheduled backups, the directory must exist and belong to the node's user: chown -R argosy {directory}"
+    )
+}
+
 /// The directory, when it is one.
-fn directory_of(url: &str) -> Option<&str> {
+pub(super) fn directory_of(url: &str) -> Option<&str> {
     match url.split_once("://") {
         None => Some(url),
         Some(("file", path)) => Some(path),
@@ -416,6 +434,20 @@ mod tests {
         writer.write(&vec![7; PART_BYTES + 1]).await.unwrap();
         writer.abandon().await;
         assert!(place.read("a/b").await.unwrap().is_none());
+    }
+
+    #[test]
+    fn only_a_denied_write_gets_the_chown_hint() {
+        let failure = |kind: std::io::ErrorKind| Error::Generic {
+            store: "directory",
+            source: Box::new(std::io::Error::from(kind)),
+        };
+        let hint = permission_hint("/b", &failure(std::io::ErrorKind::PermissionDenied));
+        assert!(hint.ends_with("chown -R argosy /b"), "{hint}");
+        assert_eq!(
+            permission_hint("/b", &failure(std::io::ErrorKind::StorageFull)),
+            ""
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use proto::admin::{BackupScheduleStatus, GetScheduleRequest, SetScheduleRequest}
 use proto::resource::BackupSchedule;
 use serde_json::json;
 
+use super::place::directory_of;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::values;
@@ -69,7 +70,21 @@ pub(super) async fn run(
             BackupScheduleStatus::default()
         }
     };
+    let schedule = status.schedule.as_ref().filter(|_| format == Format::Table);
+    let directory = schedule
+        .and_then(|one| directory_of(&one.store))
+        .map(str::to_owned);
     print(format, status);
+    if let Some(directory) = directory {
+        let leader = client::status(endpoints).await?.leader_id;
+        let leader = leader
+            .map(|id| format!(", now node {id},"))
+            .unwrap_or_default();
+        println!(
+            "the leader{leader} writes to {directory} on its own machine; unless all voters share that directory, the backups \
+             are spread over their disks"
+        );
+    }
     Ok(())
 }
 
