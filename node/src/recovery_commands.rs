@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use input::{counted, plural};
 use metadata::ids::NodeId;
 use node::config::Config;
 use node::remedy;
@@ -25,9 +26,10 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(
-            "{} blobs with {} bytes have no counted copy here. Run this for every data directory that survived, this \
+            "{} with {} bytes have no counted copy here. Run this for every data directory that survived, this \
              one first, and those of edges too:",
-            elsewhere.blobs, elsewhere.bytes
+            counted(elsewhere.blobs, "blob"),
+            elsewhere.bytes
         );
         println!("    {}", remedy::salvage(config));
         println!("`clusterctl backup fill --from URL` supplies the rest from a backup store.");
@@ -48,8 +50,11 @@ pub(crate) async fn salvage(config: &Config, to: &str) -> ExitCode {
         Err(error) => return fail(&error),
     };
     println!(
-        "salvaged {} blobs with {} bytes; {} failed, and {} lost blobs are not in this directory",
-        report.blobs, report.bytes, report.failed, report.absent
+        "salvaged {} with {} bytes; {} failed, and {} not in this directory",
+        counted(report.blobs, "blob"),
+        report.bytes,
+        report.failed,
+        plural(report.absent, "lost blob is", "lost blobs are")
     );
     ExitCode::from(u8::from(
         report.failed > 0 || (report.lacks_index && report.absent > 0),

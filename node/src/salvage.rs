@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::plural;
 use oci::Digest;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::backup_client::BackupClient;
@@ -129,7 +130,8 @@ pub async fn run(
             return match unlisted(channel.clone(), &dialer).await.map_err(refused)? {
                 0 => Ok(report),
                 blobs => Err(target(format!(
-                    "{blobs} blobs are only on unreachable nodes; repeat this once those are marked down"
+                    "{} only on unreachable nodes; repeat this once those are marked down",
+                    plural(blobs, "blob is", "blobs are")
                 ))),
             };
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use input::{counted, plural};
 use proto::admin::bucket_client::BucketClient;
 use proto::admin::{
     BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
@@ -152,7 +153,8 @@ fn require_all(lost_blobs: u64) -> Result<(), CommandError> {
     match lost_blobs {
         0 => Ok(()),
         lost => Err(CommandError::Refused(format!(
-            "{lost} blobs are not in the bucket; supply them with `backup fill`, or push their images again"
+            "{} not in the bucket; supply them with `backup fill`, or push their images again",
+            plural(lost, "blob is", "blobs are")
         ))),
     }
 }
@@ -211,8 +213,8 @@ async fn await_leave(
             ));
         } else if (1..=status.damaged_blobs).contains(&status.blobs) {
             return Err(CommandError::Refused(format!(
-                "{} objects are missing or corrupt; supply or delete their images, which `repair status` names",
-                status.blobs
+                "{} missing or corrupt; supply or delete their images, which `repair status` names",
+                plural(status.blobs, "object is", "objects are")
             )));
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -257,8 +259,8 @@ async fn report_restore(
             "; LATER CHANGES ARE LOST"
         };
         println!(
-            "cluster {cluster_id} restored from the bucket at log index {log_index}, with {} tags{rest}",
-            totals.tags
+            "cluster {cluster_id} restored from the bucket at log index {log_index}, with {}{rest}",
+            counted(totals.tags, "tag")
         );
         if rules_left_out > 0 {
             println!(
@@ -301,13 +303,13 @@ fn print(format: Format, status: BucketStatus) {
             );
         }
         println!(
-            "in the bucket: {} blobs, {}",
-            status.blobs,
+            "in the bucket: {}, {}",
+            counted(status.blobs, "blob"),
             output::size(status.bytes)
         );
         println!(
-            "still to move: {} blobs, {}",
-            status.blobs_to_move,
+            "still to move: {}, {}",
+            counted(status.blobs_to_move, "blob"),
             output::size(status.bytes_to_move)
         );
         if let Some(scrub) = status.scrub {
@@ -319,12 +321,12 @@ fn print(format: Format, status: BucketStatus) {
                 0 => "running".to_owned(),
                 ended => format!("ended {}", output::moment(ended)),
             };
-            println!("scrub: {state}, {} objects checked", scrub.blobs);
+            println!("scrub: {state}, {} checked", counted(scrub.blobs, "object"));
         }
         if status.damaged_blobs > 0 {
             println!(
-                "MISSING OR CORRUPT: {} objects; `repair status` names their images",
-                status.damaged_blobs
+                "MISSING OR CORRUPT: {}; `repair status` names their images",
+                counted(status.damaged_blobs, "object")
             );
         }
         for node in status.waiting_nodes {

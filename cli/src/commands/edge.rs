@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures::future::join_all;
+use input::counted;
 use proto::admin::edge_client::EdgeClient;
 use proto::admin::warm_reply::State;
 use proto::admin::{EdgeCache, Member, WarmImage, WarmReply};
@@ -322,8 +323,8 @@ fn report(
     match all.iter().filter(is_failure).count() {
         0 => Ok(()),
         failed => Err(CommandError::Refused(format!(
-            "the image did not reach {failed} of {} edges",
-            all.len()
+            "the image did not reach {failed} of {}",
+            counted(all.len(), "edge")
         ))),
     }
 }

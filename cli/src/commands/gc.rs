@@ -5,6 +5,7 @@ mod round;
 use std::collections::HashSet;
 
 use clap::Subcommand;
+use input::counted;
 use proto::admin::{
     GcCandidate, GcDryRunRequest, GcPauseRequest, GcResumeRequest, GcStatusReply, GcStatusRequest,
     GcTotals,
@@ -147,17 +148,17 @@ fn print_status(status: &GcStatusReply) {
     );
     print_waiting(status);
     println!(
-        "collected: {} blobs, {} ({} with all copies)   {} manifests   {} repositories",
-        collected.blobs,
+        "collected: {}, {} ({} with all copies)   {}   {}",
+        counted(collected.blobs, "blob"),
         output::size(collected.blob_bytes),
         output::size(collected.copy_bytes),
-        collected.manifests,
-        collected.repositories
+        counted(collected.manifests, "manifest"),
+        counted(collected.repositories, "repository")
     );
     println!(
-        "node {}:    {} blobs, {} removed since it started; {} in its trash",
+        "node {}:    {}, {} removed since it started; {} in its trash",
         status.node_id,
-        sweep.removed_blobs,
+        counted(sweep.removed_blobs, "blob"),
         output::size(sweep.removed_bytes),
         output::size(sweep.trash_bytes)
     );
@@ -169,8 +170,8 @@ fn print_status(status: &GcStatusReply) {
     }
     if let (Some(round), Some(age_ms)) = (&status.last_round, status.last_round_age_ms) {
         println!(
-            "\nlast of {} rounds on this node ({} had work), {} ago:",
-            status.rounds,
+            "\nlast of {} on this node ({} had work), {} ago:",
+            counted(status.rounds, "round"),
             status.busy_rounds,
             output::duration(age_ms)
         );
@@ -206,8 +207,8 @@ fn print_waiting(status: &GcStatusReply) {
     }
     if status.deleted_manifests > 0 {
         println!(
-            "{} deleted manifests can be restored",
-            status.deleted_manifests
+            "{} can be restored",
+            counted(status.deleted_manifests, "deleted manifest")
         );
     }
 }
@@ -261,8 +262,8 @@ async fn dry_run(endpoints: &Endpoints, format: Format, limit: usize) -> Result<
         Format::Table => {
             print_candidates(&candidates, now_ms);
             println!(
-                "{} blobs to delete, {} ({} with all copies)",
-                freed.blobs,
+                "{} to delete, {} ({} with all copies)",
+                counted(freed.blobs, "blob"),
                 output::size(freed.blob_bytes),
                 output::size(freed.copy_bytes)
             );

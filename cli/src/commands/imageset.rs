@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use input::counted;
 use proto::admin::sites_client::SitesClient;
 use proto::admin::{ApplyImageSetRequest, ApplyReply, ImageSetStatus, ListImageSetsRequest};
 use serde_json::json;
@@ -138,8 +139,8 @@ async fn apply(
 ) -> Result<(), CommandError> {
     let (name, list) = (&arguments.name, read_list(&arguments.file)?);
     let done = format!(
-        "applied the image set {name} with {} images",
-        list.images.len()
+        "applied the image set {name} with {}",
+        counted(list.images.len(), "image")
     );
     let wanted = ApplyImageSetRequest {
         name: name.clone(),
@@ -228,7 +229,13 @@ fn empty_regions(set: &ImageSetStatus) -> impl Iterator<Item = &String> {
 }
 
 fn edges(set: &ImageSetStatus) -> Option<String> {
-    (!set.regions.is_empty()).then(|| format!("{} of {} edges", ready_edges(set), set.edges.len()))
+    (!set.regions.is_empty()).then(|| {
+        format!(
+            "{} of {}",
+            ready_edges(set),
+            counted(set.edges.len(), "edge")
+        )
+    })
 }
 
 fn summary(set: &ImageSetStatus) -> String {
@@ -242,9 +249,9 @@ fn summary(set: &ImageSetStatus) -> String {
         .into_iter()
         .filter(|state| count(state) > 0);
     let mut parts = vec![format!(
-        "{} of {} images ready",
+        "{} of {} ready",
         count("ready"),
-        set.image_count
+        counted(set.image_count, "image")
     )];
     parts.extend(
         others

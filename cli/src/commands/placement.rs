@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use input::{counted, plural};
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::{
     BlobPlacement, ExplainPlacementRequest, GoalRequest, PlacedCopy, PlacementRule,
@@ -358,9 +359,9 @@ fn numbers(numbers: &[u64]) -> String {
 
 fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
     let mut lines = vec![format!(
-        "{} in {} copies",
+        "{} in {}",
         output::size(blob.size_bytes),
-        blob.copies.len()
+        counted(blob.copies.len(), "copy")
     )];
     let links = blob.links.iter();
     lines.extend(links.map(|link| format!("linked by {}: rule {}", link.repository, link.rule)));
@@ -380,20 +381,21 @@ fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
 fn describe_repository(name: &str, placed: &RepositoryPlacement) -> Vec<String> {
     let rule = placed.rule.clone().unwrap_or_default();
     let mut lines = vec![format!(
-        "{name}: rule {}, regions {}; {} blobs, {}, {} copies missing",
+        "{name}: rule {}, regions {}; {}, {}, {} missing",
         rule.id,
         regions(&rule),
-        placed.blobs,
+        counted(placed.blobs, "blob"),
         output::size(placed.bytes),
-        placed.missing_copies
+        counted(placed.missing_copies, "copy")
     )];
     if placed.outside_copies == 0 {
         lines.push("no copy of any blob is outside these regions".to_owned());
         return lines;
     }
     lines.push(format!(
-        "{} copies are outside these regions, {} of them not allowed by another repository's rule",
-        placed.outside_copies, placed.misplaced_copies
+        "{} outside these regions, {} of them not allowed by another repository's rule",
+        plural(placed.outside_copies, "copy is", "copies are"),
+        placed.misplaced_copies
     ));
     let outside = placed.outside.iter();
     lines.extend(outside.map(|copy| format!("{}: {}", copy.digest, describe_copy(copy))));

@@ -1,6 +1,7 @@
 //! `clusterctl rebalance`.
 
 use clap::Subcommand;
+use input::plural;
 use proto::admin::{RebalanceReply, RebalanceRequest};
 use serde_json::{Value, json};
 
@@ -79,6 +80,9 @@ fn print_table(replies: &[RebalanceReply], surplus_copies: u64) {
     }
     println!("{table}");
     if surplus_copies > 0 {
-        println!("{surplus_copies} surplus copies are dropped after repair.trim_delay_ms");
+        println!(
+            "{} dropped after repair.trim_delay_ms",
+            plural(surplus_copies, "surplus copy is", "surplus copies are")
+        );
     }
 }

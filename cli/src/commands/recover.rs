@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use input::plural;
 use proto::admin::{CountOutsideRequest, Member, StatusReply};
 use serde::Serialize;
 
@@ -50,7 +51,10 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         "Otherwise recover from node {node}. This loses writes acknowledged after log index {}.",
         plan.last_log_index
     );
-    println!("{} blobs have no copy on that node.", plan.blobs_elsewhere);
+    println!(
+        "{} no copy on that node.",
+        plural(plan.blobs_elsewhere, "blob has", "blobs have")
+    );
     if plan.without.len() == 1 {
         println!(
             "If the lost node was the only voter, its last pushes may have had no second copy yet."
@@ -58,7 +62,8 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
     }
     if let Some(blobs) = plan.blobs_on_no_survivor {
         println!(
-            "{blobs} blobs have none on any reachable node; an edge's cache, a readable disk or a backup may have them."
+            "{} none on any reachable node; an edge's cache, a readable disk or a backup may have them.",
+            plural(blobs, "blob has", "blobs have")
         );
     }
     println!(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use input::counted;
 use proto::admin::{
     DrainReply, DrainRequest, Member, RemoveMemberReply, RemoveMemberRequest, StatusReply,
 };
@@ -251,7 +252,7 @@ async fn remove_until(
         Format::Json => println!("{:#}", removed_as_json(node, &reply)),
         Format::Table => {
             for blob in &reply.given_up {
-                println!("{}  {} copies left", blob.digest, blob.copies);
+                println!("{}  {} left", blob.digest, counted(blob.copies, "copy"));
             }
             let more = reply
                 .given_up_blobs
@@ -273,7 +274,7 @@ async fn tell_copies(endpoints: &Endpoints, node: u64) -> ! {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let copies = ask(endpoints, node, None).await.map(|now| now.blobs).ok();
         if let Some(copies) = copies.filter(|_| copies != told) {
-            eprintln!("node {node}: {copies} copies left to release");
+            eprintln!("node {node}: {} left to release", counted(copies, "copy"));
             told = Some(copies);
         }
     }
@@ -330,8 +331,9 @@ async fn look(
 /// What is left, and how long that takes at the pace so far.
 fn progress(first: &DrainReply, now: &DrainReply, elapsed: Duration) -> String {
     let left = format!(
-        "{} blobs with {} bytes have to be copied",
-        now.needed_blobs, now.needed_bytes
+        "{} with {} bytes must be copied",
+        counted(now.needed_blobs, "blob"),
+        now.needed_bytes
     );
     let done = first.needed_bytes.saturating_sub(now.needed_bytes);
     match crate::progress::estimate(done, now.needed_bytes, elapsed) {
@@ -370,7 +372,7 @@ mod tests {
         };
         let first = reply(10, 1000);
         let left = progress(&first, &first, Duration::from_secs(5));
-        assert_eq!(left, "10 blobs with 1000 bytes have to be copied");
+        assert_eq!(left, "10 blobs with 1000 bytes must be copied");
         for (bytes, seconds) in [(999, 20), (600, 1)] {
             assert!(
                 progress(&first, &reply(6, bytes), Duration::from_secs(seconds))
@@ -380,7 +382,7 @@ mod tests {
         let left = progress(&first, &reply(6, 600), Duration::from_secs(60));
         assert_eq!(
             left,
-            "6 blobs with 600 bytes have to be copied, about 1 min 30 s more"
+            "6 blobs with 600 bytes must be copied, about 1 min 30 s more"
         );
     }
 

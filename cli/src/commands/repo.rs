@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 
 use clap::Subcommand;
+use input::counted;
 use proto::admin::{
     DeleteRepositoryReply, ListRepositoriesRequest, Repository, RepositoryRequest,
     SetDescriptionRequest,
@@ -81,8 +82,9 @@ pub(crate) async fn run(
             match format {
                 Format::Json => println!("{:#}", json!(deleted)),
                 Format::Table => println!(
-                    "deleted {} manifests of {}; garbage collection frees the space once they can no longer be restored",
-                    deleted.deleted_manifests, wanted.name
+                    "deleted {} of {}; garbage collection frees the space once they can no longer be restored",
+                    counted(deleted.deleted_manifests, "manifest"),
+                    wanted.name
                 ),
             }
         }

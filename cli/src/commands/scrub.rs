@@ -1,6 +1,7 @@
 //! `clusterctl scrub`.
 
 use clap::Subcommand;
+use input::counted;
 use proto::admin::{ScrubStatusReply, ScrubStatusRequest, StartScrubRequest};
 use serde_json::{Value, json};
 
@@ -86,7 +87,7 @@ fn print_tables(replies: &[ScrubStatusReply]) {
             reply.blobs.to_string(),
             output::size(reply.bytes),
             reply.bad.to_string(),
-            format!("{} files", reply.quarantine_files),
+            counted(reply.quarantine_files, "file"),
         ]);
     }
     println!("{table}");

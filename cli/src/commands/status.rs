@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use comfy_table::Table;
+use input::counted;
 use proto::admin::{Member, StatusReply, Totals};
 use serde_json::{Value, json};
 
@@ -276,9 +277,9 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
     for member in rows.iter().map(|row| &row.member) {
         if member.state == "draining" {
             println!(
-                "node {} is draining: {} blobs with {} have to be copied",
+                "node {} is draining: {} with {} must be copied",
                 member.id,
-                member.needed_blobs,
+                counted(member.needed_blobs, "blob"),
                 output::size(member.needed_bytes)
             );
         }
@@ -315,11 +316,11 @@ fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
 
 fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
     println!(
-        "{} repositories   {} tags   {} manifests   {} blobs   {}",
-        totals.repositories,
-        totals.tags,
-        totals.manifests,
-        totals.blobs,
+        "{}   {}   {}   {}   {}",
+        counted(totals.repositories, "repository"),
+        counted(totals.tags, "tag"),
+        counted(totals.manifests, "manifest"),
+        counted(totals.blobs, "blob"),
         output::size(totals.blob_bytes)
     );
     println!(

@@ -1,6 +1,7 @@
 //! `clusterctl upstream`.
 
 use clap::{Args, Subcommand};
+use input::counted;
 use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{AddUpstreamRequest, ListRemotesRequest, RemoteName, UpstreamStatus};
 use proto::resource::Upstream;
@@ -146,8 +147,9 @@ fn print(format: Format, listed: &[UpstreamStatus]) {
         output::remark(
             "note",
             &format!(
-                "image sets keep {} manifests of {} from eviction",
-                one.kept_manifests, one.name
+                "image sets keep {} of {} from eviction",
+                counted(one.kept_manifests, "manifest"),
+                one.name
             ),
         );
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use archive::{Archive, ArchiveError};
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::counted;
 use oci::Digest;
 use proto::admin::{ImportOptions, ImportReport, ImportStatus, NeededBlob};
 use tokio::time::Instant;
@@ -165,14 +166,14 @@ impl Import<'_> {
         match Box::pin(committed).await? {
             Some(report) if report.status() == ImportStatus::Ready => {
                 Err(CommandError::Unavailable(format!(
-                    "{} blobs lost a copy during the import",
-                    report.needed.len()
+                    "{} lost a copy during the import",
+                    counted(report.needed.len(), "blob")
                 )))
             }
             Some(mut report) if repairs => {
                 report.warnings.push(format!(
-                    "{} blobs had no intact copy and were sent again",
-                    self.sent.get().0
+                    "{} had no intact copy, and had to be sent again",
+                    counted(self.sent.get().0, "blob")
                 ));
                 Ok(report)
             }

@@ -10,6 +10,7 @@ mod since;
 use std::collections::{BTreeMap, BTreeSet};
 
 use access::{Name, Role};
+use input::counted;
 use metadata::command::{Publish, PutResource, TagUpdate, TagUpdates};
 use metadata::ids::LogIndex;
 use metadata::placement::Topology;
@@ -212,7 +213,8 @@ impl Draft<'_> {
         }
         if self.copied.len() > MANIFESTS_MAX {
             return Err(Invalid(format!(
-                "a release promotes at most {MANIFESTS_MAX} manifests"
+                "a release promotes at most {}",
+                counted(MANIFESTS_MAX, "manifest")
             ))
             .into());
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use input::plural;
 use metadata::fingerprint::{Fingerprint, fingerprint};
 use metadata::ids::{LogIndex, NodeId};
 use metadata::{invariants, query};
@@ -234,7 +235,10 @@ fn copies(
         }
     }
     if bad > LISTED {
-        report.error(path, format!("{bad} blobs are damaged or missing"));
+        report.error(
+            path,
+            format!("{} damaged or missing", plural(bad, "blob is", "blobs are")),
+        );
     }
     let how = if quick {
         "have the right length"
@@ -306,12 +310,12 @@ fn leftovers(path: &Path, blobs: &OfflineBlobs, report: &mut Report) {
     let counts = || -> Result<String, storage::error::BlobError> {
         let (trash, quarantine) = (blobs.trash(), blobs.quarantine()?);
         Ok(format!(
-            "other data: {} pins, {} in the trash ({} bytes), {} in quarantine ({} bytes)",
-            blobs.pin_count()?,
+            "other data: {}, {} in the trash ({} bytes), {} in quarantine ({} bytes)",
+            input::counted(blobs.pin_count()?, "pin"),
             trash.files,
             trash.bytes,
             quarantine.files,
-            quarantine.bytes,
+            quarantine.bytes
         ))
     };
     match counts() {

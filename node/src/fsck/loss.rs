@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use input::plural;
 use metadata::ids::NodeId;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
@@ -31,7 +32,10 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
         }
     }
     if unavailable > 0 {
-        let what = format!("{unavailable} blobs have copies only on nodes that are down");
+        let what = format!(
+            "{} copies only on nodes that are down",
+            plural(unavailable, "blob has", "blobs have")
+        );
         report.warning(&path, what);
     }
 }
@@ -66,7 +70,8 @@ fn lost(
     }
     if blobs > 0 {
         findings.push(format!(
-            "{blobs} blobs are lost: no node holds an intact copy"
+            "{} lost: no node holds an intact copy",
+            plural(blobs, "blob is", "blobs are")
         ));
     }
     Ok(findings)

@@ -50,7 +50,7 @@ async fn a_whole_directory_is_whole_and_is_not_changed() {
     for quick in [true, false] {
         let report = fsck(&[root.path()], quick);
         assert_eq!(report.exit_code(), 0, "{report}");
-        assert!(says(&report, "1 pins"), "{report}");
+        assert!(says(&report, "1 pin,"), "{report}");
     }
 }
 
@@ -300,7 +300,7 @@ async fn a_file_without_a_reason_is_wrong_once_the_node_had_time() {
     let upload = root.path().join("blobs/uploads").join(upload);
     std::fs::write(&upload, b"the beginning").unwrap();
     assert_eq!(settled().exit_code(), 0, "{}", settled());
-    assert!(says(&settled(), "1 uploads are staged"));
+    assert!(says(&settled(), "1 upload is staged"));
     // Applied past the entry that could have opened the ticket, and the state does not know it: it is closed.
     grow(root.path(), 0..3, 2, Changes::default());
     assert!(says(&settled(), &digest.to_string()), "{}", settled());

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use input::{counted, plural};
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use metadata::query::{self, BlobRecord};
@@ -127,12 +128,16 @@ fn enough_copies(
     if poor.is_empty() {
         report.note(
             &latest.path(),
-            format!("together: each of {blobs} blobs has enough intact copies"),
+            format!(
+                "together: each of {} has enough intact copies",
+                counted(blobs, "blob")
+            ),
         );
     } else if !latest.is_behind {
         report.error_between(format!(
-            "{} of {blobs} blobs have too few intact copies",
-            poor.len()
+            "{} of {} too few intact copies",
+            poor.len(),
+            plural(blobs, "blob has", "blobs have")
         ));
     }
     Ok(())

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use input::plural;
 use metadata::ids::{NodeId, TicketId};
 use metadata::profile::BlobDuty;
 use metadata::query::{self, TicketState};
@@ -88,7 +89,10 @@ impl Unaccounted<'_> {
     }
 
     fn tell(&self, found: &Found, is_settled: bool, report: &mut Report) {
-        let staged = format!("{} uploads are staged", found.staged);
+        let staged = format!(
+            "{} staged",
+            plural(found.staged, "upload is", "uploads are")
+        );
         report.note(self.path, staged);
         let count = found.blobs.len() + found.others.len();
         if count == 0 {

@@ -18,7 +18,7 @@ END_OF_BLOCK = "\036"
 # Lines that come or not, depending on timing.
 INCIDENTAL = (
     r"\S+: line \d+: +\d+ (Killed|Terminated) .*",  # bash's notice of a job
-    r"node \d+: .* (have to be copied|left to release).*",
+    r"node \d+: .* (must be copied|left to release).*",
     r"clusterctl: node \d+: (fetching|unavailable) .*",
     r"clusterctl: .*; retrying",
 )

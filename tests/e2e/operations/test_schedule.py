@@ -72,7 +72,7 @@ def test_a_lost_blob_stops_no_backup_and_a_vanished_directory_does(tmp_path):
         node.registry().image("old", "v1", [layer])
         next((node.directory / "data").rglob(f"*{sha256(layer)[20:]}*")).unlink()
         wait_for(lambda: node.registry().blob("old", sha256(layer)).status == 404, "the blob is lost", 20)
-        assert "lacks 1 blobs" in refused(node, "backup", "schedule", "set", "--to", store, "--every", "1h")
+        assert "lacks 1 blob " in refused(node, "backup", "schedule", "set", "--to", store, "--every", "1h")
         assert f"such as {sha256(layer)}" in attempt(node, "health").stdout
         assert samples(node)["argosy_backup_last_good_timestamp_seconds"] == 0
         wait_for(lambda: progress(node)["is_pruned"], "the backup has ended", 30)

@@ -166,7 +166,7 @@ def test_a_running_node_salvages_its_own_trash():
         trash.mkdir(exist_ok=True)
         path.rename(trash / digest.replace(":", "-"))
         wait_for(lambda: node.registry().blob(REPO, digest).status == 404, "the blob is lost", 20)
-        assert "salvaged 1 blobs" in salvage(node, node).stdout
+        assert "salvaged 1 blob " in salvage(node, node).stdout
         whole(node.registry(), REPO, image, "v1")
 
 
@@ -191,7 +191,7 @@ def test_an_edge_cache_is_salvaged(request):
         assert plan["survivors"] == [edge.id]
         expect(chosen.registry().blob(REPO, sha256(image.layers[0])), 503, 404)
         wait_for(lambda: broken_tags(admin(chosen, "status")) == {"v1"}, "the missing file is noticed", 20)
-        assert "salvaged 1 blobs" in salvage(edge, chosen).stdout
+        assert "salvaged 1 blob " in salvage(edge, chosen).stdout
         whole(chosen.registry(), REPO, image, "v1")
 
 

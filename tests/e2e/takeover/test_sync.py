@@ -165,7 +165,7 @@ def test_a_login_is_used_where_strangers_get_less_and_a_failed_event_stays_in_he
         there = caller(basic("mover"), other)
         wait_for(lambda: digest_of(there, "team/app", "v2") == later.digest, "the next push", 30)
         wait_for(
-            lambda: "sync:out skipped 1 images, such as team/app:v1" in attempt(node, "health").stdout, "health", 30
+            lambda: "sync:out skipped 1 image, such as team/app:v1" in attempt(node, "health").stdout, "health", 30
         )
 
 

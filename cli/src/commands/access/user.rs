@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use input::counted;
 use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
@@ -129,7 +130,7 @@ pub(crate) async fn run(
                 .await?
                 .import_users(ImportUsersRequest { htpasswd })
                 .await?;
-            let done = format!("imported {} users", change.get_ref().changed);
+            let done = format!("imported {}", counted(change.get_ref().changed, "user"));
             report(format, change, &done);
         }
         Command::Unlock { name } => {

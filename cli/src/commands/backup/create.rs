@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::{counted, plural};
 use proto::admin::backup_client::BackupClient;
 use proto::admin::read_state_reply::Part;
 use proto::admin::{ReadStateReply, ReadStateRequest};
@@ -50,11 +51,11 @@ pub(super) async fn run(
         Format::Json => println!("{:#}", as_json(&summary, &written)),
         Format::Table => {
             println!(
-                "backup {} of cluster {} at log index {}: {} blobs, {}; {} of them copied now, {}",
+                "backup {} of cluster {} at log index {}: {}, {}; {} of them copied now, {}",
                 summary.id,
                 summary.cluster_id,
                 summary.log_index,
-                summary.blobs,
+                counted(summary.blobs, "blob"),
                 output::size(summary.blob_bytes),
                 written.blobs,
                 output::size(written.bytes)
@@ -149,9 +150,9 @@ fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandE
         return Ok(());
     }
     Err(CommandError::Refused(format!(
-        "{} blobs have no copy on any node (for example {}); use --allow-missing to skip and record up to \
+        "{} no copy on any node (for example {}); use --allow-missing to skip and record up to \
          {MISSING_MAX}",
-        missing.len(),
+        plural(missing.len(), "blob has", "blobs have"),
         missing[0]
     )))
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use input::counted;
 use oci::Digest;
 use serde_json::json;
 
@@ -68,7 +69,11 @@ fn report(format: Format, arguments: &DeleteArguments, deleted: &Deleted) {
             for id in backups {
                 println!("{what} backup {id}");
             }
-            println!("{what} {blobs} blobs, {}", output::size(*bytes));
+            println!(
+                "{what} {}, {}",
+                counted(blobs, "blob"),
+                output::size(*bytes)
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `clusterctl backup fill`.
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::{counted, plural};
 use oci::Digest;
 use proto::admin::{CountOutsideRequest, ListLostRequest, LostBlob};
 use serde::Serialize;
@@ -83,7 +84,8 @@ async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandEr
     {
         0 => Ok(()),
         blobs => Err(CommandError::Refused(format!(
-            "{blobs} blobs are only on unreachable nodes; repeat this once those are marked down"
+            "{} only on unreachable nodes; repeat this once those are marked down",
+            plural(blobs, "blob is", "blobs are")
         ))),
     }
 }
@@ -109,10 +111,16 @@ fn report(format: Format, filled: &Filled) -> Result<(), CommandError> {
     } else {
         filled.missing.iter().for_each(|line| println!("{line}"));
         let size = output::size(filled.restored_bytes);
-        println!("{} blobs restored, {size}", filled.restored_blobs);
+        println!(
+            "{} restored, {size}",
+            counted(filled.restored_blobs, "blob")
+        );
     }
     match filled.missing.len() {
         0 => Ok(()),
-        count => Err(CommandError::Refused(format!("{count} blobs remain lost"))),
+        count => Err(CommandError::Refused(format!(
+            "{} lost",
+            plural(count, "blob remains", "blobs remain")
+        ))),
     }
 }

@@ -1,6 +1,7 @@
 //! `clusterctl backup restore`.
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::{counted, plural};
 use proto::admin::PrepareRestoreRequest;
 use serde_json::json;
 
@@ -93,8 +94,8 @@ async fn restore(
     match done.missing.is_empty() || arguments.allow_missing {
         true => Ok(()),
         false => Err(CommandError::Refused(format!(
-            "{} blobs are missing",
-            done.missing.len()
+            "{} missing",
+            plural(done.missing.len(), "blob is", "blobs are")
         ))),
     }
 }
@@ -254,11 +255,11 @@ fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {
                 println!("{problem}");
             }
             println!(
-                "cluster {cluster_id} restored from backup {} at log index {}; {} blobs restored, {}; {} already \
+                "cluster {cluster_id} restored from backup {} at log index {}; {} restored, {}; {} already \
                  present, {} missing",
                 summary.id,
                 summary.log_index,
-                done.restored,
+                counted(done.restored, "blob"),
                 output::size(done.bytes),
                 done.present,
                 done.missing.len()

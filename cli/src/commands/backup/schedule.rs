@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use input::counted;
 use proto::admin::{BackupScheduleStatus, GetScheduleRequest, SetScheduleRequest};
 use proto::resource::BackupSchedule;
 use serde_json::json;
@@ -144,8 +145,9 @@ async fn set(
             }
             Some(progress) if progress.verified_unix_ms > 0 && progress.missing_blobs > 0 => {
                 return Err(CommandError::Refused(format!(
-                    "backup {} lacks {} blobs that no node could supply; it has everything else, and the schedule continues",
-                    progress.last_id, progress.missing_blobs
+                    "backup {} lacks {} that no node could supply; it has everything else, and the schedule continues",
+                    progress.last_id,
+                    counted(progress.missing_blobs, "blob")
                 )));
             }
             Some(progress) if progress.verified_unix_ms > 0 => return Ok(now),
@@ -183,8 +185,9 @@ fn print(format: Format, status: BackupScheduleStatus) {
     }
     if progress.missing_blobs > 0 {
         println!(
-            "INCOMPLETE: it lacks {} blobs, such as {}",
-            progress.missing_blobs, progress.missing_example
+            "INCOMPLETE: it lacks {}, such as {}",
+            counted(progress.missing_blobs, "blob"),
+            progress.missing_example
         );
     }
     if progress.verified_unix_ms > 0 {

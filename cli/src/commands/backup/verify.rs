@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
+use input::{counted, plural};
 use serde_json::json;
 
 use super::VerifyArguments;
@@ -51,7 +52,8 @@ pub(super) async fn run(
         ))),
         0 => Ok(()),
         count => Err(CommandError::Refused(format!(
-            "{count} problems, such as {}",
+            "{}, such as {}",
+            counted(count, "problem"),
             findings.problems.first().map_or("", String::as_str)
         ))),
     }
@@ -239,7 +241,10 @@ fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) 
                 println!("{id} is incomplete and can be deleted");
             }
             if missing > 0 {
-                println!("{missing} blobs were already lost when the backups were created");
+                println!(
+                    "{} already lost when the backups were created",
+                    plural(missing, "blob was", "blobs were")
+                );
             }
             println!(
                 "backups: {}, blobs: {}, {}",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use airgap::{FORMAT, Inventory, NEWEST_FORMAT, Receipt, Selection};
 use archive::{Destination, Recipient, Writer, Written};
 use clap::Args;
+use input::counted;
 use proto::admin::{ExportRequest, FinishExportRequest};
 use serde_json::json;
 use trust::signing::SigningKey;
@@ -200,8 +201,8 @@ pub(super) async fn run(
         );
         if format == Format::Table && !cut.notes.layers.is_empty() {
             println!(
-                "that is the most: {} layers may travel as patches, which a dry run does not make",
-                cut.notes.layers.len()
+                "that is the most: {} may travel as patches, which a dry run does not make",
+                counted(cut.notes.layers.len(), "layer")
             );
         }
         return Ok(());
@@ -275,7 +276,7 @@ fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
     let size = if parts == 0 {
         size
     } else {
-        format!("{size} in {parts} parts")
+        format!("{size} in {}", counted(parts, "part"))
     };
     let kind = inventory
         .base

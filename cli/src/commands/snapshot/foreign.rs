@@ -7,6 +7,7 @@ use std::sync::Arc;
 use airgap::{PrefixMap, Selection};
 use archive::foreign::Catalog;
 use clap::Args;
+use input::plural;
 use oci::RepositoryName;
 use proto::admin::ImportStatus;
 
@@ -72,7 +73,10 @@ pub(crate) async fn run(
         Some(digest) if outcome.report.status() == ImportStatus::ContentMissing => Err(refused(
             format!("nothing was imported: {digest} is missing"),
         )),
-        _ if !skipped.is_empty() => Err(refused(format!("{} images were skipped", skipped.len()))),
+        _ if !skipped.is_empty() => Err(refused(format!(
+            "{} skipped",
+            plural(skipped.len(), "image was", "images were")
+        ))),
         _ => Ok(()),
     }
 }

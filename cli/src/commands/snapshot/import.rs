@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use airgap::Receipt;
 use clap::Args;
+use input::counted;
 use oci::Digest;
 use proto::admin::{ImportOptions, ImportReport, ImportStatus};
 
@@ -57,7 +58,8 @@ pub(super) async fn run(
     let removed = super::inspect::removed_manifests(inventory);
     if removed > 0 && !arguments.prune && reply.status() == ImportStatus::Imported {
         eprintln!(
-            "clusterctl: the source deleted {removed} manifests; repeat this import with --prune to delete them here"
+            "clusterctl: the source deleted {}; repeat this import with --prune to delete them here",
+            counted(removed, "manifest")
         );
     }
     let problem = match reply.status() {

@@ -7,6 +7,7 @@ use airgap::Inventory;
 use archive::Archive;
 use archive::parts::{self, Part};
 use clap::Args;
+use input::counted;
 use serde_json::{Value, json};
 use trust::signing::PublicKey;
 
@@ -81,15 +82,15 @@ pub(super) fn removed_manifests(inventory: &Inventory) -> usize {
 pub(super) fn counts(inventory: &Inventory) -> String {
     let removed = match removed_manifests(inventory) {
         0 => String::new(),
-        count => format!(", {count} deleted manifests"),
+        count => format!(", {}", counted(count, "deleted manifest")),
     };
     format!(
-        "{} repositories, {} tags, {} deletions, {} manifests, {} blobs{removed}",
-        inventory.repositories.len(),
-        inventory.tag_count(),
-        deletions(inventory),
-        inventory.manifests().count(),
-        inventory.blobs().count()
+        "{}, {}, {}, {}, {}{removed}",
+        counted(inventory.repositories.len(), "repository"),
+        counted(inventory.tag_count(), "tag"),
+        counted(deletions(inventory), "deletion"),
+        counted(inventory.manifests().count(), "manifest"),
+        counted(inventory.blobs().count(), "blob")
     )
 }
 
@@ -101,8 +102,8 @@ pub(super) fn savings(inventory: &Inventory) -> Option<String> {
     let [layers, patches, saved] = [layers, layers - saved, saved].map(output::size);
     (!inventory.patches.is_empty()).then(|| {
         format!(
-            "{} layers of {layers} travel as patches of {patches}, which saves {saved}",
-            inventory.patches.len()
+            "patches stand in for {} of {layers}; they take {patches}, which saves {saved}",
+            counted(inventory.patches.len(), "layer")
         )
     })
 }

@@ -2,6 +2,7 @@
 
 use archive::foreign::Skipped;
 use clap::{Args, ValueEnum};
+use input::{counted, plural};
 use proto::admin::{self as wire, ImportOptions, ImportStatus, ImportedTag};
 use serde::Serialize;
 
@@ -200,9 +201,9 @@ pub(super) fn print(
             .map(|change| format!("{}:{}", change.repository, change.tag))
             .collect();
         return Err(refused(format!(
-            "no tag was changed: {} tags conflict with changes made here ({}); list them with --dry-run, then choose \
+            "no tag was changed: {} with changes made here ({}); list them with --dry-run, then choose \
              --on-conflict skip or overwrite",
-            report.conflicts,
+            plural(report.conflicts, "tag conflicts", "tags conflict"),
             names.join(", ")
         )));
     }
@@ -233,23 +234,23 @@ impl Report<'_> {
             println!("delete  {manifest}");
         }
         println!(
-            "{verb} {what}: {} tags added, {} moved, {} deleted, {} conflicts; {} new blobs, {}",
-            self.added,
+            "{verb} {what}: {} added, {} moved, {} deleted, {}; {}, {}",
+            counted(self.added, "tag"),
             self.moved,
             self.deleted,
-            self.conflicts,
-            self.sent_blobs,
+            counted(self.conflicts, "conflict"),
+            counted(self.sent_blobs, "new blob"),
             output::size(self.sent_bytes)
         );
         if self.pruned_manifests > 0 {
             println!(
-                "{} {} manifests",
+                "{} {}",
                 if self.dry_run {
                     "would prune"
                 } else {
                     "pruned"
                 },
-                self.pruned_manifests
+                counted(self.pruned_manifests, "manifest")
             );
         }
         if status == ImportStatus::Conflicts {

@@ -4,6 +4,7 @@ mod copies;
 mod worker;
 
 use access::vault::Vault;
+use input::counted;
 use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid, SINGLETON};
@@ -113,9 +114,7 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
         ) => {
             findings.cluster_problems.extend((progress.missing_blobs > 0).then(|| {
                 format!(
-                    "backup {} lacks {} blobs that no node could supply, such as {}; see `clusterctl repair status`",
-                    progress.last_id, progress.missing_blobs, progress.missing_example
-                )
+                    "backup {} lacks {} that no node could supply, such as {}; see `clusterctl repair status`", progress.last_id, counted(progress.missing_blobs, "blob"), progress.missing_example)
             }));
             let age_ms = now_ms.saturating_sub(progress.last_unix_ms.max(progress.since_unix_ms));
             if age_ms.saturating_sub(schedule.interval_ms)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use input::counted;
 use metadata::ids::NodeId;
 use proto::admin::{Findings, JobStatus, SkippedImages};
 use registry::Registry;
@@ -111,7 +112,8 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
             .map(|image| format!(", such as {}", image.name))
             .unwrap_or_default();
         findings.cluster_problems.push(format!(
-            "{source} skipped {count} images{first}; see `clusterctl skipped list`"
+            "{source} skipped {}{first}; see `clusterctl skipped list`",
+            counted(count, "image")
         ));
     }
     let warnings = &mut findings.cluster_warnings;

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use input::plural;
 use proto::admin::{HealthVerdict, StatusReply};
 
 /// `others` are the members that responded to the node whose status is `own`.
@@ -75,7 +76,9 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
     // Not a problem: every push leaves a copy missing for a moment.
     let missing = newest.totals.unwrap_or_default().missing_copies;
-    warnings.extend((missing > 0).then(|| format!("{missing} copies are missing")));
+    warnings.extend(
+        (missing > 0).then(|| format!("{} missing", plural(missing, "copy is", "copies are"))),
+    );
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {

@@ -8,6 +8,7 @@ mod rules;
 
 use std::collections::BTreeSet;
 
+pub(crate) use input::counted;
 use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag};
 use proto::admin::{Effect, Plan, ResourceChange};
 
@@ -213,10 +214,6 @@ impl Planner {
         plan.id = format!("{:.16}", hasher.finish().hex());
         plan
     }
-}
-
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// "3 images, such as X"; `None` for an empty list.

@@ -9,6 +9,7 @@ use airgap::{FormatError, Inventory, PrefixMap, Signature};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::plural;
 use metadata::command::{Publish, PutManifest};
 use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::placement::Topology;
@@ -223,7 +224,7 @@ impl Snapshots {
         let missing =
             Vec::from_iter(damaged.extract_if(.., |blob| job.inventory.file(blob).is_none()));
         if !missing.is_empty() {
-            verdict.warnings.push(format!("{} damaged layers are not whole in this snapshot; write a receipt with --receipt, and export since it", missing.len()));
+            verdict.warnings.push(format!("{} not whole in this snapshot; write a receipt with --receipt, and export since it", plural(missing.len(), "damaged layer is", "damaged layers are")));
         }
         let mut needed = self
             .admin

@@ -156,7 +156,7 @@ async fn a_directory_that_has_vanished_is_not_made_anew() {
 async fn a_backup_without_some_blob_fails_health_until_a_later_one_has_it() {
     let daily = Daily::start("blob").await;
     assert_eq!(daily.after(Duration::ZERO).await, "create verify delete");
-    assert!(daily.has_problem("lacks 1 blobs").await);
+    assert!(daily.has_problem("lacks 1 blob ").await);
     let minutes = |count: u64| Duration::from_secs(60 * count);
     for (pause, commands) in [(5, "create delete"), (6, "create delete"), (6, "")] {
         assert_eq!(daily.after(minutes(pause)).await, commands);
