@@ -33,6 +33,7 @@ import mirrors
 import patches
 import policies
 import sites
+import space
 import table
 import tending
 import web
@@ -43,7 +44,8 @@ MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
-             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS}
+             **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
+             **space.PARTS}
 
 
 class Bench:
@@ -175,7 +177,7 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
-    parser.add_argument("--previous", help="argosy of the last release, for `table`, `regions`, `failover` and `stores`")
+    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous-reads`, `regions`, `failover` and `stores`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
     parser.add_argument("--rounds", type=int, default=3, help="of `table`")
     parser.add_argument("--size-mib", type=int, default=256)
