@@ -220,7 +220,8 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
     }
     if let Some(file) = ca_file {
         report += &format!(
-            "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n",
+            "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n\n\
+             Other clients, such as `docker buildx imagetools`, helm and cosign, take that file in SSL_CERT_FILE.\n",
             quoted(file)
         );
     }

@@ -90,8 +90,8 @@ def isolated_machine(mirror: str = "", engine: Engine = INSTALLED) -> Iterator[M
         stack.callback(run, "ip", "link", "delete", bridge)
         run("ip", "address", "add", f"{address}/30", "dev", bridge)
         run("ip", "link", "set", bridge, "up")
-        # A client that falls back to Docker Hub stays on this machine.
-        (directory / "hosts").write_text(f"127.0.0.1 localhost registry-1.docker.io\n{address} {NAME}\n")
+        # A client that falls back to Docker Hub stays on this machine. At loopback, Docker would not verify a mirror.
+        (directory / "hosts").write_text(f"127.0.0.1 localhost\n{address} {NAME} registry-1.docker.io docker.io\n")
         (directory / "etc").mkdir()
         features = {"containerd-snapshotter": engine.containerd_store}
         (directory / "etc/daemon.json").write_text(json.dumps({"features": features}))

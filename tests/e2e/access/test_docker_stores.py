@@ -5,9 +5,11 @@ The token requests of the containerd image store and of BuildKit ignore that CA,
 
 import base64
 import json
+import re
 import secrets
 import shutil
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +22,7 @@ from harness.ports import free_ports
 from harness.remotes import distribution
 from harness.shell import run
 
+UPSTREAMS = Path(__file__).resolve().parents[3] / "deploy/docs/upstreams.md"
 UNPACKED = {
     "trixie-classic": Engine("trixie"),
     "trixie-containerd": Engine("trixie", containerd_store=True),
@@ -110,7 +113,7 @@ def shared_site(request, tmp_path_factory):
         node.admin("user", "add", "ann", "--password-stdin", stdin=PASSWORD)
         node.admin("grant", "add", "user:ann", "push", "team/*")
         node.admin("grant", "add", "anonymous", "pull", "team/public")
-        node.admin("upstream", "add", "hub", origin, "--default", "--namespace", "docker.io")
+        node.admin("upstream", "add", "hub", origin, "--default")
         node.admin("grant", "add", "anonymous", "pull", "hub/*")
         shutil.copy(fleet.ca, machine.ca.file)
         machine.trust(host)
@@ -185,6 +188,10 @@ def test_wrong_password(site):
 
 
 def test_registry_mirror(site):
+    (recipe,) = re.findall(r"(?s)```toml\n(# /etc/docker/certs.d/docker.io/.*?)```", UPSTREAMS.read_text())
+    hosts = site.machine.directory / "etc/certs.d/docker.io/hosts.toml"
+    hosts.parent.mkdir()
+    hosts.write_text(recipe.replace("registry.example.com", site.host))
     pulled, base = (site.plant(f"library/{name}", upstream=True) for name in ("nginx", "alpine"))
     assert site.pull("nginx") == [pulled]
     assert site.base_of_build("alpine") == [base]

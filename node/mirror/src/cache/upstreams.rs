@@ -189,6 +189,10 @@ impl Table {
         {
             // As Docker's registry does in that role, whatever the namespace.
             None if stands_in => prefixed.or_else(|| self.by_default(name)),
+            // Docker's containerd store names the one registry that `registry-mirrors` is for.
+            None if namespace.eq_ignore_ascii_case("docker.io") => {
+                prefixed.or_else(|| self.by_default(name))
+            }
             Some(entry)
                 if !prefixed
                     .as_ref()
@@ -362,6 +366,23 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_stands_in_for_docker_hub_only() {
+        let settings = Upstream {
+            namespace: "corp.example".to_owned(),
+            is_default: true,
+            ..Upstream::default()
+        };
+        let table = Table {
+            revision: None,
+            entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
+        };
+        let name = RepositoryName::parse("library/nginx").unwrap();
+        let chosen = table.choose(&name, Some("docker.io")).unwrap();
+        assert_eq!(chosen.local.as_str(), "corp/library/nginx");
+        assert!(table.choose(&name, Some("quay.io")).is_none());
+    }
 
     #[test]
     fn prefix_namespace_and_default_choose_the_upstream() {
