@@ -93,6 +93,7 @@ pub(crate) fn open_stores(config: &Config) -> Result<Stores, StartupError> {
         inline_memory_bytes: raw.storage.inline_memory_bytes,
         direct_after_bytes: Some(raw.storage.direct_io_after_bytes).filter(|bytes| *bytes > 0),
         min_free_bytes: Some(raw.storage.min_free_bytes).filter(|bytes| *bytes > 0),
+        reserve_bytes: raw.storage.reserve_bytes,
         trash_ttl: Duration::from_millis(if holds { raw.storage.trash_ttl_ms } else { 0 }),
         trash_max_bytes: raw.storage.trash_max_bytes,
         quarantine_max_bytes: raw.storage.quarantine_max_bytes,

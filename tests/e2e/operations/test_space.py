@@ -37,7 +37,7 @@ def test_the_parts_add_up_to_the_disks_and_each_command_frees_its_part(stable_le
         assert [one["total_bytes"] // MIB for one in report["nodes"]] == [mib] * 3
         assert [file_mib(one) for one in cluster.nodes] == [mib] * 3
         assert sum(part["stored_bytes"] for part in report["parts"]) == sum(n["total_bytes"] for n in report["nodes"])
-        return report
+        return True
 
     with Cluster() as cluster:
         node, registry = cluster.nodes[1], cluster.registry()
@@ -48,7 +48,8 @@ def test_the_parts_add_up_to_the_disks_and_each_command_frees_its_part(stable_le
         gone = registry.image("shop/old", "v1", layers(3))
         expect(registry.manifest("shop/old", gone.digest, "DELETE"), 202)
         registry.image("shop/new", None, layers(4), push=False)
-        report = wait_for(lambda: is_stored(20), "three copies", 30)
+        wait_for(lambda: is_stored(20), "three copies", 30)
+        report = admin(node, "usage")
         assert parts(report, "bytes") == {"tagged": 2, "untagged": 4, "deleted": 6, "unfinished": 8}
         assert report["repositories"][0]["name"] == "shop/new"
         assert parts(admin(node, "usage", "ml/*"), "stored_bytes") == {"tagged": 6, "untagged": 12}
@@ -70,23 +71,25 @@ def test_health_warns_before_a_push_is_refused_and_the_disk_is_freed_after_one()
             registry.image("ci/app", "latest", [layer])
         return status
 
-    cluster = Cluster(1, "[storage]\nmin_free_bytes = 33554432\n")
+    cluster = Cluster(1)
     (node,) = cluster.nodes
-    run("mount", "-t", "tmpfs", "-o", "size=160m", "argosy-test", node.directory / "data")
+    run("mount", "-t", "tmpfs", "-o", "size=300m", "argosy-test", node.directory / "data")
     try:
         with cluster:
             registry, was_warned = cluster.registry(), False
-            for _ in range(60):
+            for _ in range(100):
                 health = json.loads(attempt(node, "--output", "json", "health").stdout)
                 if not health["healthy"] or push() == 507:
                     break
-                was_warned |= any("short of disk space" in line for line in health["warnings"])
+                is_warned = any("short of disk space" in line for line in health["warnings"])
+                assert is_warned or not was_warned
+                was_warned = is_warned
             assert was_warned
+            assert (node.directory / "data/raft/reserve").exists()
             admin(node, "manifest", "delete", "ci/*", "--untagged", "--yes")
             assert admin(node, "gc", "run", "--now", "--yes")["deleted_blobs"] > 10
             wait_for(lambda: push() == 201, "a push", 30)
             assert admin(node, "health")["warnings"] == []
-            cluster.kill(False)
-            run("umount", node.directory / "data")
+            run("umount", "--lazy", node.directory / "data")
     finally:
         run("umount", "--lazy", node.directory / "data", check=False)

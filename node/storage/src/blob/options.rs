@@ -25,8 +25,10 @@ pub struct BlobOptions {
     pub direct_after_bytes: Option<u64>,
     /// Free space that uploads must leave. Below it nothing new is staged (`BlobError::NoSpace`), so that the
     /// logs and the index, which share the disk, can still be written. `None`: 256 MiB or 1 % of the file
-    /// system, whichever is smaller.
+    /// system, whichever is smaller, but enough to keep the reserve.
     pub min_free_bytes: Option<u64>,
+    /// The size of the node's reserve.
+    pub reserve_bytes: u64,
     /// How long the file of an unlinked blob stays in the trash. Zero: no trash. Default 24 h.
     pub trash_ttl: Duration,
     /// Most that the trash holds; then unlinked files go at once. Default 16 GiB.
@@ -60,6 +62,7 @@ impl Default for BlobOptions {
             write_back_bytes: 8 << 20,
             direct_after_bytes: Some(512 << 20),
             min_free_bytes: None,
+            reserve_bytes: 0,
             trash_ttl: Duration::from_secs(24 * 3600),
             trash_max_bytes: 16 << 30,
             trash_min_free_bytes: None,

@@ -51,6 +51,7 @@ impl Shelf {
             files.blobs(),
             files.index(),
             options.min_free_bytes,
+            options.reserve_bytes,
         )?);
         let index = LocalIndex::open(
             files.index(),
@@ -85,6 +86,7 @@ impl Shelf {
             files.blobs(),
             files.index(),
             options.min_free_bytes,
+            options.reserve_bytes,
         )?);
         let mark = files.index_mark();
         let index = LocalIndex::open_read_only(files.index(), &mark, options, Arc::clone(&disk))?;

@@ -40,6 +40,19 @@ pub struct Room {
     pub inodes: (u64, u64),
 }
 
+/// Above the point at which the reserve is released, or uploads would use it up. A tiny disk never gets a reserve.
+fn default_floor(total_bytes: u64, reserve_bytes: u64) -> u64 {
+    let has_reserve = total_bytes / 3 > reserve_bytes;
+    let for_reserve = if has_reserve {
+        reserve_bytes / 4 * 3
+    } else {
+        0
+    };
+    DEFAULT_MIN_FREE_BYTES
+        .min(total_bytes / 100)
+        .max(for_reserve)
+}
+
 /// State of the disk that all parts of a blob store share.
 pub(super) struct Disk {
     directory: PathBuf,
@@ -59,10 +72,11 @@ impl Disk {
         directory: &Path,
         index: &Path,
         min_free_bytes: Option<u64>,
+        reserve_bytes: u64,
     ) -> Result<Self, BlobError> {
         let floor = |directory: &Path| -> Result<u64, BlobError> {
             let total_bytes = total_bytes(&statvfs(directory)?);
-            Ok(min_free_bytes.unwrap_or_else(|| DEFAULT_MIN_FREE_BYTES.min(total_bytes / 100)))
+            Ok(min_free_bytes.unwrap_or_else(|| default_floor(total_bytes, reserve_bytes)))
         };
         Ok(Disk {
             directory: directory.to_owned(),
@@ -249,9 +263,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn uploads_stop_before_the_reserve_is_released() {
+        for (total_mib, floor_mib) in [
+            (100, 1),
+            (300, 48),
+            (2000, 48),
+            (10_000, 100),
+            (1 << 20, 256),
+        ] {
+            assert_eq!(default_floor(total_mib << 20, 64 << 20), floor_mib << 20);
+        }
+    }
+
+    #[test]
     fn a_sample_admits_uploads_until_it_is_used_up_or_old_and_never_near_the_floor() {
         let directory = std::env::temp_dir();
-        let disk = |floor| Disk::new(&directory, &directory, Some(floor)).unwrap();
+        let disk = |floor| Disk::new(&directory, &directory, Some(floor), 0).unwrap();
         let roomy = disk(0);
         assert!(!roomy.admit_by_sample());
         *roomy.sample() = Some((Instant::now() + 60 * SAMPLE_LIFETIME, 2));

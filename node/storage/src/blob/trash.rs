@@ -273,7 +273,7 @@ mod tests {
                 .unwrap();
         };
         (1..=5).for_each(add);
-        let disk = Disk::new(blobs.path(), blobs.path(), None).unwrap();
+        let disk = Disk::new(blobs.path(), blobs.path(), None, 0).unwrap();
         let trash = Trash::open(blobs.path(), &BlobOptions::default(), &disk).unwrap();
         let later = SystemTime::now() + Duration::from_secs(u32::MAX.into());
         let left_after = |limit| {

@@ -8,7 +8,7 @@ use super::*;
 use crate::rocks::state::deleted_keys_passed;
 
 fn open(directory: &Path) -> LocalIndex {
-    let disk = Arc::new(Disk::new(directory, directory, Some(0)).unwrap());
+    let disk = Arc::new(Disk::new(directory, directory, Some(0), 0).unwrap());
     LocalIndex::open(
         &directory.join("local"),
         &directory.join("mark"),
