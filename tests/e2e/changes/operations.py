@@ -62,6 +62,12 @@ CONTENT = [
     ),
     Operation("manifest delete $n/app@$index", (), ("DELETE", f"{IMAGES}/$index"), (f"{IMAGES}/$index/delete", {})),
     Operation(
+        "manifest delete $n/app --untagged",
+        ("tag delete $n/app:multi",),
+        ("DELETE", f"{APP}/-/untagged"),
+        (f"{APP}/-/untagged/delete", {}),
+    ),
+    Operation(
         "manifest restore $n/app@$live",
         ("manifest delete $n/app@$live",),
         ("POST", f"{APP}/-/deleted/$live/restore"),

@@ -5,9 +5,10 @@ import random
 
 import pytest
 
+from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.probes import admin, attempt, wait_for_level
-from harness.registry import expect, sha256
+from harness.registry import Unexpected, expect, sha256
 from harness.shell import run
 
 MIB = 1 << 20
@@ -30,7 +31,7 @@ def test_the_parts_add_up_to_the_disks_and_each_command_frees_its_part(stable_le
 
     def free(name):
         (command,) = (part["freed_by"] for part in admin(node, "usage")["parts"] if part["name"] == name)
-        admin(node, *command.replace("'", "").split()[1:], "--yes")
+        admin(node, *command.replace("'", "").split()[1:], *["--yes"] * ("--now" in command))
 
     def is_stored(mib):
         report = admin(node, "usage")
@@ -64,12 +65,14 @@ def test_the_parts_add_up_to_the_disks_and_each_command_frees_its_part(stable_le
 @pytest.mark.full
 def test_health_warns_before_a_push_is_refused_and_the_disk_is_freed_after_one():
     def push():
-        registry.push_blob("ci/app", random.randbytes(100))
-        layer = random.randbytes(4 * MIB)
-        status = registry.finish(registry.start("ci/app"), sha256(layer), layer).status
-        if status == 201:
-            registry.image("ci/app", "latest", [layer])
-        return status
+        """Like docker, it leaves the small config behind when the layer is refused."""
+        try:
+            registry.push_blob("ci/app", random.randbytes(100))
+            registry.image("ci/app", "latest", [random.randbytes(4 * MIB)])
+        except Unexpected as error:
+            assert "got 507" in str(error)  # noqa: PT017
+            return 507
+        return 201
 
     cluster = Cluster(1)
     (node,) = cluster.nodes
@@ -86,10 +89,31 @@ def test_health_warns_before_a_push_is_refused_and_the_disk_is_freed_after_one()
                 was_warned = is_warned
             assert was_warned
             assert (node.directory / "data/raft/reserve").exists()
-            admin(node, "manifest", "delete", "ci/*", "--untagged", "--yes")
+            admin(node, "manifest", "delete", "ci/*", "--untagged")
             assert admin(node, "gc", "run", "--now", "--yes")["deleted_blobs"] > 10
             wait_for(lambda: push() == 201, "a push", 30)
             assert admin(node, "health")["warnings"] == []
             run("umount", "--lazy", node.directory / "data")
     finally:
         run("umount", "--lazy", node.directory / "data", check=False)
+
+
+def test_an_untagged_image_that_was_pulled_is_a_warning_and_its_attachments_go_with_it():
+    def attach(subject, data):
+        return artifacts.push(registry, "app", None, ("test/config", {}), [("test/layer", data)], subject=subject)
+
+    with Cluster(1) as cluster:
+        (node,), registry = cluster.nodes, cluster.registry()
+        wait_for_level(node, 6)
+        pinned = artifacts.image(registry, "app", "latest")
+        sbom = attach(pinned, random.randbytes(LAYER_BYTES))
+        attach(sbom, b"signature")
+        expect(registry.manifest("app", pinned["digest"]), 200)
+        artifacts.image(registry, "app", "latest")
+
+        assert "pulled 1 untagged image" in str(attempt(node, "manifest", "delete", "app", "--untagged", "--strict"))
+        expect(registry.manifest("app", pinned["digest"]), 200)
+        admin(node, "manifest", "delete", "app", "--untagged")
+        assert parts(admin(node, "usage"), "bytes") == {"deleted": 2}
+        assert admin(node, "gc", "run", "--now", "--yes")["purged_manifests"] == 3
+        assert (parts(admin(node, "usage"), "stored_bytes"), file_mib(node)) == ({}, 0)

@@ -6,13 +6,14 @@ use metadata::command::{Command, DeleteManifest, Publish};
 use metadata::feature_level::PLANS_LEVEL;
 use metadata::ids::LogIndex;
 use metadata::pattern::RepositoryPattern;
-use metadata::policy::{Pulls, image_name};
+use metadata::query;
 use metadata::query::usage::Contents;
 use metadata::response::Response;
 use metadata::view::MetadataView;
-use metadata::{query, resource};
 use oci::{Digest, RepositoryName};
+use policy::Policies;
 use proto::admin::DeleteUntaggedReply;
+use proto::resource::LastPull;
 
 use super::Catalog;
 use crate::change::PROPOSALS_AT_ONCE;
@@ -34,6 +35,7 @@ struct Doomed {
 fn plan(
     view: &dyn MetadataView,
     pattern: &RepositoryPattern,
+    policies: Option<&Policies>,
     now_ms: u64,
 ) -> Result<(Doomed, Planner)> {
     let names =
@@ -58,7 +60,8 @@ fn plan(
                     format!("{name}@{digest}"),
                     if depth == 0 { "" } else { "a platform" },
                 );
-                if depth == 0 && is_pulled_by_digest(view, &name, digest, now_ms)? {
+                let pull = policies.map(|policies| policies.pulls_of(view, &name, *digest));
+                if depth == 0 && is_in_use(pull.transpose()?.unwrap_or_default(), now_ms) {
                     pulled.push(image.clone());
                 }
                 planner.effect(Action::DeleteImage, image, reason);
@@ -75,20 +78,9 @@ fn plan(
     Ok((doomed, planner))
 }
 
-/// Whether its last pull was recent, and after it had lost its tags.
-fn is_pulled_by_digest(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-    now_ms: u64,
-) -> Result<bool> {
-    let Some(pull) = resource::get::<Pulls>(view, &image_name(name, digest))? else {
-        return Ok(false);
-    };
-    let since = query::manifest(view, name, digest)?.and_then(|record| record.unneeded_since);
-    let now = query::time(view)?.0;
-    let untagged_ms = since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
-    Ok(now_ms.saturating_sub(pull.body.unix_ms) < untagged_ms.min(IN_USE_MS))
+/// By tag or by digest: a deployment often pins a digest while that still has its tag. The HEAD of a push alone does not count.
+fn is_in_use(pull: LastPull, now_ms: u64) -> bool {
+    pull.count > 0 && now_ms.saturating_sub(pull.unix_ms) < IN_USE_MS
 }
 
 impl Catalog {
@@ -109,7 +101,10 @@ impl Catalog {
         let (admin, pattern) = (self.admin.clone(), repositories.parse()?);
         admin.log.require_level(PLANS_LEVEL, deadline()).await?;
         admin.read_unchecked(|_| Ok(())).await?;
-        let planned = blocking(move || admin.look(|view| plan(view, &pattern, admin.now_ms())));
+        let policies = self.states.as_ref().map(|states| states.policies.clone());
+        let planned = blocking(move || {
+            admin.look(|view| plan(view, &pattern, policies.as_deref(), admin.now_ms()))
+        });
         let (doomed, planner) = planned.await?;
         self.admin.admit(planner, false)?;
         let (catalog, who) = (self.clone(), principal.name().to_owned());

@@ -87,11 +87,16 @@ impl Registry {
             quarantine_ms: 0,
             ..self.options.gc.clone()
         };
-        self.steps(&options, gc.epoch, true, round).await?;
-        let mut after = None;
-        while let Some(page) = self.links_before(started, &mut after)? {
-            let links = page.into_iter().map(|(_, link)| link);
-            let unused = links.filter(|link| !spared.contains(link)).collect();
+        self.purge_with_referrers(&options, gc.epoch, round).await?;
+        let (purged, mut after) = (self.advance_log_time().await?, None);
+        while let Some(page) = self.links_before(purged, &mut after)? {
+            let mut unused = Vec::new();
+            for (_, link) in page.into_iter().filter(|(_, link)| !spared.contains(link)) {
+                // The links of referrers have lost their manifest only during this round.
+                if link.since < started || self.gc_look(|view| query::was_named(view, &link))? {
+                    unused.push(link);
+                }
+            }
             self.remove_links(gc.epoch, unused, round).await?;
         }
         options.undelete_ms = self.options.gc.undelete_ms;
@@ -99,6 +104,27 @@ impl Registry {
         self.delete_condemned(&options, gc.epoch, &mut Memory::default(), true, round)
             .await?;
         Ok(done)
+    }
+
+    /// A referrer loses its subject only by the purge, and may have referrers itself.
+    async fn purge_with_referrers(
+        &self,
+        options: &GcOptions,
+        epoch: u64,
+        round: &mut GcRound,
+    ) -> Result<(), GcError> {
+        let mut rules = options.untagged.clone();
+        rules.retain(|rule| rule.only_referrers);
+        rules.iter_mut().for_each(|rule| rule.min_age_ms = 0);
+        loop {
+            self.steps(options, epoch, true, round).await?;
+            let before = round.collected_manifests;
+            self.collect_untagged(&rules, epoch, &mut Memory::default(), true, round)
+                .await?;
+            if round.collected_manifests == before {
+                return Ok(());
+            }
+        }
     }
 
     /// Of the links that no manifest names before the purge, returns those that a push may need, and removes the others.

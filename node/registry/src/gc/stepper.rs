@@ -120,8 +120,14 @@ impl Registry {
             return Err(GcError::Paused(reason));
         }
         let mut round = GcRound::default();
-        self.collect_untagged(gc.epoch, memory, is_wanted, &mut round)
-            .await?;
+        self.collect_untagged(
+            &self.options.gc.untagged,
+            gc.epoch,
+            memory,
+            is_wanted,
+            &mut round,
+        )
+        .await?;
         self.steps(&self.options.gc, gc.epoch, is_wanted, &mut round)
             .await?;
         self.delete_condemned(&self.options.gc, gc.epoch, memory, is_wanted, &mut round)
@@ -264,14 +270,14 @@ impl Registry {
     }
 
     /// Deletes untagged manifests where the operator asked for it.
-    async fn collect_untagged(
+    pub(super) async fn collect_untagged(
         &self,
+        rules: &[super::UntaggedRule],
         epoch: u64,
         memory: &mut Memory,
         is_wanted: bool,
         round: &mut GcRound,
     ) -> Result<(), GcError> {
-        let rules = &self.options.gc.untagged;
         memory.unneeded_after.resize(rules.len(), None);
         for (rule, after) in rules.iter().zip(&mut memory.unneeded_after) {
             if is_wanted {
