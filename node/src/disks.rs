@@ -77,7 +77,11 @@ impl Disks {
             }),
             ..LocalUsage::default()
         };
+        // An upload also counts what it has received and could not write.
+        let mut on_disk = usage.node.map_or(0, |node| node.upload_bytes);
         for (repository, bytes) in self.registry.upload_sizes() {
+            let bytes = bytes.min(on_disk);
+            on_disk -= bytes;
             *usage.uploads.entry(repository.to_string()).or_default() += bytes;
         }
         Ok(usage)

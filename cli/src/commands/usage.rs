@@ -107,6 +107,7 @@ fn print_repositories(report: &UsageReport) {
             size(one.deleted_bytes),
             size(one.unfinished_bytes),
             size(one.cached_bytes),
+            size(one.elsewhere_bytes),
         ]
     };
     if !report.repositories.is_empty() {
@@ -120,6 +121,7 @@ fn print_repositories(report: &UsageReport) {
                 "DELETED",
                 "UNFINISHED",
                 "CACHED",
+                "COUNTED ELSEWHERE",
             ],
             report.repositories.iter().chain(&others).map(row),
         );

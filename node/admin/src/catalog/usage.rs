@@ -56,6 +56,7 @@ fn sum(rows: &[RepositoryUsage]) -> RepositoryUsage {
         deleted_bytes: of(|row| row.deleted_bytes),
         unfinished_bytes: of(|row| row.unfinished_bytes),
         cached_bytes: of(|row| row.cached_bytes),
+        elsewhere_bytes: of(|row| row.elsewhere_bytes),
     }
 }
 
@@ -112,7 +113,12 @@ impl Tally {
 
     fn link(&mut self, row: usize, digest: &Digest, part: Part, blob: &BlobRecord) {
         let key = Contents::key(digest);
-        let mut seen = self.shared.remove(&key).unwrap_or_else(|| {
+        let known = self.shared.remove(&key);
+        if let Some(other) = &known {
+            let (_, loser) = (other.part, other.row).max((part, row));
+            self.rows[loser].elsewhere_bytes += blob.size_bytes;
+        }
+        let mut seen = known.unwrap_or_else(|| {
             self.hold(blob);
             Shared {
                 part,
@@ -249,7 +255,8 @@ impl Tally {
             _ => "PATTERN",
         };
         let (parts, bucket_bytes) = (self.parts(pattern, &nodes), self.held_by(NodeId::BUCKET));
-        self.rows.retain(|row| row.total_bytes > 0);
+        self.rows
+            .retain(|row| row.total_bytes + row.elsewhere_bytes > 0);
         self.rows.sort_by_key(|row| Reverse(row.total_bytes));
         let others = self.rows.split_off(limit.min(self.rows.len()));
         let silent = locals.iter().filter(|(_, local)| local.is_none());
@@ -303,7 +310,13 @@ impl Catalog {
             },
         );
         let has_matches = pattern.is_empty() || !tally.rows.is_empty();
-        let report = tally.report(&patterns, &locals.unwrap_or_default(), limit);
+        let mut report = tally.report(&patterns, &locals.unwrap_or_default(), limit);
+        let is_closed = |part: &&mut UsagePart| !matches!(&*part.name, "tagged" | "untagged");
+        if !matches!(principal, Principal::Operator) {
+            for part in report.parts.iter_mut().filter(is_closed) {
+                part.freed_by += " # by an operator";
+            }
+        }
         if !has_matches && report.repositories.is_empty() && !pattern.ends_with('*') {
             let hint = plan::hint(pattern);
             return Err(AdminError::Precondition(format!(

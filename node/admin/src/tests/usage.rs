@@ -86,6 +86,8 @@ async fn each_blob_counts_once_and_the_parts_add_up_to_what_the_nodes_store() {
             ("web", [7, 0, 0, 0])
         ]
     );
+    let elsewhere = report.repositories.iter().map(|one| one.elsewhere_bytes);
+    assert_eq!(Vec::from_iter(elsewhere), [0, 7, 4]);
     let stored = metadata::query::stats(&fixture.images.log.snapshot())
         .unwrap()
         .blob_bytes
