@@ -1,6 +1,7 @@
 //! The flags with which the commands of `argosy` find their configuration.
 
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -69,6 +70,9 @@ impl Settings {
                 loaded.config.raw.node.data_dir.display()
             )
         }));
+        loaded
+            .warnings
+            .extend(foreign_owner(&loaded.config.raw.node.data_dir));
         Ok(loaded)
     }
 
@@ -112,4 +116,15 @@ impl Settings {
             },
         )
     }
+}
+
+/// The files that root creates may later keep the service from starting.
+fn foreign_owner(data: &Path) -> Option<String> {
+    let (owner, data) = (data.metadata().ok()?.uid(), data.display());
+    (rustix::process::geteuid().is_root() && owner != 0).then(|| {
+        format!(
+            "running as root in {data}, which belongs to user {owner}; use `runuser -u argosy -- argosy serve ...`, or \
+             run `chown -R {owner} {data}` afterwards"
+        )
+    })
 }

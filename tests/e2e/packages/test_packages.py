@@ -129,6 +129,9 @@ def test_commands_find_the_installed_node_whether_or_not_it_runs(machine):
     assert "checked /etc/argosy.toml" in machine.type("argosy config check /etc/argosy.toml")
     assert "service is not running here" in machine.type("clusterctl health 2>&1 || test $? = 3")
 
+    assert "running as root" in machine.type("timeout 5 argosy serve --config /etc/argosy.toml 2>&1 || true")
+    machine.type("chown -R argosy /var/lib/argosy")
+
     machine.type("systemd-run --unit bare --working-directory /var/tmp sh -c 'exec argosy serve > bare.log 2>&1'")
     health = "cd /var/tmp; clusterctl health 2>&1"
     wait_for(lambda: machine.answers(health, "using argosy-data/secret"), "the bare node runs", 30)
