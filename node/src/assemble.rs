@@ -207,11 +207,9 @@ impl Node {
         let mut options = raft_options(config, &stores.directory, &dialer);
         tell_capacity(&mut options.profile, stores.blobs.as_ref()).await;
         let raft = RaftNode::open(options, stores.log, stores.state.clone()).await?;
-        stores
-            .directory
-            .cluster_id()
-            .iter()
-            .for_each(|id| credentials.set_cluster(id));
+        if let Some(id) = stores.directory.cluster_id() {
+            credentials.set_cluster(&id);
+        }
         let work = Shutdown::new();
         tend_reserve(stores.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
@@ -238,6 +236,7 @@ impl Node {
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
+            proxies: fronts::proxies(config),
         };
         let collector = parts.collector(&credentials, &work);
         otlp::export_metrics(collector.clone(), &work);

@@ -42,6 +42,7 @@ pub(crate) struct Checks {
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) disks: crate::disks::Disks,
+    pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
     pub(crate) pending: Pending,
@@ -107,6 +108,10 @@ impl Checks {
         findings.problems.extend(self.autopilot.lost_majority());
         findings.warnings.extend(self.autopilot.warnings());
         findings.warnings.extend(disks);
+        let refusal = self.proxies.warning();
+        findings
+            .warnings
+            .extend(refusal.map(|text| format!("node {node} {text}")));
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
         self.note_authority(&mut findings);
         let is_unusable = |tls: &Arc<Tls>| {

@@ -53,6 +53,12 @@ pub(crate) struct Parts<'a> {
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
     pub(crate) requests: admin::requests::RecentRequests,
+    pub(crate) proxies: http::Proxies,
+}
+
+pub(crate) fn proxies(config: &Config) -> http::Proxies {
+    let trusted = Some(&config.trusted_proxies).filter(|_| config.raw.http.proxy_protocol);
+    http::Proxies::new(trusted.cloned().unwrap_or_default())
 }
 
 impl Parts<'_> {
@@ -71,6 +77,7 @@ impl Parts<'_> {
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
             disks: self.disks(),
+            proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             pending: self.remotes.pending.clone(),
         }
@@ -212,13 +219,8 @@ pub(crate) fn serve_http(
             stop.clone(),
         )
     });
-    let proxies = if config.raw.http.proxy_protocol {
-        config.trusted_proxies.clone()
-    } else {
-        Vec::new()
-    };
     let main = http::serve_behind(
-        proxies,
+        parts.proxies.clone(),
         listeners.main,
         http::Routes::of(front, site),
         https,

@@ -87,7 +87,7 @@ async fn complete(command: Command) -> ExitCode {
             source,
         } if source.restore.is_some() => setup::restore(&machine, &identity, &source)
             .await
-            .map(|restored| report_restore(&machine, &restored)),
+            .map(|restored| report_restore(&machine, &identity, &restored)),
         Command::Init {
             identity, machine, ..
         } => setup::init(&machine, &identity)
@@ -179,12 +179,18 @@ fn first_steps(machine: &Machine, config: &Config, token: &str) -> String {
     )
 }
 
-fn report_restore(machine: &Machine, restored: &Restored) -> String {
+fn report_restore(machine: &Machine, identity: &Identity, restored: &Restored) -> String {
     let ca = restored
         .ca_file
         .iter()
         .map(|file| format!("The CA certificate is in {}.", quoted(file)));
-    let notes = Vec::from_iter(restored.notes.iter().cloned().chain(ca)).join("\n");
+    let balancer = identity.load_balancer.is_empty().then(|| {
+        format!(
+            "No --load-balancer was given. If there is one, set http.trusted_proxies and http.proxy_protocol in {} before the start.",
+            quoted(&machine.config)
+        )
+    });
+    let notes = Vec::from_iter(restored.notes.iter().cloned().chain(ca).chain(balancer)).join("\n");
     format!(
         "{notes}\n\n{}",
         first_steps(machine, &restored.config, &restored.token)

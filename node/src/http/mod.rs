@@ -54,6 +54,7 @@ use tokio::sync::Semaphore;
 pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use ::web::WebServices;
 pub use location::Locations;
+pub(crate) use proxy_protocol::Proxies;
 pub(crate) use routes::Routes;
 pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};

@@ -2,11 +2,13 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use ppp::{v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 const V1_START: &[u8] = b"PROXY ";
 const V1_MAX_BYTES: usize = 107;
@@ -15,6 +17,55 @@ const V2_FIXED_BYTES: usize = 16;
 const V2_MAX_BYTES: usize = 4096;
 /// `peek` cannot wait for further bytes.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a refused header is reported.
+const REPORT_TIME: Duration = Duration::from_secs(30);
+
+/// Who may send a header, and who else has tried. Clones share the latter.
+#[derive(Clone, Default)]
+pub(crate) struct Proxies {
+    trusted: Vec<IpNet>,
+    refused: watch::Sender<Option<(IpAddr, Instant)>>,
+}
+
+impl Proxies {
+    pub(crate) fn new(trusted: Vec<IpNet>) -> Proxies {
+        Proxies {
+            trusted,
+            ..Proxies::default()
+        }
+    }
+
+    pub(super) fn trusts(&self, address: IpAddr) -> bool {
+        self.trusted.iter().any(|proxy| proxy.contains(&address))
+    }
+
+    /// For a peer that is not trusted. Fails if it has sent a header: its clients would see only a broken handshake.
+    pub(super) async fn refuse_header(&self, stream: &TcpStream, peer: IpAddr) -> io::Result<()> {
+        let mut start = [0; V1_START.len()];
+        stream.peek(&mut start).await?;
+        if start != V1_START && !v2::PROTOCOL_PREFIX.starts_with(&start) {
+            return Ok(());
+        }
+        let is_new = self.warning().is_none();
+        self.refused.send_replace(Some((peer, Instant::now())));
+        if let Some(warning) = self.warning().filter(|_| is_new) {
+            tracing::warn!("this node {warning}");
+        }
+        Err(io::Error::other("PROXY header from an untrusted address"))
+    }
+
+    /// It follows the node's name.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let (peer, at) = (*self.refused.borrow())?;
+        (at.elapsed() < REPORT_TIME).then(|| {
+            format!(
+                "refuses the PROXY protocol from {peer}; if that is your load balancer, add it to http.trusted_proxies and \
+                 set http.proxy_protocol = true"
+            )
+        })
+    }
+}
 
 /// Consumes a header, if the stream starts with one: a proxy's health checks often send none.
 pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::peer::Peer;
-use super::proxy_protocol;
+use super::proxy_protocol::{self, Proxies};
 use super::read_buffer::{LimitedReader, ReadBuffers};
 use super::refuse::{Refusals, starts_tls};
 use super::routes::Routes;
@@ -82,12 +82,20 @@ pub async fn serve_either(
     options: ServeOptions,
     stop: CancellationToken,
 ) {
-    serve_behind(Vec::new(), listener, router.into(), https, options, stop).await;
+    serve_behind(
+        Proxies::default(),
+        listener,
+        router.into(),
+        https,
+        options,
+        stop,
+    )
+    .await;
 }
 
 /// [`serve_either`], accepting the PROXY protocol from `proxies`.
 pub(crate) async fn serve_behind(
-    proxies: Vec<ipnet::IpNet>,
+    proxies: Proxies,
     listener: TcpListener,
     router: Routes,
     https: Option<Https>,
@@ -103,6 +111,7 @@ pub(crate) async fn serve_behind(
         header_timeout: options.header_timeout,
         router,
         https,
+        proxies,
         stop: stop.clone(),
     });
     loop {
@@ -119,7 +128,7 @@ pub(crate) async fn serve_behind(
             }
         };
         let peer = Peer::plain(address.ip());
-        let is_proxy = proxies.iter().any(|proxy| proxy.contains(&peer.address));
+        let is_proxy = server.proxies.trusts(peer.address);
         let Ok(place) = places.clone().try_acquire_owned() else {
             let tls = server.https.as_ref().map(|https| https.tls.clone());
             refusals.refuse(stream, is_proxy, tls).await;
@@ -175,6 +184,7 @@ struct Server {
     header_timeout: Duration,
     router: Routes,
     https: Option<Https>,
+    proxies: Proxies,
     stop: CancellationToken,
 }
 
@@ -205,7 +215,12 @@ impl Server {
             Some(https) if self.in_handshake(starts_tls(&stream)).await? => {
                 return Box::pin(self.secure(&https.tls, stream, peer, watcher)).await;
             }
-            Some(https) => &Routes::from(https.plain.clone()),
+            Some(https) => {
+                if !is_proxy {
+                    self.proxies.refuse_header(&stream, peer.address).await?;
+                }
+                &Routes::from(https.plain.clone())
+            }
         };
         let queue = FileQueue::default();
         let stream = FileStream::new(stream, queue.clone(), self.buffers.limit());

@@ -38,3 +38,4 @@ def test_clients_keep_the_certificate_and_their_address_and_find_their_request(f
         assert (found["node_id"], found["client"], found["status"]) == (node, "127.0.0.7", 401)
     assert "wrong" not in first.attempt("requests").stdout.replace("wrong password", "")
     assert get("forged", "127.0.0.8", nodes[1].host, "--haproxy-protocol") == ""
+    assert "node 2 refuses the PROXY protocol from 127.0.0.8" in first.attempt("health").stdout
