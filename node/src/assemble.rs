@@ -370,8 +370,9 @@ fn say_started(config: &Config) {
         tls = config.tls.is_some(),
         grpc = raw.grpc.listen,
         data_dir = %raw.node.data_dir.display(),
-        copies = config.copies,
-        write_copies = config.write_copies,
+        // Autopilot decides on them for a node that enrolls.
+        copies = (!raw.cluster.enroll).then_some(config.copies),
+        write_copies = (!raw.cluster.enroll).then_some(config.write_copies),
         "node started"
     );
 }
