@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use metadata::ids::NodeId;
 use metadata::pattern::RepositoryPattern;
-use metadata::query::usage::{self, Contents, Part};
+use metadata::query::usage::{self, BlobLookups, Contents, Part};
 use metadata::query::{self, BlobRecord};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
+use oci::RepositoryName;
 use proto::admin::{LocalUsage, NodeUsage, RepositoryUsage, UsagePart, UsageReport};
 
 use super::Catalog;
@@ -62,24 +62,28 @@ fn sum(rows: &[RepositoryUsage]) -> RepositoryUsage {
 
 impl Tally {
     fn read(view: &dyn MetadataView, patterns: &[RepositoryPattern]) -> Result<Tally> {
-        let mut tally = Tally::default();
+        let (mut tally, mut lookups) = (Tally::default(), BlobLookups::default());
         for name in query::matching_repositories(view, patterns, None, usize::MAX)? {
             let (row, is_cached) = (
                 tally.row(name.as_str()),
                 mirror::cache::is_cached(view, &name)?,
             );
             if let Some(contents) = Contents::read(view, &name)? {
-                contents.each_blob(view, |digest, part, blob| {
+                contents.each_link(view, |digest, part| {
                     let is_live = matches!(part, Part::Tagged | Part::Untagged);
                     let part = if is_cached && is_live {
                         Part::Cached
                     } else {
                         part
                     };
-                    tally.link(row, digest, part, blob);
+                    lookups.add(digest, (row, Contents::key(digest), part));
                 })?;
             }
+            if lookups.is_full() {
+                lookups.read(view, |link, blob| tally.link(link, blob))?;
+            }
         }
+        lookups.read(view, |link, blob| tally.link(link, blob))?;
         for blob in std::mem::take(&mut tally.shared).into_values() {
             tally.shared_bytes += if blob.part > Part::Cached {
                 blob.size_bytes
@@ -111,8 +115,7 @@ impl Tally {
         self.rows.len() - 1
     }
 
-    fn link(&mut self, row: usize, digest: &Digest, part: Part, blob: &BlobRecord) {
-        let key = Contents::key(digest);
+    fn link(&mut self, (row, key, part): (usize, u128, Part), blob: &BlobRecord) {
         let known = self.shared.remove(&key);
         if let Some(other) = &known {
             let (_, loser) = (other.part, other.row).max((part, row));

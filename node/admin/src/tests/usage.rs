@@ -121,6 +121,19 @@ async fn each_blob_counts_once_and_the_parts_add_up_to_what_the_nodes_store() {
 }
 
 #[tokio::test]
+async fn a_small_repository_of_a_large_registry_is_counted_alike() {
+    let (fixture, catalog) = filled();
+    let before = catalog.usage(OPERATOR, "web", 0).await.unwrap();
+    for number in 0..50 {
+        fixture
+            .images
+            .image("unsent", &[&format!("layer {number}")], &[]);
+    }
+    assert_eq!(rows(&before), [("web", [11, 0, 0, 0])]);
+    assert_eq!(catalog.usage(OPERATOR, "web", 0).await.unwrap(), before);
+}
+
+#[tokio::test]
 async fn a_pattern_shows_nothing_of_other_repositories_or_of_the_nodes() {
     let catalog = filled().1.with_nodes(Arc::new(TwoNodes));
     let report = catalog.usage(OPERATOR, "app", 0).await.unwrap();

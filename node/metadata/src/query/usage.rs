@@ -145,10 +145,10 @@ impl Contents {
     }
 
     /// Visits every blob that the repository links.
-    pub fn each_blob(
+    pub fn each_link(
         &self,
         view: &dyn MetadataView,
-        mut visit: impl FnMut(&Digest, Part, &BlobRecord),
+        mut visit: impl FnMut(&Digest, Part),
     ) -> Result<(), ViewError> {
         let mut parts = BTreeMap::<u128, Part>::new();
         each(view, Table::References, self.id, |digest, key, value| {
@@ -168,9 +168,7 @@ impl Contents {
                 None if LinkRecord::decode(key, value)?.was_named() => Part::Deleted,
                 None => Part::Unfinished,
             };
-            if let Some(blob) = super::blob(view, &digest)? {
-                visit(&digest, part, &blob);
-            }
+            visit(&digest, part);
             Ok(())
         })
     }
@@ -206,6 +204,61 @@ impl Contents {
             rounds.push(std::mem::replace(&mut round, next));
         }
         Ok(rounds)
+    }
+}
+
+/// Reads many blob records together. One at a time, each would cost a block of the database, because digests are random.
+pub struct BlobLookups<T>(Vec<(Vec<u8>, T)>);
+
+impl<T> Default for BlobLookups<T> {
+    fn default() -> Self {
+        BlobLookups(Vec::new())
+    }
+}
+
+impl<T> BlobLookups<T> {
+    /// About 25 MiB.
+    const FULL: usize = 1 << 18;
+    /// A scan steps over about this many records in the time of one lookup.
+    const STEPS_PER_LOOKUP: u64 = 16;
+
+    /// `note` comes back with the record.
+    pub fn add(&mut self, digest: &Digest, note: T) {
+        self.0.push((key::blob(digest), note));
+    }
+
+    /// Whether it is time to [`read`](Self::read) them.
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= Self::FULL
+    }
+
+    /// Visits those that exist, and forgets all.
+    pub fn read(
+        &mut self,
+        view: &dyn MetadataView,
+        mut visit: impl FnMut(T, &BlobRecord),
+    ) -> Result<(), ViewError> {
+        self.0.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        let is_dense = self.0.len() as u64 * Self::STEPS_PER_LOOKUP >= super::stats(view)?.blobs;
+        let mut wanted = self.0.drain(..).peekable();
+        if !is_dense {
+            for (key, note) in wanted {
+                if let Some(blob) = scan::load(view, &key)? {
+                    visit(note, &blob);
+                }
+            }
+            return Ok(());
+        }
+        scan::visit(view, &key::table(Table::Blob), None, &mut |key, value| {
+            while let Some((next, note)) = wanted.next_if(|(next, _)| next[..] <= *key) {
+                if next == key {
+                    visit(note, &BlobRecord::decode(key, value)?);
+                }
+            }
+            Ok(wanted
+                .peek()
+                .map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(())))
+        })
     }
 }
 

@@ -159,7 +159,11 @@ pub(super) fn costs(state: &State) -> Costs {
         let contents = query::usage::Contents::read(view, &repository("a"))
             .unwrap()
             .unwrap();
-        contents.each_blob(view, |_, _, _| ()).unwrap();
+        let mut lookups = query::usage::BlobLookups::default();
+        contents
+            .each_link(view, |digest, _| lookups.add(digest, ()))
+            .unwrap();
+        lookups.read(view, |(), _| ()).unwrap();
         contents.into_untagged(view).map(|_| 0).unwrap()
     };
     let usage = (
