@@ -76,9 +76,17 @@ def logs():
             check(node_1.of("put-3"), "the upload's owner does not name the PUT that another node passed on")
             check(node_2.of(refused), "the refused connection is in no line")
             check(node_1.answered(failed) == [503], "the failed request has no line with its status")
-            (access,) = (str(line) for line in node_1.of(failed) if "access_log" in str(line))
-            check("503" in access and "duration_ms" in access, f"the access log has {access}")
+            wait_for_access_line(reader, cluster.nodes[0], failed)
             without_secrets(cluster, upload)
+
+
+def wait_for_access_line(reader, node, request_id):
+    """A thread of its own writes the access log, so the line may follow the response."""
+    def is_written():
+        lines = map(str, reader(node).of(request_id))
+        return any(all(word in line for word in ("access_log", "503", "duration_ms")) for line in lines)
+
+    wait_for(is_written, "the failed request is in the access log", 20)
 
 
 def push(cluster):
