@@ -46,18 +46,27 @@ impl Clock {
 
     /// Milliseconds since 1970. May jump in either direction.
     pub fn unix_ms(&self) -> u64 {
+        let since = self.wall().duration_since(SystemTime::UNIX_EPOCH);
+        // A machine that believes it is before 1970 has no battery; zero is as good as what it believes.
+        since.map_or(0, whole_ms)
+    }
+
+    /// The same time as [`Clock::unix_ms`].
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one place that asks the system"
+    )]
+    pub fn wall(&self) -> SystemTime {
         match &self.0 {
-            Source::System { .. } => {
-                let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-                // A machine that believes it is before 1970 has no battery; zero is as good as what it believes.
-                since.map_or(0, whole_ms)
+            Source::System { .. } => SystemTime::now(),
+            Source::Manual(manual) => {
+                SystemTime::UNIX_EPOCH + Duration::from_millis(manual.read().unix_ms)
             }
-            Source::Manual(manual) => manual.read().unix_ms,
         }
     }
 }
 
-/// A clock that moves only when told to.
+/// A clock that a test sets.
 #[derive(Debug, Clone)]
 pub struct ManualClock(Arc<Mutex<Reading>>);
 
@@ -65,6 +74,24 @@ pub struct ManualClock(Arc<Mutex<Reading>>);
 struct Reading {
     monotonic: Duration,
     unix_ms: u64,
+    /// Tokio's time at this reading, if the clock runs.
+    taken: Option<Instant>,
+}
+
+impl Reading {
+    fn advance(&mut self, passed: Duration) {
+        self.monotonic = self.monotonic.saturating_add(passed);
+        self.unix_ms = self.unix_ms.saturating_add(whole_ms(passed));
+    }
+
+    fn current(mut self) -> Reading {
+        if let Some(taken) = self.taken {
+            let passed = Duration::from_millis(whole_ms(taken.elapsed()));
+            self.advance(passed);
+            self.taken = Some(taken + passed);
+        }
+        self
+    }
 }
 
 impl ManualClock {
@@ -73,7 +100,15 @@ impl ManualClock {
         ManualClock(Arc::new(Mutex::new(Reading {
             monotonic: Duration::ZERO,
             unix_ms,
+            taken: None,
         })))
+    }
+
+    /// A clock that starts at this unix time, and then runs with tokio's.
+    pub fn running(unix_ms: u64) -> ManualClock {
+        let clock = ManualClock::new(unix_ms);
+        clock.change(|reading| reading.taken = Some(Instant::now()));
+        clock
     }
 
     /// The clock to hand to the code under test.
@@ -83,10 +118,7 @@ impl ManualClock {
 
     /// Lets time pass for both readings.
     pub fn advance(&self, passed: Duration) {
-        self.change(|reading| {
-            reading.monotonic = reading.monotonic.saturating_add(passed);
-            reading.unix_ms = reading.unix_ms.saturating_add(whole_ms(passed));
-        });
+        self.change(|reading| reading.advance(passed));
     }
 
     /// Sets the unix time, as an administrator or a time daemon would; the monotonic time stays.
@@ -95,12 +127,17 @@ impl ManualClock {
     }
 
     fn read(&self) -> Reading {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .current()
     }
 
     fn change(&self, change: impl FnOnce(&mut Reading)) {
         // Each change is a few assignments that cannot panic halfway, so a poisoned lock still guards a whole reading.
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut reading = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *reading = reading.current();
+        change(&mut reading);
     }
 }
 
@@ -134,6 +171,17 @@ mod tests {
         manual.set_unix_ms(5);
         assert_eq!(manual.clock().monotonic(), Duration::from_secs(1));
         assert_eq!(manual.clock().unix_ms(), 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_running_clock_goes_on_from_where_it_was_set() {
+        let manual = ManualClock::running(1_000);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(manual.clock().unix_ms(), 3_000);
+        manual.set_unix_ms(5);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(manual.clock().unix_ms(), 1_005);
+        assert_eq!(manual.clock().monotonic(), Duration::from_secs(3));
     }
 
     #[test]

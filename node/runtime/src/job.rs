@@ -1,14 +1,16 @@
 //! The runner of background jobs: schedule, leadership, back-off, and a status that operators can list.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::changes::{Announcer, Changes};
 use crate::{Backoff, Clock, Shutdown};
 
-const LEADER_POLL: Duration = Duration::from_millis(250);
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Outlasts an election, or a restart of the other side.
 const TOLERANCE: Duration = Duration::from_secs(60);
@@ -39,6 +41,7 @@ struct State {
     tolerated_until: Option<Instant>,
     is_standing_by: bool,
     is_advisory: bool,
+    has_advanced: bool,
     clock: Clock,
 }
 
@@ -48,9 +51,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The jobs of a task group.
 #[derive(Debug, Default)]
-pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>);
+pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>, Announcer);
 
 impl Jobs {
+    /// Wakes the jobs that wait for leadership or for a new state. They poll until this is first called.
+    pub fn announce_change(&self) {
+        self.1.announce();
+    }
+
+    pub(crate) fn changes(&self) -> Changes {
+        self.1.subscribe()
+    }
+
     /// By name, without those that wait for leadership.
     pub fn list(&self) -> Vec<JobStatus> {
         let status = |job: Arc<Mutex<State>>| {
@@ -103,12 +115,13 @@ impl JobProgress {
         status.last_error = Some((now_ms, error));
     }
 
-    /// Ends a series of failures.
+    /// Ends a series of failures. If the run fails after this progress, its back-off starts over.
     pub fn succeeded(&self) {
         let mut state = lock(&self.0);
         if state.tolerated_until.take().is_some() {
             tracing::info!(job = state.status.name, "the job works again");
         }
+        state.has_advanced = true;
         state.status.failures = 0;
         state.status.last_success_ms = Some(state.clock.unix_ms());
     }
@@ -123,6 +136,8 @@ pub struct Job {
     tolerance: Duration,
     first_delay: Duration,
     due: Instant,
+    signal: Arc<Notify>,
+    changes: Changes,
 }
 
 impl Job {
@@ -151,6 +166,8 @@ impl Job {
             tolerance: TOLERANCE,
             first_delay: Duration::ZERO,
             due: Instant::now(),
+            signal: Arc::default(),
+            changes: work.jobs().changes(),
         }
     }
 
@@ -176,6 +193,20 @@ impl Job {
     #[must_use]
     pub fn retrying(mut self, first: Duration, longest: Duration) -> Job {
         self.backoff = Backoff::new(first, longest);
+        self
+    }
+
+    /// Retries at its usual interval, without a back-off.
+    #[must_use]
+    pub fn steady(self) -> Job {
+        let interval = self.state().status.interval;
+        self.retrying(interval, interval)
+    }
+
+    /// `notify_one` on `signal` ends the pause, or the next one if the job is running.
+    #[must_use]
+    pub fn woken_by(mut self, signal: Arc<Notify>) -> Job {
+        self.signal = signal;
         self
     }
 
@@ -209,17 +240,14 @@ impl Job {
         &mut self,
         step: impl Future<Output = Result<T, E>>,
     ) -> Option<Result<T, E>> {
-        if self.state().is_standing_by {
-            self.until_leading(true).await;
-            self.state().is_standing_by = false;
-            let backed_off = self.due;
-            self.run_next_in(self.first_delay);
-            self.due = self.due.max(backed_off);
+        if !self.wait().await {
+            return None;
         }
+        self.state().has_advanced = false;
         let outcome = tokio::select! {
             biased;
             () = self.until_leading(false) => None,
-            outcome = Box::pin(async { sleep_until(self.due).await; step.await }) => Some(outcome),
+            outcome = Box::pin(step) => Some(outcome),
         };
         match &outcome {
             Some(Ok(_)) => {
@@ -229,19 +257,52 @@ impl Job {
                 self.run_next_in(interval);
             }
             Some(Err(error)) => self.failed(&error.to_string()),
-            None => {
-                let mut state = self.state();
-                (
-                    state.is_standing_by,
-                    state.tolerated_until,
-                    state.status.failures,
-                ) = (true, None, 0);
-            }
+            None => self.stand_by(),
         }
         outcome
     }
 
+    /// [`Job::run`] for a step that cannot fail, such as a measurement.
+    pub async fn observe(&mut self, step: impl Future<Output = ()>) {
+        self.run(async {
+            step.await;
+            Ok::<(), Infallible>(())
+        })
+        .await;
+    }
+
+    /// Waits until the job is due; false if leadership ended first. It may be cancelled.
+    pub async fn wait(&mut self) -> bool {
+        if self.state().is_standing_by {
+            self.until_leading(true).await;
+            self.state().is_standing_by = false;
+            let backed_off = self.due;
+            self.run_next_in(self.first_delay);
+            self.due = self.due.max(backed_off);
+        }
+        tokio::select! {
+            biased;
+            () = self.until_leading(false) => {
+                self.stand_by();
+                return false;
+            }
+            () = self.signal.notified() => self.due = Instant::now(),
+            () = sleep_until(self.due) => {}
+        }
+        true
+    }
+
+    fn stand_by(&self) {
+        let mut state = self.state();
+        state.is_standing_by = true;
+        state.tolerated_until = None;
+        state.status.failures = 0;
+    }
+
     fn failed(&mut self, error: &str) {
+        if self.state().has_advanced {
+            self.backoff.reset();
+        }
         let pause = self.backoff.next_delay();
         self.run_next_in(pause);
         self.state.record(self.action, self.tolerance, error);
@@ -251,8 +312,9 @@ impl Job {
         let Some(leads) = &self.leads else {
             return std::future::pending().await;
         };
+        let mut changes = self.changes.renewed();
         while leads() != wanted {
-            sleep(LEADER_POLL).await;
+            changes.next().await;
         }
     }
 
@@ -302,6 +364,34 @@ mod tests {
         assert_eq!(succeeded.elapsed(), HOUR);
         drop(job);
         assert_eq!(work.jobs().list(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_resets_the_back_off() {
+        let mut job = Job::new(&Shutdown::new(), "sync:in", "sync", HOUR);
+        let progress = job.progress();
+        for _ in 0..12 {
+            job.run(ready(FAILED)).await;
+        }
+        let advance = async {
+            progress.succeeded();
+            FAILED
+        };
+        job.run(advance).await;
+        let failed = Instant::now();
+        job.run(ready(FAILED)).await;
+        assert!(failed.elapsed() <= RETRY.0, "{:?}", failed.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_signal_ends_one_pause_even_if_it_came_during_a_run() {
+        let (signal, started) = (Arc::new(Notify::new()), Instant::now());
+        let mut job = Job::new(&Shutdown::new(), "scrub", "scrub", HOUR).woken_by(signal.clone());
+        job.observe(async { signal.notify_one() }).await;
+        job.observe(async {}).await;
+        assert_eq!(started.elapsed(), Duration::ZERO);
+        job.observe(async {}).await;
+        assert_eq!(started.elapsed(), HOUR);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,6 +8,8 @@
 //! workspace.
 
 mod backoff;
+mod blocking;
+mod changes;
 mod clients;
 mod clock;
 mod job;
@@ -16,10 +18,14 @@ mod pacer;
 mod request_scope;
 mod shutdown;
 mod supervise;
+mod time;
 pub mod trace;
 mod turns;
 
 pub use backoff::Backoff;
+#[cfg(feature = "simulation")]
+pub use blocking::inline::block_inline;
+pub use blocking::{blocking, blocking_channel, blocking_send};
 pub use clients::{Clients, Visit};
 pub use clock::{Clock, ManualClock};
 pub use job::{Job, JobProgress, JobStatus, Jobs};
@@ -27,4 +33,5 @@ pub use pacer::Pacer;
 pub use request_scope::{REQUEST_ID_HEADER, RequestScope};
 pub use shutdown::{Shutdown, StillInside};
 pub use supervise::supervise;
+pub use time::{Age, now};
 pub use turns::Turns;

@@ -1,12 +1,14 @@
 //! Metrics that are recorded where something happens. Those that can be read at any time are collected by the node.
 
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::Meter;
 use prometheus::core::Collector;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts};
+
+use crate::Age as _;
 
 /// In seconds: from a cached read to a large layer.
 const BUCKETS: [f64; 18] = [
@@ -93,9 +95,9 @@ impl<const N: usize> Latency<N> {
 
     /// Records how long `work` takes.
     pub fn time<T>(&self, values: [&'static str; N], work: impl FnOnce() -> T) -> T {
-        let started = Instant::now();
+        let started = crate::now();
         let outcome = work();
-        self.observe(values, started.elapsed());
+        self.observe(values, started.age());
         outcome
     }
 }

@@ -23,7 +23,7 @@ pub struct Shutdown(Arc<Inner>);
 struct Inner {
     token: CancellationToken,
     tracker: TaskTracker,
-    jobs: Jobs,
+    jobs: Arc<Jobs>,
     clock: Clock,
     /// How many tasks of each name are running.
     inside: Mutex<BTreeMap<&'static str, usize>>,
@@ -39,6 +39,16 @@ impl Shutdown {
     pub fn with_clock(clock: Clock) -> Shutdown {
         Shutdown(Arc::new(Inner {
             clock,
+            ..Inner::default()
+        }))
+    }
+
+    /// A group that closes by itself, and shares this one's clock and list of jobs.
+    #[must_use]
+    pub fn sibling(&self) -> Shutdown {
+        Shutdown(Arc::new(Inner {
+            jobs: self.0.jobs.clone(),
+            clock: self.0.clock.clone(),
             ..Inner::default()
         }))
     }

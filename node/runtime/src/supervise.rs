@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use tokio_util::sync::DropGuard;
 
-use crate::Shutdown;
+use crate::{Job, Shutdown};
 
-const INTERVAL: Duration = Duration::from_millis(250);
-
-/// Polls `wanted` until `work` closes. Starts `run` for each new key, and cancels it when the key is gone.
+/// The job `name` calls `wanted` after each change, until `work` closes. Starts `run` for each new key, and cancels it when the key is gone.
 pub fn supervise<K, T, F>(
     work: &Shutdown,
     name: &'static str,
@@ -21,6 +19,8 @@ pub fn supervise<K, T, F>(
     F: Future<Output = ()> + Send + 'static,
 {
     let tasks = work.clone();
+    let mut job = Job::new(work, name, "start and stop jobs", Duration::ZERO);
+    let mut changes = work.jobs().changes();
     let supervisor = async move {
         let mut running: HashMap<K, DropGuard> = HashMap::new();
         loop {
@@ -36,7 +36,8 @@ pub fn supervise<K, T, F>(
                 (key, guard)
             };
             running = wanted().into_iter().map(start).collect();
-            tokio::time::sleep(INTERVAL).await;
+            job.observe(async {}).await;
+            changes.next().await;
         }
     };
     drop(work.spawn(name, work.token().run_until_cancelled_owned(supervisor)));

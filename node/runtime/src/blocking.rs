@@ -1,0 +1,94 @@
+//! Work that waits for a disk, or computes for long.
+
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+/// Runs `work` away from the async threads, to its end, whoever waits for it.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one way to a blocking thread"
+)]
+pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    #[cfg(feature = "simulation")]
+    if inline::is_on() {
+        return tokio::spawn(async move { work() });
+    }
+    tokio::task::spawn_blocking(work)
+}
+
+/// A channel that [`blocking`] work fills with [`blocking_send`], at most `ahead` items ahead of its reader.
+pub fn blocking_channel<T>(ahead: usize) -> (mpsc::Sender<T>, mpsc::Receiver<T>) {
+    #[cfg(feature = "simulation")]
+    if inline::is_on() {
+        // The reader cannot run before the work has ended.
+        return mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
+    }
+    mpsc::channel(ahead)
+}
+
+/// Waits for room in a [`blocking_channel`].
+///
+/// # Errors
+/// The reader is gone.
+pub fn blocking_send<T>(
+    sender: &mpsc::Sender<T>,
+    item: T,
+) -> Result<(), mpsc::error::SendError<T>> {
+    match sender.try_send(item) {
+        Ok(()) => Ok(()),
+        Err(refused) => sender.blocking_send(refused.into_inner()),
+    }
+}
+
+/// Threads finish in any order, so a simulation does without them.
+#[cfg(feature = "simulation")]
+pub(crate) mod inline {
+    use std::cell::Cell;
+
+    thread_local! {
+        static IS_ON: Cell<bool> = const { Cell::new(false) };
+    }
+
+    /// From now on, [`blocking`](crate::blocking) work that this thread starts runs as a task.
+    pub fn block_inline() {
+        IS_ON.set(true);
+    }
+
+    pub(super) fn is_on() -> bool {
+        IS_ON.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn produce() -> (std::thread::ThreadId, Vec<u32>) {
+        let (sender, mut receiver) = blocking_channel(1);
+        let producer = blocking(move || {
+            (0..5).for_each(|item| blocking_send(&sender, item).unwrap());
+            std::thread::current().id()
+        });
+        let mut items = Vec::new();
+        while let Some(item) = receiver.recv().await {
+            items.push(item);
+        }
+        (producer.await.unwrap(), items)
+    }
+
+    #[tokio::test]
+    async fn a_producer_runs_on_another_thread_and_waits_for_its_reader() {
+        let (thread, items) = produce().await;
+        assert_ne!(thread, std::thread::current().id());
+        assert_eq!(items, [0, 1, 2, 3, 4]);
+    }
+
+    #[cfg(feature = "simulation")]
+    #[tokio::test]
+    async fn an_inline_producer_needs_no_thread() {
+        inline::block_inline();
+        let (thread, items) = produce().await;
+        assert_eq!(thread, std::thread::current().id());
+        assert_eq!(items, [0, 1, 2, 3, 4]);
+    }
+}
