@@ -1,16 +1,18 @@
 //! Connections that prove who is at either end.
 
 use std::error::Error;
+use std::sync::Arc;
 
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::cause::Cause;
 use crate::credentials::Credentials;
+use crate::link::{Connecting, Network, Tcp};
 use crate::live::{HANDSHAKE_TIMEOUT, LiveCredentials};
 
 /// Makes connections on behalf of one bearer.
 #[derive(Clone, Debug)]
-pub struct Dialer(Proof);
+pub struct Dialer(Proof, Arc<dyn Network>);
 
 #[derive(Clone, Debug)]
 enum Proof {
@@ -22,12 +24,12 @@ enum Proof {
 impl Dialer {
     /// Connections that prove who calls, to those who prove who they are.
     pub fn new(credentials: &Credentials) -> Dialer {
-        Dialer(Proof::Always(client_tls(credentials)))
+        Dialer(Proof::Always(client_tls(credentials)), Arc::new(Tcp))
     }
 
     /// The same, with the credentials of the moment.
     pub fn live(credentials: &LiveCredentials) -> Dialer {
-        Dialer(Proof::Live(credentials.clone()))
+        Dialer(Proof::Live(credentials.clone()), credentials.network())
     }
 
     /// Connections of a caller who has no certificate yet, to nodes of the cluster whose authority this is.
@@ -35,12 +37,28 @@ impl Dialer {
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(authority_pem))
             .timeout(HANDSHAKE_TIMEOUT);
-        Dialer(Proof::Always(tls))
+        Dialer(Proof::Always(tls), Arc::new(Tcp))
     }
 
     /// Connections that prove nothing, for tests of one floor. No node has this.
     pub fn plain() -> Dialer {
-        Dialer(Proof::None)
+        Dialer(Proof::None, Arc::new(Tcp))
+    }
+
+    /// The same proof over another network.
+    #[must_use]
+    pub fn over(self, network: Arc<dyn Network>) -> Dialer {
+        Dialer(self.0, network)
+    }
+
+    /// Connects to an [`Dialer::endpoint`] now.
+    pub fn connect(&self, endpoint: Endpoint) -> Connecting {
+        self.1.connect(endpoint)
+    }
+
+    /// A channel to an [`Dialer::endpoint`] that connects on first use, and again whenever its connection breaks.
+    pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
+        self.1.connect_lazy(endpoint)
     }
 
     /// Another number once the credentials were replaced. An [`Endpoint`] of before connects with the old ones for ever, so

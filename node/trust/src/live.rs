@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
@@ -19,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::credentials::Credentials;
 use crate::error::TrustError;
+use crate::link::{Network, Tcp};
 use crate::x509;
 
 /// A peer that says nothing must not hold a place for ever (CVE-2026-73500).
@@ -33,7 +35,11 @@ const KNOWN_MAX: usize = 1024;
 /// Credentials that may be replaced; every new connection, made or taken, uses those of the moment. Connections that exist
 /// go on, and [`LiveCredentials::trusts`] says whose calls still count. Clones are the same.
 #[derive(Clone)]
-pub struct LiveCredentials(Arc<RwLock<Arc<Edition>>>, Arc<OnceLock<String>>);
+pub struct LiveCredentials(
+    Arc<RwLock<Arc<Edition>>>,
+    Arc<OnceLock<String>>,
+    Arc<dyn Network>,
+);
 
 struct Edition {
     number: u64,
@@ -61,7 +67,19 @@ impl LiveCredentials {
         Ok(LiveCredentials(
             Arc::new(RwLock::new(Arc::new(first))),
             Arc::default(),
+            Arc::new(Tcp),
         ))
+    }
+
+    /// Every [`Dialer::live`](crate::Dialer::live) of the result uses `network`.
+    #[must_use]
+    pub fn over(self, network: Arc<dyn Network>) -> LiveCredentials {
+        LiveCredentials(self.0, self.1, network)
+    }
+
+    /// TCP, unless [`LiveCredentials::over`] gave another.
+    pub fn network(&self) -> Arc<dyn Network> {
+        self.2.clone()
     }
 
     /// From now on uses these.
@@ -133,6 +151,17 @@ impl LiveCredentials {
     /// # Errors
     /// The caller went, said nothing for ten seconds, or has a certificate that nobody here trusts.
     pub async fn accept(&self, caller: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        self.accept_stream(caller).await
+    }
+
+    /// [`LiveCredentials::accept`] for any kind of connection.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        caller: S,
+    ) -> io::Result<TlsStream<S>> {
         let handshake = self.edition().acceptor.accept(caller);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(done) => done,
