@@ -73,7 +73,7 @@ impl DirectoryBlobs {
             batches: Budget::new(options.inline_memory_bytes),
             questions: Arc::new(Semaphore::new(QUESTIONS)),
             options,
-            started: SystemTime::now(),
+            started: super::files::now(),
         })
     }
 
@@ -356,6 +356,14 @@ impl BlobStore for DirectoryBlobs {
 
     async fn health(&self) -> Result<BlobHealth, BlobError> {
         self.ask(|shelf| shelf.disk.health()).await
+    }
+
+    async fn trouble(&self) -> Option<String> {
+        DirectoryBlobs::trouble(self).await
+    }
+
+    async fn rooms(&self, other: std::path::PathBuf) -> Result<Vec<super::Room>, BlobError> {
+        DirectoryBlobs::rooms(self, other).await
     }
 
     async fn check_room(&self) -> Result<(), BlobError> {

@@ -16,6 +16,15 @@ use super::{quarantine, trash};
 use crate::error::BlobError;
 use crate::failpoints;
 
+/// The time by which the kernel stamps files.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it is compared with the times of files"
+)]
+pub(super) fn now() -> std::time::SystemTime {
+    std::time::SystemTime::now()
+}
+
 /// The high-water mark of the local index.
 const INDEX_MARK: &str = "hwm";
 

@@ -84,7 +84,7 @@ impl Hashing {
         if state.sums.is_some() {
             let shared = Arc::clone(&self.shared);
             drop(state);
-            tokio::task::spawn_blocking(move || drop(shared.drain(shared.lock())));
+            runtime::blocking(move || drop(shared.drain(shared.lock())));
         }
     }
 
@@ -147,7 +147,8 @@ mod tests {
                 .max_blocking_threads(threads)
                 .build()
                 .unwrap();
-            let job = runtime.spawn_blocking(|| {
+            let _entered = runtime.enter();
+            let job = runtime::blocking(|| {
                 let hashing = Hashing::new(Sums::new(Algorithm::Sha256));
                 let (budget, mut all) = (Budget::new(3), Vec::new());
                 for number in 0..=255 {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use metadata::ids::TicketId;
 use metadata::log::{self, MetadataLog};
 use oci::Digest;
+use runtime::Clock;
 
 use super::checksum::checksums;
 use super::reader::BlobReader;
@@ -24,8 +25,9 @@ use crate::error::BlobError;
 #[derive(Clone, Default)]
 pub struct MemoryBlobs(Arc<Mutex<Contents>>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Contents {
+    clock: Clock,
     blobs: BTreeMap<Digest, StoredBlob>,
     pins: BTreeMap<Digest, BTreeSet<TicketId>>,
     trash: BTreeMap<Digest, (StoredBlob, SystemTime)>,
@@ -49,6 +51,19 @@ impl MemoryBlobs {
     /// No blobs.
     pub fn new() -> Self {
         MemoryBlobs::default()
+    }
+
+    /// No blobs, with a trash that ages by `clock`.
+    pub fn with_clock(clock: Clock) -> Self {
+        let blobs = MemoryBlobs::new();
+        blobs.lock().clock = clock;
+        blobs
+    }
+
+    /// A copy that shares nothing with these blobs.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        MemoryBlobs(Arc::new(Mutex::new(self.lock().clone())))
     }
 
     /// Flips a bit of a stored byte, as a failing disk would. Returns whether there was such a byte.
@@ -232,7 +247,8 @@ impl BlobStore for MemoryBlobs {
             return Ok(Unlink::Needed);
         }
         if let Some(blob) = contents.blobs.remove(digest) {
-            contents.trash.insert(*digest, (blob, SystemTime::now()));
+            let now = contents.clock.wall();
+            contents.trash.insert(*digest, (blob, now));
         }
         contents.pins.remove(digest);
         Ok(Unlink::Removed)
@@ -263,7 +279,8 @@ impl BlobStore for MemoryBlobs {
     }
 
     async fn health(&self) -> Result<BlobHealth, BlobError> {
-        Ok(BlobHealth::Healthy)
+        let room = self.lock().check_room();
+        Ok(room.map_or(BlobHealth::Full, |()| BlobHealth::Healthy))
     }
 
     async fn check_room(&self) -> Result<(), BlobError> {

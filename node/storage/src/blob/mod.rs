@@ -34,6 +34,7 @@ mod verify;
 mod walk;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -158,6 +159,22 @@ pub trait BlobStore: Send + Sync + 'static {
 
     /// How well the directory is. Not `is_writable` takes this node out of placement.
     async fn health(&self) -> Result<BlobHealth, BlobError>;
+
+    /// Why nothing can be written; `None` when it can, or the disk is only full.
+    async fn trouble(&self) -> Option<String> {
+        None
+    }
+
+    /// The room on each file system that the blobs or the directory `other` are on, that of the blobs first.
+    async fn rooms(&self, _other: PathBuf) -> Result<Vec<Room>, BlobError> {
+        let usage = self.usage().await?;
+        Ok(vec![Room {
+            directory: PathBuf::from("blobs"),
+            capacity_bytes: usage.total_bytes,
+            room_bytes: usage.free_bytes.saturating_sub(usage.min_free_bytes),
+            inodes: (0, 0),
+        }])
+    }
 
     /// Refuses when an upload would find no room (`BlobError::NoSpace`). What is in the trash goes first.
     async fn check_room(&self) -> Result<(), BlobError>;

@@ -95,7 +95,7 @@ impl Quarantine {
 
     /// Two damaged copies of one blob in one millisecond are the same bytes.
     fn place(&self, digest: &Digest) -> PathBuf {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let since = super::files::now().duration_since(SystemTime::UNIX_EPOCH);
         let since_ms = since.unwrap_or_default().as_millis();
         self.directory
             .join(format!("{since_ms}-{}", file_name(digest)))

@@ -5,7 +5,6 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use oci::Digest;
@@ -123,7 +122,7 @@ impl BlobReader {
         if check.as_ref().is_some_and(Check::has_passed) {
             return Ok(());
         }
-        let (reader, started) = (self.clone(), Instant::now());
+        let (reader, started) = (self.clone(), runtime::now());
         let verified = threads::run(move || reader.verify_blocking(range));
         verified.await.unwrap_or(Err(self.corrupt(0)))?;
         if let Some(check) = check {

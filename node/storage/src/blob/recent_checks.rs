@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use oci::Digest;
 use quick_cache::sync::Cache;
+use runtime::Age as _;
 
 const VALID_FOR: Duration = Duration::from_secs(1);
 
@@ -40,9 +41,8 @@ impl Check {
     /// `None` when the check must not be shared. Taken before the bytes are read.
     pub(super) fn of(digest: Digest, file: &File, range: Range<u64>) -> Option<Check> {
         let is_settled = |check: &Check| {
-            check
-                .changed
-                .elapsed()
+            super::files::now()
+                .duration_since(check.changed)
                 .is_ok_and(|age| age >= SETTLED_AFTER)
         };
         Check::new(digest, &file.metadata().ok()?, range).filter(is_settled)
@@ -72,7 +72,7 @@ impl Check {
     pub(super) fn has_passed(&self) -> bool {
         CHECKED
             .get(self)
-            .is_some_and(|started| started.elapsed() < VALID_FOR)
+            .is_some_and(|started| started.age() < VALID_FOR)
     }
 
     pub(super) fn pass(self, started: Instant) {
@@ -99,9 +99,9 @@ mod tests {
             BlobReader::file_of(digest, 5, file.try_clone().unwrap(), checksums(body).into());
         tokio::time::sleep(SETTLED_AFTER).await;
         let check = || Check::of(digest, &file, 0..5);
-        check().unwrap().pass(Instant::now() - VALID_FOR);
+        check().unwrap().pass(runtime::now() - VALID_FOR);
         assert!(!check().unwrap().has_passed(), "it has expired");
-        check().unwrap().pass(Instant::now() + 60 * VALID_FOR);
+        check().unwrap().pass(runtime::now() + 60 * VALID_FOR);
         assert!(check().unwrap().has_passed());
         reader.verify(0..5).await.unwrap();
 

@@ -7,7 +7,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use metadata::ids::TicketId;
@@ -114,7 +113,7 @@ impl Shelf {
         match self.disk.check_room() {
             Err(BlobError::NoSpace) if self.trash.usage().files > 0 => {
                 self.trash
-                    .empty(SystemTime::now(), MADE_ROOM_FILES, &self.disk)?;
+                    .empty(super::files::now(), MADE_ROOM_FILES, &self.disk)?;
                 self.disk.check_room()
             }
             room => room,
@@ -212,7 +211,7 @@ impl Shelf {
         let check = Check::of_commit(*digest, &self.files.blob(digest));
         self.index.write_blocking(edit)?;
         if let Some(check) = check {
-            check.pass(Instant::now());
+            check.pass(runtime::now());
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use runtime::Age as _;
 use rustix::fs::{StatVfs, StatVfsMountFlags};
 use rustix::io::Errno;
 
@@ -161,7 +162,7 @@ impl Disk {
     pub(super) fn check_room(&self) -> Result<(), BlobError> {
         self.check_writable()?;
         let (index, index_min_free_bytes) = &self.index;
-        let (asked, mut uploads) = (Instant::now(), u64::MAX);
+        let (asked, mut uploads) = (runtime::now(), u64::MAX);
         for (directory, min_free_bytes) in [
             (&self.directory, self.min_free_bytes),
             (index, *index_min_free_bytes),
@@ -187,7 +188,7 @@ impl Disk {
     /// Whether [`Disk::check_room`] is known to pass, without a system call.
     pub(super) fn admit_by_sample(&self) -> bool {
         match &mut *self.sample() {
-            Some((at, uploads @ 1..)) if at.elapsed() < SAMPLE_LIFETIME => {
+            Some((at, uploads @ 1..)) if at.age() < SAMPLE_LIFETIME => {
                 *uploads -= 1;
                 self.check_writable().is_ok()
             }
@@ -281,12 +282,12 @@ mod tests {
         let disk = |floor| Disk::new(&directory, &directory, Some(floor), 0).unwrap();
         let roomy = disk(0);
         assert!(!roomy.admit_by_sample());
-        *roomy.sample() = Some((Instant::now() + 60 * SAMPLE_LIFETIME, 2));
+        *roomy.sample() = Some((runtime::now() + 60 * SAMPLE_LIFETIME, 2));
         assert_eq!(
             [(); 3].map(|()| roomy.admit_by_sample()),
             [true, true, false]
         );
-        *roomy.sample() = Some((Instant::now() - SAMPLE_LIFETIME, 2));
+        *roomy.sample() = Some((runtime::now() - SAMPLE_LIFETIME, 2));
         assert!(!roomy.admit_by_sample());
 
         let near = disk(

@@ -25,7 +25,7 @@ pub(super) fn start<T: Send + 'static>(
     turn: Turn,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(move || {
+    runtime::blocking(move || {
         let _turn = turn;
         job()
     })
@@ -60,7 +60,7 @@ mod tests {
         while FREE.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
-        let other = tokio::task::spawn_blocking(|| ());
+        let other = runtime::blocking(|| ());
         let found = tokio::time::timeout(Duration::from_secs(60), other).await;
         is_over.store(true, Ordering::Relaxed);
         assert!(found.is_ok(), "no thread is left");

@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use oci::Digest;
+use runtime::Age as _;
 
 use super::TrashUsage;
 use super::files::{self, sync_directory};
@@ -81,7 +82,7 @@ impl Trash {
             files: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             listed: Mutex::default(),
-            opened: Instant::now(),
+            opened: runtime::now(),
             arrivals: Mutex::default(),
         };
         for entry in trash.entries()? {
@@ -126,7 +127,7 @@ impl Trash {
         let place = self.place(digest);
         let replaced = std::fs::symlink_metadata(&place).ok();
         // Losing the time to a power cut only makes the file look older.
-        if let Err(error) = file.set_modified(SystemTime::now()) {
+        if let Err(error) = file.set_modified(super::files::now()) {
             tracing::debug!(path = %path.display(), %error, "failed to determine the age of a file in the trash");
         }
         match std::fs::rename(path, &place).map_err(BlobError::io("rename", path)) {
@@ -138,7 +139,7 @@ impl Trash {
             self.uncount(replaced.len());
         }
         self.count(size_bytes);
-        self.arrivals().insert(place, Instant::now());
+        self.arrivals().insert(place, runtime::now());
         Ok(true)
     }
 
@@ -168,7 +169,7 @@ impl Trash {
         let mut kept = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut listed, mut is_fresh) = (std::mem::take(&mut *kept), false);
         // A caller asks about a later time to empty the trash early.
-        let ahead = now.duration_since(SystemTime::now()).unwrap_or_default();
+        let ahead = now.duration_since(super::files::now()).unwrap_or_default();
         let mut gone = TrashUsage::default();
         while self.usage().files > 0 {
             if gone.files >= limit as u64 {
@@ -188,7 +189,7 @@ impl Trash {
                 .get(&entry.path)
                 .copied()
                 .unwrap_or(self.opened);
-            if age.min(arrived.elapsed().saturating_add(ahead)) < self.ttl
+            if age.min(arrived.age().saturating_add(ahead)) < self.ttl
                 && self.usage().bytes <= self.max_bytes
                 && disk.usage()?.free_bytes >= self.min_free_bytes
             {
@@ -205,7 +206,7 @@ impl Trash {
     }
 
     fn oldest_last(&self) -> Result<Vec<Entry>, BlobError> {
-        let listed = Instant::now();
+        let listed = runtime::now();
         let mut entries = self.entries()?;
         let present = HashSet::<&PathBuf>::from_iter(entries.iter().map(|entry| &entry.path));
         self.arrivals()
@@ -275,7 +276,7 @@ mod tests {
         (1..=5).for_each(add);
         let disk = Disk::new(blobs.path(), blobs.path(), None, 0).unwrap();
         let trash = Trash::open(blobs.path(), &BlobOptions::default(), &disk).unwrap();
-        let later = SystemTime::now() + Duration::from_secs(u32::MAX.into());
+        let later = super::files::now() + Duration::from_secs(u32::MAX.into());
         let left_after = |limit| {
             trash.empty(later, limit, &disk).unwrap();
             Vec::from_iter((0..=5).filter(|name| directory.join(name.to_string()).exists()))

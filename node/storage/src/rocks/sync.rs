@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use runtime::Age as _;
+
 use super::Database;
 use super::hwm::{HighWater, Mark};
 use crate::error::StorageError;
@@ -108,7 +110,7 @@ impl LogSync {
     /// How long the group that is being synced has been; zero when there is none.
     pub(super) fn age(&self) -> Duration {
         let started = *self.started.lock().unwrap_or_else(PoisonError::into_inner);
-        started.map_or(Duration::ZERO, |started| started.elapsed())
+        started.map_or(Duration::ZERO, |started| started.age())
     }
 
     fn send(&self, request: Request) -> Result<(), StorageError> {
@@ -148,7 +150,7 @@ impl SyncThread {
         loop {
             let received = match self.mark_due {
                 None => requests.recv().map_err(RecvTimeoutError::from),
-                Some(due) => requests.recv_timeout(due.saturating_duration_since(Instant::now())),
+                Some(due) => requests.recv_timeout(due.saturating_duration_since(runtime::now())),
             };
             match received {
                 Ok(first) => {
@@ -156,14 +158,14 @@ impl SyncThread {
                         .chain(requests.try_iter())
                         .take(QUEUE)
                         .collect();
-                    self.note_started(Some(Instant::now()));
+                    self.note_started(Some(runtime::now()));
                     self.commit(group);
                     self.note_started(None);
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            if self.mark_due.is_some_and(|due| due <= Instant::now()) {
+            if self.mark_due.is_some_and(|due| due <= runtime::now()) {
                 self.write_mark_or_log();
             }
         }
@@ -184,7 +186,7 @@ impl SyncThread {
                     if self.failure.is_none() {
                         self.durable.end = end;
                         self.mark_due
-                            .get_or_insert_with(|| Instant::now() + MARK_DELAY);
+                            .get_or_insert_with(|| runtime::now() + MARK_DELAY);
                     }
                     synced(self.outcome());
                 }
@@ -240,7 +242,7 @@ impl SyncThread {
     fn write_mark_or_log(&mut self) {
         let failed_before = self.failure.is_some();
         // The disk may hang here as well, and everything that is appended meanwhile waits.
-        self.note_started(Some(Instant::now()));
+        self.note_started(Some(runtime::now()));
         self.write_mark();
         self.note_started(None);
         if let (false, Some(failure)) = (failed_before, &self.failure) {

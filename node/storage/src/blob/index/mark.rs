@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::database::Database;
 use crate::error::{REPLACE, StorageError};
@@ -126,9 +126,9 @@ impl Shared {
             state.is_idle = true;
             state = (self.changed.wait(state)).unwrap_or_else(PoisonError::into_inner);
         }
-        let due = Instant::now() + DELAY;
+        let due = runtime::now() + DELAY;
         while !state.is_stopping {
-            let left = due.saturating_duration_since(Instant::now());
+            let left = due.saturating_duration_since(runtime::now());
             if left.is_zero() {
                 break;
             }

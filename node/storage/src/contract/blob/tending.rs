@@ -1,7 +1,7 @@
 //! Looking after copies: trash, adoption, verification, quarantine, comparison.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::FutureExt;
 use metadata::command::TicketKind;
@@ -86,7 +86,7 @@ pub(super) async fn trash_is_emptied_when_it_is_old(store: &dyn BlobStore) {
     for seed in 21..24 {
         unlinked(store, 300_000, seed).await;
     }
-    let now = SystemTime::now();
+    let now = runtime::Clock::default().wall();
     assert_eq!(
         store.empty_trash(now, 10).await.expect("emptied"),
         TrashUsage::default()

@@ -1,6 +1,6 @@
 use super::*;
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -197,7 +197,7 @@ fn the_mark_follows_appends_without_being_asked() {
     let dir = temp();
     let log = open(&dir);
     append(&log, entries(0..5, 1));
-    let patience = Instant::now() + Duration::from_secs(60);
+    let patience = runtime::now() + Duration::from_secs(60);
     let mark = || {
         HighWater::load(&dir.path().join(HIGH_WATER))
             .expect("intact")
@@ -205,7 +205,7 @@ fn the_mark_follows_appends_without_being_asked() {
             .mark()
     };
     while mark().end != 5 {
-        assert!(Instant::now() < patience, "the mark stays at {:?}", mark());
+        assert!(runtime::now() < patience, "the mark stays at {:?}", mark());
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -351,9 +351,9 @@ fn a_callback_may_hold_the_last_reference() {
         .recv_timeout(Duration::from_secs(60))
         .expect("no deadlock");
     // Nobody joins the sync thread here. Close the database on this one: RocksDB aborts if it closes during exit.
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = runtime::now() + Duration::from_secs(60);
     while Arc::strong_count(&database) > 1 {
-        assert!(Instant::now() < deadline, "the sync thread did not stop");
+        assert!(runtime::now() < deadline, "the sync thread did not stop");
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -100,7 +100,7 @@ async fn batches_that_find_no_memory_are_small() {
                 .expect("appended");
         }
     }
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
+    let deadline = runtime::now() + std::time::Duration::from_secs(120);
     loop {
         let mut held_bytes = 0;
         for staged in &slow {
@@ -113,10 +113,7 @@ async fn batches_that_find_no_memory_are_small() {
         if held_bytes <= memory_bytes + count * (70 << 10) {
             break;
         }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "{held_bytes} bytes are held"
-        );
+        assert!(runtime::now() < deadline, "{held_bytes} bytes are held");
     }
     for staged in slow {
         let done = store.commit(staged, &digest(&blob), ticket(1)).await;

@@ -1,7 +1,7 @@
 //! Trash, orphans, leftovers and quarantine as files.
 
 use std::os::unix::fs::symlink;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::*;
 use crate::blob::{BlobHealth, Damage, Quarantined, Verified, Walk};
@@ -37,7 +37,7 @@ fn write_aged(path: &Path, content: &[u8]) {
     std::fs::create_dir_all(path.parent().expect("a directory")).expect("created");
     std::fs::write(path, content).expect("written");
     let file = std::fs::File::open(path).expect("opens");
-    let yesterday = SystemTime::now() - Duration::from_secs(86_400);
+    let yesterday = runtime::Clock::default().wall() - Duration::from_secs(86_400);
     file.set_modified(yesterday).expect("aged");
 }
 
@@ -66,7 +66,7 @@ async fn trash_keeps_one_file(trash_max_bytes: u64) {
     let store = DirectoryBlobs::open(directory.path(), options).expect("opens");
     assert_eq!(store.trash_usage().await.expect("counted"), before);
     let gone = store
-        .empty_trash(SystemTime::now(), 10)
+        .empty_trash(runtime::Clock::default().wall(), 10)
         .await
         .expect("emptied");
     assert_eq!(gone.files, 1, "the oldest goes when there is too much");

@@ -1,7 +1,7 @@
 //! What happens to copies behind the back of the store, and what looking after them does about it.
 
 use std::os::unix::fs::FileExt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::super::blob_path;
 use super::reference::Rot;
@@ -114,7 +114,7 @@ impl Run {
 
     pub(super) async fn empty_trash(&mut self) {
         self.note("empty the trash".to_owned());
-        let later = SystemTime::now() + Duration::from_secs(2 * 86_400);
+        let later = runtime::Clock::default().wall() + Duration::from_secs(2 * 86_400);
         let gone = self
             .store()
             .empty_trash(later, 1000)
