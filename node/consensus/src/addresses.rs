@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use metadata::ids::NodeId;
+use runtime::Job;
 
 use crate::facts;
 use crate::node::RaftNode;
@@ -30,15 +31,15 @@ impl RaftNode {
         self.cluster.address_of_member(node)
     }
 
-    pub(crate) async fn follow_members_until_closed(&self) {
-        let closed = self.tasks.token();
-        let mut is_open = true;
-        while is_open {
-            let look = async {
-                self.follow_members().await;
-                tokio::time::sleep(REVIEW).await;
-            };
-            is_open = closed.run_until_cancelled(look).await.is_some();
+    pub(crate) async fn follow_members_forever(&self) {
+        let mut job = Job::new(
+            &self.tasks,
+            "peer-addresses",
+            "follow members that have moved",
+            REVIEW,
+        );
+        loop {
+            job.observe(self.follow_members()).await;
         }
     }
 

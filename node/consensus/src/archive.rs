@@ -105,7 +105,7 @@ impl RaftNode {
         if range.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        let entries = tokio::task::spawn_blocking(move || log.read_chunk(range)).await??;
+        let entries = runtime::blocking(move || log.read_chunk(range)).await??;
         let follows = entries
             .first()
             .is_some_and(|first| first.log_id.index == index.0 + 1);

@@ -64,8 +64,8 @@ pub(crate) fn export_keeping(
     checkpoint: Box<dyn StateCheckpoint>,
     keep: Keep,
 ) -> mpsc::Receiver<Result<StatePart, StorageError>> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || {
+    let (sender, receiver) = runtime::blocking_channel(CHUNKS_AHEAD);
+    runtime::blocking(move || {
         let mut outcome = Ok(());
         let index = checkpoint.applied().index;
         let read = checkpoint.read(&mut |view| {
@@ -79,7 +79,7 @@ pub(crate) fn export_keeping(
         });
         let written = read.map_err(unreadable).and(outcome);
         if let Err(error) = written {
-            let _ = sender.blocking_send(Err(error));
+            let _ = runtime::blocking_send(&sender, Err(error));
         }
     });
     receiver
@@ -136,8 +136,7 @@ impl<'a> Export<'a> {
     fn send(&mut self) -> Result<(), StorageError> {
         storage_hit("export_mid")?;
         let blobs = std::mem::take(&mut self.blobs);
-        self.sender
-            .blocking_send(Ok(StatePart::Blobs(blobs)))
+        runtime::blocking_send(self.sender, Ok(StatePart::Blobs(blobs)))
             .map_err(|_| StorageError::Closed)
     }
 }

@@ -19,6 +19,7 @@ use metadata::ids::{LogIndex, NodeId};
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use proto::raft as wire;
+use runtime::Age as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
@@ -135,9 +136,9 @@ impl Rounds {
     }
 
     async fn ask_as_leader(&mut self) -> ReadIndex {
-        let begun = Instant::now();
+        let begun = runtime::now();
         let known = self.nearest.take();
-        let known = known.filter(|one| one.measured.elapsed() < NEAREST_FOR);
+        let known = known.filter(|one| one.measured.age() < NEAREST_FOR);
         let mut voters = self.cluster.voters_besides(self.cluster.node);
         voters.retain(|voter| {
             known
@@ -163,7 +164,7 @@ impl Rounds {
         };
         self.nearest = known.or(Some(Nearest {
             voters,
-            round_trip: begun.elapsed(),
+            round_trip: begun.age(),
             measured: begun,
         }));
         Ok(index)
@@ -191,7 +192,7 @@ impl Rounds {
 
     /// Asks the leader and the voters that it takes besides, all at the same moment. `None` when their answers prove nothing.
     pub(crate) async fn ask_at_once(&self, leader: &Leader) -> Result<Option<LogIndex>, Obstacle> {
-        let begun = Instant::now();
+        let begun = runtime::now();
         let mut answers = Answers::default();
         match Standing::of(&self.cluster, &self.log).await {
             Ok(own) => answers.add(self.cluster.node, own),
@@ -236,7 +237,7 @@ impl Rounds {
             if is_leaders {
                 has_answered = true;
                 // Those that take much longer are far away or gone, and the leader's own question needs them no less.
-                until = until.min(Instant::now() + begun.elapsed());
+                until = until.min(runtime::now() + begun.age());
             }
         }
         match has_answered {

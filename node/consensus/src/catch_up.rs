@@ -47,7 +47,7 @@ impl Progress {
         let is_edge = profile.blobs == BlobDuty::Cache;
         Mutex::new(Progress {
             stage: if is_edge {
-                Stage::AfterOutage(Instant::now())
+                Stage::AfterOutage(runtime::now())
             } else {
                 Stage::Starting
             },
@@ -120,7 +120,7 @@ impl RaftNode {
         }
         let (stuck_until, mut progress) = (self.applying.stuck_until(), self.progress());
         progress.note_stuck(stuck_until);
-        progress.behind(applied, Instant::now())
+        progress.behind(applied, runtime::now())
     }
 
     /// A new node replays states from before its time, such as one without logins, until it reaches its own record.
@@ -134,7 +134,7 @@ impl RaftNode {
     pub(crate) fn note_read(&self, index: LogIndex) {
         let applied = self.applied();
         if index > applied {
-            self.progress().note_read(index, applied, Instant::now());
+            self.progress().note_read(index, applied, runtime::now());
         }
     }
 
@@ -144,15 +144,15 @@ impl RaftNode {
 
     pub(crate) async fn catch_up_forever(&self) {
         loop {
-            if self.is_ready() && self.barrier(Instant::now() + READ_TIMEOUT).await.is_ok() {
+            if self.is_ready() && self.barrier(runtime::now() + READ_TIMEOUT).await.is_ok() {
                 self.progress().stage = Stage::CaughtUp;
                 tokio::select! {
                     () = self.quorum.lost(QuorumLoss::Noticed) => {}
                     () = self.sample_while_behind() => {}
                 }
-                self.progress().stage = Stage::AfterOutage(Instant::now());
+                self.progress().stage = Stage::AfterOutage(runtime::now());
             } else if !self.quorum.has_quorum() && !self.awaits_leader() {
-                self.progress().stage = Stage::AfterOutage(Instant::now());
+                self.progress().stage = Stage::AfterOutage(runtime::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -163,7 +163,7 @@ impl RaftNode {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let applied = self.applied();
-            let is_behind = self.progress().lag(applied, Instant::now()).is_some();
+            let is_behind = self.progress().lag(applied, runtime::now()).is_some();
             if is_behind && let Ok(index) = self.reads.read_index().await {
                 self.note_read(index);
             }
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn a_node_that_was_stuck_after_an_outage_loses_its_fallback() {
         let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
-        let start = Instant::now();
+        let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         progress.stage = Stage::AfterOutage(at(10));
         let seen = [None, Some(at(9)), Some(at(11))].map(|until| {
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn lag_is_the_age_of_the_oldest_read_that_waits() {
         let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
-        let start = Instant::now();
+        let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(progress.behind(LogIndex(1), at(99)), None);
         progress.stage = Stage::AfterOutage(start);

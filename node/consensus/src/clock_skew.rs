@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use metadata::log::MetadataLog as _;
 
@@ -13,11 +12,6 @@ const SAMPLES: usize = 16;
 /// The latest differences between arrival and departure, in milliseconds.
 #[derive(Default)]
 pub(crate) struct ClockSkew(Mutex<VecDeque<i64>>);
-
-pub(crate) fn unix_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
 
 impl ClockSkew {
     pub(crate) fn note(&self, sent_unix_ms: u64, received_unix_ms: u64) {

@@ -11,6 +11,7 @@ use metadata::log::{LogError, MetadataLog};
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::view::ViewError;
 use runtime::Backoff;
+use runtime::Job;
 
 use crate::error::{MembershipError, log_hit};
 use crate::facts;
@@ -18,6 +19,7 @@ use crate::incarnation;
 use crate::node::RaftNode;
 use crate::obstacle::DutyObstacle;
 
+const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long one duty may try.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How often a settled node looks whether something changed that no signal tells.
@@ -51,12 +53,16 @@ impl RaftNode {
             async move { node.catch_up_forever().await },
         );
         let node = self.clone();
-        self.tasks.spawn("raft addresses", async move {
-            node.follow_members_until_closed().await
+        self.tasks.background("raft addresses", async move {
+            node.follow_members_forever().await
         });
         let node = self.clone();
         self.tasks.spawn("raft disk watch", async move {
             node.watch_disk_until_closed().await
+        });
+        let node = self.clone();
+        self.tasks.background("raft changes", async move {
+            node.announce_changes_forever().await
         });
         let node = self.clone();
         self.tasks.background("raft apply watch", async move {
@@ -68,11 +74,28 @@ impl RaftNode {
         });
         let node = self.clone();
         self.tasks
-            .spawn("raft ticks", async move { node.tick_until_closed().await });
+            .background("raft ticks", async move { node.tick_forever().await });
         let node = self.clone();
         self.tasks.spawn("raft transfers", async move {
             node.review_transfers_until_closed().await
         });
+    }
+
+    /// One look for all jobs. A quorum is lost by the passing of time, for which there is no event.
+    async fn announce_changes_forever(&self) {
+        let mut seen = None;
+        loop {
+            let now = Some((
+                self.applied(),
+                self.is_leader(),
+                self.has_quorum(),
+                self.ownership(),
+            ));
+            if std::mem::replace(&mut seen, now) != now {
+                self.tasks.jobs().announce_change();
+            }
+            tokio::time::sleep(CHANGE_INTERVAL).await;
+        }
     }
 
     /// A disk that hangs fails nothing, and heartbeats need no disk: without this its node would lead on while no write
@@ -95,7 +118,7 @@ impl RaftNode {
             }
             hung = hangs;
             if hangs && self.is_leader() {
-                self.hand_over(Instant::now() + self.options.sync_max).await;
+                self.hand_over(runtime::now() + self.options.sync_max).await;
             }
         }
     }
@@ -140,7 +163,7 @@ impl RaftNode {
                 if awaited.iter().any(|node| self.has_record(*node)) {
                     return;
                 }
-                let waited = self.wait_applied(next, Instant::now() + REVIEW).await;
+                let waited = self.wait_applied(next, runtime::now() + REVIEW).await;
                 if waited.is_err_and(|error| !matches!(error, LogError::Lagging)) {
                     break;
                 }
@@ -160,23 +183,23 @@ impl RaftNode {
         self.cluster.peers.set_cluster(&cluster.cluster_id);
         if self.is_removed() {
             // A leader that removed it and died had not yet taken its vote. The next one goes on with that.
-            self.hand_over(Instant::now() + DEADLINE).await;
+            self.hand_over(runtime::now() + DEADLINE).await;
             return Ok(!self.is_leader());
         }
         // Before it may have to wait for a leader: a voter whose disk was emptied is told by this that its vote is void.
         self.cluster.peers.set_disks(&facts::nodes(&*self.state)?);
         self.register().await?;
         if self.is_leader() {
-            self.resume_change(Instant::now() + DEADLINE).await?;
-            self.resume_removals(Instant::now() + DEADLINE).await?;
+            self.resume_change(runtime::now() + DEADLINE).await?;
+            self.resume_removals(runtime::now() + DEADLINE).await?;
         }
         if !self.is_leader() {
             return Ok(true);
         }
         let is_agreed = self
-            .align_copies(&cluster, Instant::now() + DEADLINE)
+            .align_copies(&cluster, runtime::now() + DEADLINE)
             .await?;
-        let is_raised = self.raise_feature_level(Instant::now() + DEADLINE).await?;
+        let is_raised = self.raise_feature_level(runtime::now() + DEADLINE).await?;
         Ok(is_agreed && is_raised)
     }
 
@@ -228,37 +251,36 @@ impl RaftNode {
     }
 
     async fn decide(&self, command: Command) -> Result<Outcome, Undone> {
-        let outcome = self.propose(command, "", Instant::now() + DEADLINE).await?;
+        let outcome = self.propose(command, "", runtime::now() + DEADLINE).await?;
         match outcome.response {
             Response::Rejected(rejection) => Err(Undone::Rejected(rejection)),
             _ => Ok(outcome),
         }
     }
 
-    async fn tick_until_closed(&self) {
-        let closed = self.tasks.token();
-        let mut interval = tokio::time::interval(self.options.tick);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    async fn tick_forever(&self) {
+        let mut job = Job::new(
+            &self.tasks,
+            "log-time",
+            "advance log time",
+            self.options.tick,
+        )
+        .steady();
         let mut clock = TickClock::default();
         loop {
-            tokio::select! {
-                () = closed.cancelled() => return,
-                _ = interval.tick() => {}
-            }
-            if let Err(error) = self.tick(&mut clock).await {
-                tracing::debug!(%error, "failed to advance log time");
+            if let Some(Err(_)) = job.run(self.tick(&mut clock)).await {
                 clock = TickClock::default();
             }
         }
     }
 
     async fn tick(&self, clock: &mut TickClock) -> Result<(), Undone> {
-        if !self.is_leader() || facts::cluster(&*self.state)?.is_none() {
+        if !self.is_leader() || !self.has_quorum() || facts::cluster(&*self.state)?.is_none() {
             *clock = TickClock::default();
             return Ok(());
         }
         let previous_sequence = facts::tick_sequence(&*self.state)?;
-        let elapsed_ms = clock.advance(previous_sequence, Instant::now());
+        let elapsed_ms = clock.advance(previous_sequence, runtime::now());
         log_hit("tick_before_propose")?;
         self.decide(Command::Tick(Tick {
             previous_sequence,
@@ -298,7 +320,7 @@ mod tests {
 
     #[test]
     fn log_time_counts_only_what_one_leader_measured_between_its_own_ticks() {
-        let start = Instant::now();
+        let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut clock = TickClock::default();
         assert_eq!(clock.advance(7, at(0)), 0, "a new leader starts at zero");

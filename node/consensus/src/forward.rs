@@ -100,8 +100,10 @@ impl Cluster {
     /// Waits until something changed in who leads, at most `longest`. A new leader also refuses writes until
     /// its first quorum has answered, which is not seen here: hence callers keep `longest` short.
     pub(crate) async fn leader_may_have_changed(&self, longest: Duration) {
-        // If Raft has stopped, the next attempt finds that out.
-        let _ = tokio::time::timeout(longest, self.roles_changed()).await;
+        // A stopped Raft still names its last leader. Returning at once would make the caller spin.
+        if let Ok(false) = tokio::time::timeout(longest, self.roles_changed()).await {
+            tokio::time::sleep(longest).await;
+        }
     }
 
     /// Completes when the vote, the leader or the membership differs from that at this call; with false if Raft has stopped.
@@ -195,7 +197,7 @@ impl Cluster {
         entry: Bytes,
         deadline: Instant,
     ) -> Attempt {
-        let remaining = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(runtime::now());
         let timeout_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
         let client = self
             .peers

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use metadata::ids::NodeId;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use runtime::Age as _;
 
 use crate::error::MembershipError;
 use crate::membership::lag;
@@ -43,7 +44,7 @@ impl RaftNode {
     ) -> Result<NodeId, MembershipError> {
         let me = self.options.node;
         let mut metrics = self.cluster.raft.metrics();
-        let began = Instant::now();
+        let began = runtime::now();
         let mut chosen = self.choose(&metrics.borrow_and_update(), to, began)?;
         if chosen == me {
             return Ok(me);
@@ -55,8 +56,8 @@ impl RaftNode {
             let _ = tokio::time::timeout_at(deadline.min(began + timeout).into(), renewed).await;
         }
         // The term and the time of the last request, and when a successor was last in sight.
-        let (mut asked, mut seen): (Option<(u64, Instant)>, _) = (None, Instant::now());
-        while Instant::now() < deadline {
+        let (mut asked, mut seen): (Option<(u64, Instant)>, _) = (None, runtime::now());
+        while runtime::now() < deadline {
             let now = metrics.borrow_and_update().clone();
             if let Some(leader) = now
                 .current_leader
@@ -67,26 +68,26 @@ impl RaftNode {
             }
             match self.choose(&now, to, began) {
                 Ok(best) => {
-                    seen = Instant::now();
+                    seen = runtime::now();
                     // After a transfer has expired this node is elected again, and tries another voter.
                     asked = asked.filter(|(term, _)| *term == now.current_term);
                     if asked.is_none() {
                         chosen = best;
                     }
                     // A follower refuses while its log is not flushed.
-                    if asked.is_none_or(|(_, at)| at.elapsed() > timeout) {
+                    if asked.is_none_or(|(_, at)| at.age() > timeout) {
                         asked = Some((now.current_term, seen));
                         let raft = self.cluster.raft.trigger();
                         let sent = raft.transfer_leader(chosen.0).await;
                         sent.map_err(|error| MembershipError::Fatal(error.to_string()))?;
                     }
                 }
-                Err(MembershipError::NotLeader { .. }) => seen = Instant::now(),
+                Err(MembershipError::NotLeader { .. }) => seen = runtime::now(),
                 // A leader that was just elected has heard nobody yet.
-                Err(_) if seen.elapsed() < timeout => {}
+                Err(_) if seen.age() < timeout => {}
                 Err(error) => return Err(error),
             }
-            let until = deadline.min(Instant::now() + LOOK_INTERVAL);
+            let until = deadline.min(runtime::now() + LOOK_INTERVAL);
             if let Ok(Err(_)) = tokio::time::timeout_at(until.into(), metrics.changed()).await {
                 return Err(MembershipError::Fatal("raft stopped".into()));
             }
@@ -132,11 +133,6 @@ pub(crate) fn answers(metrics: &Metrics, node: u64, silence: Duration) -> bool {
 fn successor(metrics: &Metrics, silence: Duration, since: Instant) -> Option<NodeId> {
     let voters = metrics.membership_config.voter_ids();
     let others = voters.filter(|voter| *voter != metrics.id && answers(metrics, *voter, silence));
-    let rank = |voter: &u64| {
-        (
-            !answers(metrics, *voter, since.elapsed()),
-            lag(metrics, *voter),
-        )
-    };
+    let rank = |voter: &u64| (!answers(metrics, *voter, since.age()), lag(metrics, *voter));
     others.min_by_key(rank).map(NodeId)
 }

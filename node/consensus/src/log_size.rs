@@ -1,7 +1,9 @@
 //! Keeps the log short in bytes. Raft purges by number, and large manifests would fill a disk long before.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use runtime::Job;
 
 use crate::node::{LONG_LOG, RaftNode};
 
@@ -73,20 +75,21 @@ impl RaftNode {
     /// Each node purges its own log.
     pub(crate) async fn shorten_log_until_closed(&self) {
         let closed = self.tasks.token();
-        loop {
-            tokio::select! {
-                () = closed.cancelled() => return,
-                () = tokio::time::sleep(PAUSE) => {}
-            }
-            let times = match self.outgoing.needs_log(self.applied()) {
-                true => LONG_LOG,
-                false => 1,
+        let mut job = Job::new(&self.tasks, "log-purge", "purge the Raft log", PAUSE)
+            .delayed()
+            .steady();
+        while closed.run_until_cancelled(job.wait()).await.is_some() {
+            let purge = async {
+                let needs_log = self.outgoing.needs_log(self.applied());
+                match self.log.excess(if needs_log { LONG_LOG } else { 1 }) {
+                    Some(index) => self
+                        .compact(index, runtime::now() + PURGE_TIME)
+                        .await
+                        .map(drop),
+                    None => Ok(()),
+                }
             };
-            if let Some(index) = self.log.excess(times)
-                && let Err(error) = self.compact(index, Instant::now() + PURGE_TIME).await
-            {
-                tracing::debug!(%error, "failed to purge the Raft log");
-            }
+            job.run(purge).await;
         }
     }
 }

@@ -13,6 +13,7 @@ use metadata::ids::LogIndex;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use runtime::Age as _;
 use storage::error::StorageError;
 use storage::failpoints::hit;
 use storage::log::{LogEnds, LogStore};
@@ -230,9 +231,7 @@ fn deferred(mut entry: LogEntry) -> LogEntry {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await?
-        .map_err(io::Error::other)
+    runtime::blocking(work).await?.map_err(io::Error::other)
 }
 
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -336,14 +335,14 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let mut known = self.committed();
         if let Some(known) = known
             .as_mut()
-            .filter(|known| known.written_at.elapsed() < COMMITTED_INTERVAL)
+            .filter(|known| known.written_at.age() < COMMITTED_INTERVAL)
         {
             known.newest = committed;
             return Ok(());
         }
         *known = Some(Committed {
             newest: committed,
-            written_at: Instant::now(),
+            written_at: runtime::now(),
         });
         let committed = committed.map_or_else(Bytes::new, |id| convert::encode_log_id(&id));
         self.log

@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError,
 };
+use runtime::Age as _;
 use tonic::Code;
 
 use crate::error::{MembershipError, log_error, log_hit};
@@ -233,7 +234,7 @@ impl RaftNode {
         node: NodeId,
         deadline: Instant,
     ) -> Result<bool, MembershipError> {
-        let until = deadline.min(Instant::now() + ANSWER_TIME);
+        let until = deadline.min(runtime::now() + ANSWER_TIME);
         let mut applied = self.watch_applied();
         loop {
             applied.borrow_and_update();
@@ -305,7 +306,7 @@ impl RaftNode {
     pub(crate) async fn confirm_leads(&self, deadline: Instant) -> Result<(), MembershipError> {
         self.check_leads()?;
         // Not longer: whoever asked may have left, and what he asked for should not happen much later.
-        let until = deadline.min(Instant::now() + CONFIRM_TIME);
+        let until = deadline.min(runtime::now() + CONFIRM_TIME);
         self.barrier(until).await?;
         // A barrier needs no heartbeat, so it also passes while Raft refuses writes.
         let renewed = self.quorum.renew_lease(&self.cluster.raft);
@@ -393,7 +394,7 @@ impl RaftNode {
                     let reason = format!("node {node} is not at {address}: {}", refused.message());
                     return Err(MembershipError::Invalid(reason));
                 }
-                Err(_) if Instant::now() + PROBE_PAUSE >= deadline => {
+                Err(_) if runtime::now() + PROBE_PAUSE >= deadline => {
                     return Err(MembershipError::Silent { node: member.node });
                 }
                 Err(_) => {
@@ -424,14 +425,14 @@ impl RaftNode {
         node: NodeId,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
-        let asked = Instant::now();
+        let asked = runtime::now();
         let mut metrics = self.cluster.raft.metrics();
         loop {
             let (lag_entries, has_entries, has_answered) = {
                 let metrics = metrics.borrow_and_update();
                 let replication = metrics.replication.as_ref();
                 let matched = replication.and_then(|all| all.get(&node.0).copied().flatten());
-                let has_answered = answers(&metrics, node.0, asked.elapsed());
+                let has_answered = answers(&metrics, node.0, asked.age());
                 (lag(&metrics, node.0), matched.is_some(), has_answered)
             };
             let Some(lag_entries) = lag_entries else {

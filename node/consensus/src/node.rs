@@ -134,6 +134,7 @@ impl RaftNode {
             reads: Reads::new(cluster.clone(), log.clone(), quorum.clone()),
             progress: crate::catch_up::Progress::new(&options.profile),
             in_flight: Semaphore::new(kibibytes(options.proposals_in_flight_bytes) as usize),
+            tasks: options.work.sibling(),
             options,
             cluster,
             state,
@@ -142,7 +143,6 @@ impl RaftNode {
             received_bytes: AtomicU64::new(0),
             outgoing,
             changing_membership: tokio::sync::Mutex::new(()),
-            tasks: Shutdown::new(),
             applied,
             recent_tags,
             history,
@@ -170,11 +170,11 @@ impl RaftNode {
     /// The state could not be flushed. Leadership that could not be handed over in time is no error: the
     /// others elect a leader when they miss this one.
     pub async fn shutdown(&self, deadline: Instant) -> Result<(), StartError> {
-        let remaining = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(runtime::now());
         if let Err(late) = self.tasks.close_and_wait(remaining / 4).await {
             tracing::warn!(%late, "background tasks still running");
         }
-        self.hand_over(Instant::now() + remaining / 2).await;
+        self.hand_over(runtime::now() + remaining / 2).await;
         if let Err(error) = self.cluster.raft.shutdown().await {
             tracing::warn!(%error, "failed to shut down raft gracefully");
         }
@@ -220,7 +220,7 @@ impl RaftNode {
     fn entry(&self, command: Command, subject: &str) -> Entry {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
         Entry {
-            proposed_at: Timestamp(crate::clock_skew::unix_ms()),
+            proposed_at: Timestamp(self.tasks.clock().unix_ms()),
             subject: attributed(subject, runtime::RequestScope::current_operator()),
             request: Some(RequestId {
                 node: self.options.node,
@@ -323,14 +323,14 @@ impl RaftNode {
 
     /// Waits for `pause`, or until who leads changes. False when the deadline has passed.
     async fn retry_before(&self, deadline: Instant, pause: Duration) -> bool {
-        let remaining = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(runtime::now());
         if remaining.is_zero() {
             return false;
         }
         self.cluster
             .leader_may_have_changed(remaining.min(pause))
             .await;
-        Instant::now() < deadline
+        runtime::now() < deadline
     }
 }
 

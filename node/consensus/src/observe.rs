@@ -9,6 +9,7 @@ use metadata::log::LogError;
 use metadata::response::Outcome;
 use prost::Message as _;
 use proto::log::EntryTrace;
+use runtime::Age as _;
 use runtime::RequestScope;
 use runtime::metrics::Latency;
 use runtime::trace::{self, Span, SpanKind, TraceContext};
@@ -32,7 +33,7 @@ impl Proposal {
                 SpanKind::Internal,
                 RequestScope::current_trace(),
             ),
-            started: Instant::now(),
+            started: runtime::now(),
         }
     }
 
@@ -50,7 +51,7 @@ impl Proposal {
     pub(crate) fn finish(mut self, outcome: &Result<Outcome, LogError>) {
         match outcome {
             Ok(outcome) => {
-                COMMIT.observe([], self.started.elapsed());
+                COMMIT.observe([], self.started.age());
                 set_index(&mut self.span, outcome.index);
             }
             Err(error) => self.span.fail(error),

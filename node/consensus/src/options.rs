@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metadata::ids::NodeId;
 use metadata::profile::{FEATURE_LEVEL, NodeProfile};
+use runtime::Shutdown;
 use trust::Dialer;
 
 /// Largest gRPC message between nodes, in both directions. The default of tonic, 4 MiB, would let one legal
@@ -47,6 +48,8 @@ pub struct RaftOptions {
     pub profile: NodeProfile,
     /// How it reaches them.
     pub dialer: Dialer,
+    /// Gives the wall clock and the list of jobs. Consensus goes on when this group closes.
+    pub work: Shutdown,
     /// The node's memory for striped transfers, which snapshots share with blobs.
     pub stripes: striping::Budget,
     /// All members, this node included; empty for a cluster of one.
@@ -98,6 +101,7 @@ impl RaftOptions {
                 ..NodeProfile::default()
             },
             dialer: Dialer::plain(),
+            work: Shutdown::new(),
             stripes: striping::Budget::default(),
             members: Vec::new(),
             formation: Formation::Static,

@@ -11,6 +11,7 @@ use metadata::log::QuorumLoss;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
+use runtime::Age as _;
 
 use crate::types::{Metrics, Raft, TypeConfig};
 
@@ -31,7 +32,7 @@ impl QuorumContact {
     pub(crate) fn new(election_timeout: Duration) -> QuorumContact {
         QuorumContact {
             election_timeout,
-            started: Instant::now(),
+            started: runtime::now(),
             last: Mutex::default(),
             reported: Mutex::default(),
             failed_reads: Mutex::default(),
@@ -57,7 +58,7 @@ impl QuorumContact {
     /// Records that a quorum responded `age` ago, if that is known. Returns the latest such moment.
     pub(crate) fn note(&self, age: Option<Duration>) -> Option<Instant> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = (*last).max(age.and_then(|age| Instant::now().checked_sub(age)));
+        *last = (*last).max(age.and_then(|age| runtime::now().checked_sub(age)));
         *last
     }
 
@@ -77,8 +78,8 @@ impl QuorumContact {
     /// Completes once a quorum has acknowledged a message sent after this call, or this node no longer leads. openraft
     /// refuses writes when the last such message is an election timeout old.
     pub(crate) async fn renew_lease(&self, raft: &Raft) {
-        let asked = Instant::now();
-        let is_fresh = |age| age <= asked.elapsed().min(self.election_timeout);
+        let asked = runtime::now();
+        let is_fresh = |age| age <= asked.age().min(self.election_timeout);
         let mut metrics = raft.metrics();
         // It fails when Raft has stopped, which also ends the wait.
         let _ = raft.trigger().heartbeat().await;
@@ -102,20 +103,19 @@ impl QuorumContact {
     }
 
     pub(crate) fn note_report(&self) {
-        *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
     }
 
     pub(crate) fn is_awaited(&self) -> bool {
         let reported = *self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_recent = reported.is_some_and(|at| at.elapsed() < self.limit(QuorumLoss::Lasting));
-        self.last().is_none()
-            && (is_recent || self.started.elapsed() < self.limit(QuorumLoss::Noticed))
+        let is_recent = reported.is_some_and(|at| at.age() < self.limit(QuorumLoss::Lasting));
+        self.last().is_none() && (is_recent || self.started.age() < self.limit(QuorumLoss::Noticed))
     }
 
     pub(crate) fn note_read(&self, has_succeeded: bool) {
         let (is_suspect, now) = (
             !has_succeeded && self.acknowledged().is_none() && self.is_heard(),
-            Instant::now(),
+            runtime::now(),
         );
         let first = self.failed_reads().map_or(now, |(first, _)| first);
         *self
@@ -129,7 +129,7 @@ impl QuorumContact {
             .failed_reads
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        failed.filter(|(_, latest)| latest.elapsed() < self.limit(QuorumLoss::Lasting))
+        failed.filter(|(_, latest)| latest.age() < self.limit(QuorumLoss::Lasting))
     }
 
     /// The leader reaches this node, but this node does not reach the leader, as behind a firewall.
@@ -144,7 +144,7 @@ impl QuorumContact {
 
     fn is_heard(&self) -> bool {
         let limit = self.limit(QuorumLoss::Noticed);
-        self.last().is_some_and(|last| last.elapsed() < limit)
+        self.last().is_some_and(|last| last.age() < limit)
     }
 
     /// Completes once the quorum has been out of reach for that long, counted from the start at the earliest.
@@ -152,7 +152,7 @@ impl QuorumContact {
         loop {
             let due = self.last().unwrap_or(self.started) + self.limit(loss);
             // Writes keep trying: a congested link also fails read rounds.
-            if due <= Instant::now() || (loss == QuorumLoss::Noticed && self.is_one_way()) {
+            if due <= runtime::now() || (loss == QuorumLoss::Noticed && self.is_one_way()) {
                 return;
             }
             tokio::time::sleep_until(due.into()).await;

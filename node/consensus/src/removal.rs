@@ -250,7 +250,7 @@ impl RaftNode {
             match self.decided_for(principal, forget, deadline).await {
                 // A push that came through the node meanwhile.
                 Err(MembershipError::Refused(Rejection::NodeHoldsCopies(_)))
-                    if Instant::now() + PAUSE < deadline => {}
+                    if runtime::now() + PAUSE < deadline => {}
                 other => return other.map(|_| given_up),
             }
             tokio::time::sleep(PAUSE).await;

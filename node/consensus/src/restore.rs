@@ -139,7 +139,7 @@ impl IncomingState {
         let vote = Vote::new_committed(term, NOBODY);
         let (received, fork, here) = (self.received, self.fork, node.clone());
         let rewriting = move || here.rewritten(received, &incarnation, vote, fork);
-        let rewritten = tokio::task::spawn_blocking(rewriting).await;
+        let rewritten = runtime::blocking(rewriting).await;
         let (state, applied) =
             rewritten.map_err(|error| RestoreError::Raft(error.to_string()))??;
         let failed = |error: std::io::Error| RestoreError::Raft(error.to_string());
@@ -157,7 +157,7 @@ impl IncomingState {
         node.cluster.peers.set_cluster(&cluster_id);
         node.set_joined();
         raft.trigger().elect(false).await.map_err(stopped)?;
-        node.wait_registered(Instant::now() + lead_time).await?;
+        node.wait_registered(runtime::now() + lead_time).await?;
         Ok((cluster_id, applied.index))
     }
 
@@ -173,7 +173,7 @@ impl IncomingState {
             drop(std::fs::remove_dir_all(&directory));
             violations
         };
-        let checked = tokio::task::spawn_blocking(check).await;
+        let checked = runtime::blocking(check).await;
         match checked.map_err(|error| RestoreError::Raft(error.to_string()))? {
             Err(error @ RestoreError::Storage(StorageError::DamagedStream { .. })) => {
                 Ok(vec![error.to_string()])

@@ -111,8 +111,8 @@ pub(crate) fn export(
     copy: Arc<dyn StateCheckpoint>,
     skipped_bytes: u64,
 ) -> mpsc::Receiver<Result<Exported, StorageError>> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || {
+    let (sender, receiver) = runtime::blocking_channel(CHUNKS_AHEAD);
+    runtime::blocking(move || {
         let mut sink = Rest {
             skip_bytes: skipped_bytes,
             hasher: Some(Hasher::new(Algorithm::Sha256)),
@@ -123,7 +123,7 @@ pub(crate) fn export(
             .and_then(|()| sink.check_end());
         if let Err(error) = exported {
             // When the receiver is gone, nobody is left to tell.
-            let _ = sink.sink.sender.blocking_send(Err(error));
+            let _ = runtime::blocking_send(&sink.sink.sender, Err(error));
         }
     });
     receiver
@@ -193,9 +193,7 @@ impl<T> ChunkSink<T> {
     }
 
     fn send(&self, item: T) -> io::Result<()> {
-        self.sender
-            .blocking_send(Ok(item))
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        runtime::blocking_send(&self.sender, Ok(item)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 

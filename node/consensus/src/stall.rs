@@ -7,6 +7,7 @@ use futures::future::join_all;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::MetadataLog as _;
 use proto::raft as wire;
+use runtime::Age as _;
 
 use crate::catch_up::{STALLED_AFTER, STUCK_AFTER};
 use crate::network::peers::Lane;
@@ -38,7 +39,7 @@ struct Work {
 impl Applying {
     pub(crate) fn note(&self, index: LogIndex, command: String) {
         let work = &mut self.lock().current;
-        let since = work.as_ref().map_or_else(Instant::now, |work| work.since);
+        let since = work.as_ref().map_or_else(runtime::now, |work| work.since);
         *work = Some(Work {
             since,
             index,
@@ -47,7 +48,7 @@ impl Applying {
     }
 
     pub(crate) fn end(&self) {
-        self.end_at(Instant::now());
+        self.end_at(runtime::now());
     }
 
     fn end_at(&self, now: Instant) {
@@ -66,7 +67,7 @@ impl Applying {
         self.lock()
             .current
             .as_ref()
-            .map_or(Duration::ZERO, |work| work.since.elapsed())
+            .map_or(Duration::ZERO, |work| work.since.age())
     }
 
     fn lock(&self) -> MutexGuard<'_, Batches> {
@@ -84,7 +85,7 @@ impl RaftNode {
             while self.applying.age() >= POLL_INTERVAL && self.applied() == applied {
                 let work = self.applying.lock().current.clone();
                 if let Some(work) =
-                    work.filter(|work| !is_logged && work.since.elapsed() >= STALLED_AFTER)
+                    work.filter(|work| !is_logged && work.since.age() >= STALLED_AFTER)
                 {
                     tracing::warn!(
                         log_index = work.index.0,
@@ -94,11 +95,11 @@ impl RaftNode {
                     is_logged = true;
                 }
                 if let Some(voter) = self.voter_ahead_of(applied).await
-                    && overtaken_at.get_or_insert_with(Instant::now).elapsed() >= OVERTAKEN_FOR
+                    && overtaken_at.get_or_insert_with(runtime::now).age() >= OVERTAKEN_FOR
                     && self.is_leader()
                 {
                     match self
-                        .transfer_leadership(Some(voter), Instant::now() + STALLED_AFTER)
+                        .transfer_leadership(Some(voter), runtime::now() + STALLED_AFTER)
                         .await
                     {
                         Ok(leader) => {
@@ -144,7 +145,7 @@ mod tests {
         let applying = Applying::default();
         let ends = [STALLED_AFTER, STUCK_AFTER, Duration::ZERO].map(|took| {
             applying.note(LogIndex(1), String::new());
-            let end = Instant::now() + took;
+            let end = runtime::now() + took;
             applying.end_at(end);
             (end, applying.stuck_until())
         });

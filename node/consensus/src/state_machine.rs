@@ -16,6 +16,7 @@ use metadata::query;
 use metadata::response::Outcome;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use runtime::Age as _;
 use storage::failpoints::hit;
 use storage::state::{Applied, StateStore};
 use tokio::sync::watch;
@@ -117,7 +118,7 @@ impl StateMachine {
                 &applying,
             )
         };
-        let (membership, answers, checksums) = tokio::task::spawn_blocking(work).await??;
+        let (membership, answers, checksums) = runtime::blocking(work).await??;
         self.applying.end();
         self.membership = membership;
         self.history.extend(last, checksums);
@@ -170,9 +171,9 @@ fn apply_and_commit(
         membership: convert::encode_membership(&membership),
     };
     recent_tags.note(&changes, applied.index);
-    let (started, keys) = (Instant::now(), changes.len());
+    let (started, keys) = (runtime::now(), changes.len());
     state.commit(changes, applied).map_err(io::Error::other)?;
-    if started.elapsed() >= SLOW {
+    if started.age() >= SLOW {
         let elapsed_ms = elapsed_ms(started);
         tracing::warn!(
             log_index = last.index,
@@ -194,7 +195,7 @@ fn apply_and_commit(
 }
 
 fn elapsed_ms(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(since.age().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A change of voters takes two entries: one that needs majorities of the old and of the new voters, and one that ends it.
@@ -248,11 +249,11 @@ fn apply_command(
     applying: &Applying,
 ) -> io::Result<Outcome> {
     let entry = codec::decode_entry(bytes.clone()).map_err(io::Error::other)?;
-    let started = Instant::now();
+    let started = runtime::now();
     applying.note(index, entry.command.name());
     hit("apply_before_command")?;
     let outcome = apply_outcome(overlay, index, &entry).map_err(io::Error::other)?;
-    if started.elapsed() >= SLOW {
+    if started.age() >= SLOW {
         let (command, elapsed_ms) = (entry.command.name(), elapsed_ms(started));
         tracing::warn!(
             log_index = index.0,

@@ -118,7 +118,7 @@ impl Connection {
         let mut message = convert::append_to_wire(request, acknowledged);
         message.applied = self.history.latest();
         if self.lane == Lane::Control {
-            message.sent_unix_ms = crate::clock_skew::unix_ms();
+            message.sent_unix_ms = self.peers.clock.unix_ms();
         }
         if let Some(age) = self.quorum.acknowledged() {
             // The metrics forget it when this node is deposed.

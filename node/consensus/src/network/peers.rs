@@ -8,6 +8,7 @@ use std::time::Duration;
 use metadata::ids::NodeId;
 use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
+use runtime::Clock;
 use runtime::RequestScope;
 use striping::{Budget, Direction, Link, Striped};
 use tokio_util::sync::CancellationToken;
@@ -76,6 +77,7 @@ pub(crate) struct Peers {
     pub(super) reachability: Reachability,
     pub(super) waiting: Arc<Waiting>,
     pub(crate) skew: ClockSkew,
+    pub(super) clock: Clock,
     /// Cancelled once Raft has shut down. openraft would keep the stores open until every append in flight has ended.
     pub(crate) stopped: CancellationToken,
 }
@@ -84,6 +86,7 @@ impl Peers {
     pub(crate) fn of(options: &RaftOptions) -> Peers {
         Peers {
             stripes: options.stripes.clone(),
+            clock: options.work.clock().clone(),
             ..Peers::new(options.dialer.clone(), &options.members)
         }
     }
@@ -105,6 +108,7 @@ impl Peers {
             reachability: Reachability::default(),
             waiting: Arc::default(),
             skew: ClockSkew::default(),
+            clock: Clock::default(),
             stopped: CancellationToken::new(),
         }
     }
@@ -202,7 +206,7 @@ impl Peers {
             return Ok(channel.clone());
         }
         let endpoint = self.endpoint(lane, node, address)?;
-        let channel = link::connect_lazy(&endpoint);
+        let channel = self.dialer.connect_lazy(&endpoint);
         channels.insert(key, (edition, channel.clone()));
         Ok(channel)
     }
@@ -214,7 +218,8 @@ impl Peers {
         address: &str,
     ) -> Result<RaftClient<Striped>, Status> {
         let endpoint = self.endpoint(Lane::Snapshots, node, address)?;
-        let stripes = Link::new(self.stripes.clone(), move || link::connect_lazy(&endpoint));
+        let dialer = self.dialer.clone();
+        let stripes = Link::new(self.stripes.clone(), move || dialer.connect_lazy(&endpoint));
         let channel = self.channel(Lane::Snapshots, node, address)?;
         Ok(RaftClient::new(Striped::new(
             channel,

@@ -9,6 +9,7 @@ use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use prost::Message as _;
 use proto::raft as wire;
+use runtime::Age as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -120,7 +121,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         if sent.is_shortened {
             self.input = None;
         }
-        let (bytes, at) = (message.encoded_len(), Instant::now());
+        let (bytes, at) = (message.encoded_len(), runtime::now());
         match (self.put(message, route).await, fallback) {
             (Ok(()), _) => {
                 self.in_flight.push_back(InFlight { sent, at, bytes });
@@ -178,7 +179,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         let InFlight { sent, at, .. } = self.in_flight.pop_front()?;
         let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
         // The floor notices a link that has become long.
-        self.shortest_round_trip = Some(shortest.min(at.elapsed()).max(at.elapsed() / 32));
+        self.shortest_round_trip = Some(shortest.min(at.age()).max(at.age() / 32));
         Some(self.connection.conclude(&sent, response))
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
+use runtime::Age as _;
 
 /// Shorter failures are not worth a warning.
 const GRACE: Duration = Duration::from_secs(1);
@@ -24,16 +25,16 @@ impl Reachability {
         let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(error) = failure else {
             if let Some(outage) = outages.remove(&peer).filter(|outage| outage.is_logged) {
-                let seconds = outage.since.elapsed().as_secs();
+                let seconds = outage.since.age().as_secs();
                 tracing::info!(%peer, seconds, "peer is reachable again");
             }
             return;
         };
         let outage = outages.entry(peer).or_insert_with(|| Outage {
-            since: Instant::now(),
+            since: runtime::now(),
             is_logged: false,
         });
-        if !outage.is_logged && outage.since.elapsed() >= GRACE {
+        if !outage.is_logged && outage.since.age() >= GRACE {
             outage.is_logged = true;
             tracing::warn!(%peer, %error, "peer is unreachable");
         }

@@ -1,7 +1,7 @@
 //! The gRPC service of a node: what its peers may ask.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::codec;
@@ -124,8 +124,8 @@ impl Service {
         let (acknowledged, checksum) = (request.acknowledged, request.applied);
         let quorum_age = Duration::from_millis(request.quorum_age_ms);
         if request.sent_unix_ms > 0 {
-            let skew = &self.node.cluster.peers.skew;
-            skew.note(request.sent_unix_ms, crate::clock_skew::unix_ms());
+            let peers = &self.node.cluster.peers;
+            peers.skew.note(request.sent_unix_ms, peers.clock.unix_ms());
         }
         let request = convert::append_from_wire(request).map_err(malformed)?;
         speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
@@ -296,7 +296,7 @@ impl Raft for Service {
         check_entry(&request.entry, bearer)?;
         let failed = |error: std::io::Error| Status::internal(error.to_string());
         hit("forward_before_propose").map_err(failed)?;
-        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
+        let deadline = runtime::now() + Duration::from_millis(request.timeout_ms);
         let result = match self
             .node
             .cluster

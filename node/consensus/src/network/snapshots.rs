@@ -15,6 +15,7 @@ use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::SnapshotResponse;
 use proto::raft as wire;
 use proto::raft::snapshot_chunk::Part;
+use runtime::Job;
 use storage::error::StorageError;
 use storage::failpoints::hit;
 use tokio::sync::{MutexGuard, mpsc};
@@ -49,7 +50,7 @@ impl Connection {
             // newer state, and send all of that.
             let response = self.ask_vote(vote).await?;
             let outgoing = self.outgoing.clone();
-            tokio::task::spawn_blocking(move || outgoing.arrived());
+            runtime::blocking(move || outgoing.arrived());
             return Ok(response);
         }
         let (outgoing, index) = (self.outgoing.clone(), wanted.map_or(0, |last| last.index));
@@ -87,7 +88,7 @@ impl Connection {
             .await;
         let response = answer.map_err(client::failed)?.into_inner();
         // Removes files, and nobody waits for that.
-        tokio::task::spawn_blocking(move || lent.finish());
+        runtime::blocking(move || lent.finish());
         let vote = convert::vote_from_wire(response.vote).map_err(client::malformed)?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -200,18 +201,21 @@ impl RaftNode {
     /// Removes what broken transfers left here, on either side, once nobody goes on with them.
     pub(crate) async fn review_transfers_until_closed(&self) {
         let closed = self.tasks.token();
-        while tokio::time::timeout(REVIEW, closed.cancelled())
-            .await
-            .is_err()
-        {
+        let mut job = Job::new(
+            &self.tasks,
+            "snapshot-cleanup",
+            "remove unused snapshots",
+            REVIEW,
+        )
+        .delayed()
+        .steady();
+        while closed.run_until_cancelled(job.wait()).await.is_some() {
             // A leader that was restarted goes on with its copy once it is elected again. Until then nobody leads.
             let leader = self.cluster.leader();
             let is_replaced = leader.is_some_and(|leader| leader.node != self.options.node);
             let outgoing = self.outgoing.clone();
             let review = move || outgoing.review(is_replaced);
-            if let Err(error) = tokio::task::spawn_blocking(review).await {
-                tracing::warn!(%error, "failed to check whether the outgoing snapshot is still needed");
-            }
+            job.run(runtime::blocking(review)).await;
             if let Ok(mut partial) = self.receiving.try_lock() {
                 let resume = self.options.snapshot_resume;
                 partial.take_if(|partial| partial.is_given_up(resume));
@@ -283,7 +287,7 @@ impl RaftNode {
                 return Err(status);
             }
         }
-        let received = incoming.finish().await.map_err(failed)?;
+        let received = incoming.finish();
         hit("snapshot_received").map_err(failed)?;
         let snapshot = Snapshot {
             meta,

@@ -1,15 +1,17 @@
 //! States on their way in.
 
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oci::{Algorithm, Hasher};
+use runtime::Age as _;
 use storage::error::StorageError;
 use storage::failpoints::hit;
 use storage::state::StateCheckpoint;
-use tokio::io::AsyncWriteExt as _;
 
 use super::CHUNK_BYTES;
 use crate::types::LogId;
@@ -24,7 +26,7 @@ pub(crate) struct Incoming {
     pub(crate) size_bytes: u64,
     hasher: Hasher,
     received: ReceivedFile,
-    file: tokio::fs::File,
+    file: Arc<std::fs::File>,
     /// When the last of it came.
     touched: Instant,
 }
@@ -38,8 +40,8 @@ impl Incoming {
             size_bytes: 0,
             hasher: Hasher::new(Algorithm::Sha256),
             received,
-            file: tokio::fs::File::from_std(file),
-            touched: Instant::now(),
+            file: Arc::new(file),
+            touched: runtime::now(),
         })
     }
 
@@ -52,26 +54,31 @@ impl Incoming {
     /// Adds the next bytes. After an error the file is of no use.
     pub(crate) async fn add(&mut self, data: &Bytes) -> io::Result<()> {
         hit("snapshot_receive_chunk")?;
-        self.file.write_all(data).await?;
+        let (file, chunk, offset) = (self.file.clone(), data.clone(), self.size_bytes);
+        let end = offset + data.len() as u64;
+        // At an offset, so that a write whose caller was cancelled can be repeated.
+        let write = move || {
+            file.write_all_at(&chunk, offset)?;
+            if end / SYNCED_BYTES > offset / SYNCED_BYTES {
+                file.sync_data()?;
+            }
+            io::Result::Ok(())
+        };
+        runtime::blocking(write).await??;
         self.hasher.update(data);
-        let parts = self.size_bytes / SYNCED_BYTES;
-        self.size_bytes += data.len() as u64;
-        if self.size_bytes / SYNCED_BYTES > parts {
-            self.file.sync_data().await?;
-        }
-        self.touched = Instant::now();
+        self.size_bytes = end;
+        self.touched = runtime::now();
         Ok(())
     }
 
     /// All of it came.
-    pub(crate) async fn finish(mut self) -> io::Result<ReceivedFile> {
-        self.file.flush().await?;
-        Ok(self.received)
+    pub(crate) fn finish(self) -> ReceivedFile {
+        self.received
     }
 
     /// Whether nobody sent anything for longer than `resume`.
     pub(crate) fn is_given_up(&self, resume: Duration) -> bool {
-        self.touched.elapsed() > resume
+        self.touched.age() > resume
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::LogIndex;
+use runtime::Age as _;
 use storage::error::StorageError;
 use storage::state::{Applied, StateCheckpoint, StateStore};
 
@@ -89,7 +90,7 @@ impl Outgoing {
             applied: self.state.applied()?,
             copy: None,
             lent: 1,
-            touched: Instant::now(),
+            touched: runtime::now(),
         };
         let older = self.kept().replace(coming);
         // Its files first: two copies take more of the disk than one.
@@ -129,7 +130,7 @@ impl Outgoing {
     /// Gives up a copy that nobody came back for, or that another leader sends now. Blocking.
     pub(crate) fn review(&self, is_replaced: bool) {
         let _changing = self.changing();
-        let is_idle = |kept: &Kept| kept.lent == 0 && kept.touched.elapsed() > self.resume;
+        let is_idle = |kept: &Kept| kept.lent == 0 && kept.touched.age() > self.resume;
         let given_up = self.kept().take_if(|kept| is_replaced || is_idle(kept));
         drop(given_up);
     }
@@ -157,7 +158,7 @@ impl Kept {
             applied: copy.applied().clone(),
             copy: Some(copy),
             lent,
-            touched: Instant::now(),
+            touched: runtime::now(),
         }
     }
 }
@@ -185,7 +186,7 @@ impl Drop for Lent {
             .filter(|kept| kept.copy.as_ref().is_some_and(is_this));
         let Some(kept) = kept else { return };
         kept.lent -= 1;
-        kept.touched = Instant::now();
+        kept.touched = runtime::now();
         // Its files are removed when nobody waits for the lock.
         let given_up = slot.take_if(|kept| self.is_done && kept.lent == 0);
         drop(slot);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::log::MetadataLog;
 use metadata::query;
 use metadata::response::Response;
+use runtime::Age as _;
 
 use super::{
     TestCluster, eventually, has_tag, open_ticket, put, put_manifest, repository, soon, tag,
@@ -38,7 +39,7 @@ async fn a_write_through_any_node_is_read_there_at_once_and_elsewhere_behind_a_b
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_concurrent_proposals_and_barriers_share_rounds() {
     let cluster = Arc::new(TestCluster::formed(3).await);
-    let start = Instant::now();
+    let start = runtime::now();
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..300_u64 {
         let cluster = cluster.clone();
@@ -53,7 +54,7 @@ async fn many_concurrent_proposals_and_barriers_share_rounds() {
     }
     let indexes: BTreeSet<_> = tasks.join_all().await.into_iter().collect();
     assert_eq!(indexes.len(), 300, "every proposal has its own entry");
-    println!("300 proposals with barriers: {:?}", start.elapsed());
+    println!("300 proposals with barriers: {:?}", start.age());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +113,7 @@ async fn the_leader_knows_how_far_the_others_are() {
 async fn manifests_of_the_largest_size_replicate() {
     let cluster = Arc::new(TestCluster::formed(3).await);
     let mut tasks = tokio::task::JoinSet::new();
-    let start = Instant::now();
+    let start = runtime::now();
     for number in 0..20_u8 {
         let cluster = cluster.clone();
         tasks.spawn(async move {
@@ -123,7 +124,7 @@ async fn manifests_of_the_largest_size_replicate() {
         });
     }
     tasks.join_all().await;
-    println!("20 manifests of 4 MiB: {:?}", start.elapsed());
+    println!("20 manifests of 4 MiB: {:?}", start.age());
     for node in cluster.running() {
         node.barrier(soon()).await.unwrap();
         for number in 0..20_u8 {
@@ -177,9 +178,9 @@ async fn a_single_node_forms_its_own_cluster_and_is_quick() {
     ));
     let mut times = Vec::new();
     for _ in 0..100 {
-        let start = Instant::now();
+        let start = runtime::now();
         node.barrier(soon()).await.unwrap();
-        times.push(start.elapsed());
+        times.push(start.age());
     }
     // Most of them: the machine may halt during some.
     times.sort();
@@ -189,4 +190,14 @@ async fn a_single_node_forms_its_own_cluster_and_is_quick() {
         most < Duration::from_millis(50),
         "no quorum to ask, no timer to wait for"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proposal_that_outlives_raft_pauses_between_its_attempts() {
+    let cluster = TestCluster::formed(1).await;
+    let node = cluster.node(1);
+    node.shutdown(soon()).await.unwrap();
+    let (started, pause) = (runtime::now(), Duration::from_millis(50));
+    node.cluster.leader_may_have_changed(pause).await;
+    assert!(started.age() >= pause);
 }

@@ -1,7 +1,7 @@
 //! Two of three nodes are reverted, and go on without what the third has applied.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::log::MetadataLog as _;
 
@@ -62,7 +62,7 @@ async fn a_node_that_is_ahead_of_a_reverted_leader_serves_no_read() {
     let mut cluster = reverted(&["lost"; 30]).await;
     cluster.start(3).await.unwrap();
     let third = cluster.node(3);
-    let read = third.barrier(Instant::now() + Duration::from_secs(2)).await;
+    let read = third.barrier(runtime::now() + Duration::from_secs(2)).await;
     // It may also have won an election, with its longer log.
     assert!(read.is_err() || cluster.leader().await == 3, "{read:?}");
 }
@@ -85,7 +85,7 @@ async fn a_node_that_has_applied_what_the_others_lost_stops_and_keeps_it() {
     assert!(has_tag(third, "lost") && !third.may_answer_alone());
     assert!(
         third
-            .barrier(Instant::now() + Duration::from_millis(500))
+            .barrier(runtime::now() + Duration::from_millis(500))
             .await
             .is_err()
     );

@@ -1,7 +1,6 @@
 //! Members that do something else with blobs than to hold them.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
@@ -98,7 +97,7 @@ async fn an_edge_that_did_not_introduce_itself_gets_no_vote() {
     };
     let leader = cluster.node(1);
     leader.add_learner(&member, soon()).await.unwrap();
-    let unknown = leader.is_edge(NodeId(3), Instant::now()).await;
+    let unknown = leader.is_edge(NodeId(3), runtime::now()).await;
     assert!(
         matches!(unknown, Err(MembershipError::NotIntroduced { .. })),
         "{unknown:?}"

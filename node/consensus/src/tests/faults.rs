@@ -13,6 +13,7 @@ use metadata::ids::{NodeId, RequestId, Timestamp};
 use metadata::key::{self, Table};
 use metadata::log::{LogError, MetadataLog};
 use metadata::response::{Outcome, Rejection, Response};
+use runtime::Age as _;
 use storage::log::LogStore;
 
 use tokio::task::JoinSet;
@@ -27,10 +28,10 @@ async fn a_leader_that_shuts_down_hands_over_and_writes_go_on() {
     let mut cluster = TestCluster::formed(3).await;
     let old = cluster.leader().await;
     put(cluster.node(old), "before").await.unwrap();
-    let start = Instant::now();
+    let start = runtime::now();
     cluster.stop(old).await;
     let new = cluster.leader().await;
-    println!("stopped with a new leader after {:?}", start.elapsed());
+    println!("stopped with a new leader after {:?}", start.age());
     assert_ne!(new, old);
     for node in cluster.running() {
         let name = format!("after-{}", node.node_id());
@@ -50,7 +51,7 @@ async fn a_leader_without_peers_hands_over_to_nobody() {
     for other in (1..=3).filter(|node| *node != leader) {
         cluster.stop(other).await;
     }
-    let an_hour = Instant::now() + Duration::from_secs(3600);
+    let an_hour = runtime::now() + Duration::from_secs(3600);
     let handed_over = cluster.node(leader).hand_over(an_hour);
     let ended = tokio::time::timeout(super::PATIENCE, handed_over).await;
     assert!(ended.is_ok(), "it waits for peers that are gone");
@@ -189,7 +190,7 @@ async fn an_isolated_leader_answers_no_barrier_and_the_others_go_on() {
     put(cluster.node(old), "before").await.unwrap();
     cluster.set_isolated(old, true);
 
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = runtime::now() + Duration::from_secs(2);
     let refused = at_deadline(deadline, cluster.node(old).barrier(deadline)).await;
     let refused = refused.unwrap_err();
     assert!(
@@ -211,7 +212,7 @@ async fn an_isolated_leader_answers_no_barrier_and_the_others_go_on() {
         .propose(
             open_ticket(old),
             "",
-            Instant::now() + Duration::from_secs(1),
+            runtime::now() + Duration::from_secs(1),
         )
         .await;
     assert!(
@@ -233,7 +234,7 @@ async fn a_minority_fails_at_its_deadline_and_not_later() {
         cluster.stop(node).await;
     }
     let node = cluster.node(kept);
-    let deadline = Instant::now() + Duration::from_secs(1);
+    let deadline = runtime::now() + Duration::from_secs(1);
     let proposed = node.propose(open_ticket(kept), "", deadline);
     let (proposed, barrier) = tokio::join!(
         at_deadline(deadline, proposed),

@@ -1,7 +1,5 @@
 //! Programs of several versions in one cluster.
 
-use std::time::Instant;
-
 use metadata::ids::NodeId;
 use metadata::log::{LogError, MetadataLog as _};
 use metadata::profile::FEATURE_LEVEL;
@@ -36,7 +34,7 @@ async fn mixed() -> TestCluster {
 async fn what_is_new_waits_until_every_node_is_upgraded() {
     let mut cluster = mixed().await;
     for node in cluster.running() {
-        let waiting = node.wait_in_force(FEATURE_LEVEL, Instant::now() + PATIENCE);
+        let waiting = node.wait_in_force(FEATURE_LEVEL, runtime::now() + PATIENCE);
         let refused = futures::FutureExt::now_or_never(waiting).expect("it is refused at once");
         assert!(matches!(refused, Err(LogError::NotInForce { .. })));
         assert_eq!(node.level_in_force().unwrap(), 1);
@@ -47,7 +45,7 @@ async fn what_is_new_waits_until_every_node_is_upgraded() {
     cluster.start(3).await.unwrap();
     cluster.level_raised().await;
     let upgraded = cluster.node(3);
-    let allowed = upgraded.wait_in_force(FEATURE_LEVEL, Instant::now());
+    let allowed = upgraded.wait_in_force(FEATURE_LEVEL, runtime::now());
     allowed.await.unwrap();
 
     cluster.stop(3).await;
@@ -129,7 +127,7 @@ async fn the_level_rises_while_a_new_node_is_waited_for() {
         grpc_address: "127.0.0.1:1".into(),
     };
     // Longer than anything else here may take.
-    let deadline = Instant::now() + 10 * PATIENCE;
+    let deadline = runtime::now() + 10 * PATIENCE;
     let adding = tokio::spawn(async move { first.add_learner(&absent, deadline).await });
     cluster.stop(3).await;
     cluster.adjust = |_| {};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -27,7 +27,7 @@ async fn membership_changes_only_on_the_leader() {
 
     // A node that does not answer is not even a learner, nor is one that is somebody else.
     let leader = cluster.node(cluster.leader().await);
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = runtime::now() + Duration::from_secs(2);
     let refused = leader.add_voter(&member, deadline).await.unwrap_err();
     assert!(
         matches!(refused, MembershipError::Silent { .. }),
@@ -160,7 +160,7 @@ async fn a_learner_that_died_gets_no_vote() {
         node: learner,
         grpc_address: cluster.seat(learner.0).options().grpc_address,
     };
-    let shortly = || Instant::now() + Duration::from_secs(2);
+    let shortly = || runtime::now() + Duration::from_secs(2);
     for outcome in [
         leader.promote(learner, shortly()).await,
         leader.add_voter(&member, shortly()).await.map(|_| ()),

@@ -46,7 +46,7 @@ use crate::{Formation, Member, RaftNode, RaftOptions, StartError, service};
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn soon() -> Instant {
-    Instant::now() + PATIENCE
+    runtime::now() + PATIENCE
 }
 
 /// Where one node lives, whether it runs or not.
@@ -194,7 +194,7 @@ impl TestCluster {
         }
         running
             .node
-            .shutdown(Instant::now() + Duration::from_secs(5))
+            .shutdown(runtime::now() + Duration::from_secs(5))
             .await
             .unwrap();
         self.seat(node).listening.send_replace(None);
@@ -335,7 +335,7 @@ impl TestCluster {
                     assert_eq!((leads.0, self.leader().await), (node, node));
                     return;
                 }
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+                Err(error) => assert!(runtime::now() < deadline, "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -402,7 +402,7 @@ fn closed_first<T, E: Debug>(mut open: impl FnMut() -> Result<T, E>) -> T {
     loop {
         match open() {
             Ok(store) => return store,
-            Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
+            Err(error) => assert!(runtime::now() < deadline, "{error:?}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -419,7 +419,7 @@ async fn wait_until_released(node: Arc<RaftNode>) {
 pub(super) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = soon();
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(runtime::now() < deadline, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Barriers on nodes that do not lead: one round trip, and never an old answer.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use metadata::ids::{LogIndex, NodeId};
@@ -26,7 +26,7 @@ async fn index_in_one_round_trip(node: &RaftNode) -> LogIndex {
             return index;
         }
         assert!(
-            Instant::now() < deadline,
+            runtime::now() < deadline,
             "the answers never proved an index"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -100,7 +100,7 @@ async fn a_learner_that_hears_only_a_deposed_leader_reads_nothing_old() {
         assert!(seen >= index, "{seen} is from before {index}");
     }
     let refused = reader
-        .barrier(Instant::now() + Duration::from_secs(1))
+        .barrier(runtime::now() + Duration::from_secs(1))
         .await;
     assert!(
         refused.is_err(),
@@ -131,7 +131,7 @@ async fn the_only_voter_reads_alone_until_another_is_promoted() {
     cluster.set_way_cut(leader, other, true);
     cluster.set_way_cut(other, leader, true);
     assert!(
-        node.barrier(Instant::now() + Duration::from_secs(1))
+        node.barrier(runtime::now() + Duration::from_secs(1))
             .await
             .is_err()
     );

@@ -60,7 +60,7 @@ async fn what_is_left_of_a_cluster_goes_on_alone() {
     // One of the others was not lost: nobody of the new cluster listens to it, and it alone decides nothing.
     cluster.open(1).await.unwrap();
     cluster.node(1).join().await.unwrap();
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(2);
+    let deadline = runtime::now() + std::time::Duration::from_secs(2);
     let split = put_manifest("split", "split".into());
     let old = cluster.node(1).propose(split, "tester", deadline).await;
     assert!(old.is_err(), "{old:?}");

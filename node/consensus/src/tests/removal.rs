@@ -155,7 +155,7 @@ async fn a_removal_that_costs_the_quorum_is_refused_and_changes_nothing() {
     };
     let deadline = soon();
     while !is_refused().await {
-        assert!(std::time::Instant::now() < deadline);
+        assert!(runtime::now() < deadline);
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     let error = remove(leaving, true).await;

@@ -14,7 +14,6 @@ use proto::raft as wire;
 use proto::raft::raft_client::RaftClient;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::task::block_in_place;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Status};
@@ -91,7 +90,9 @@ async fn a_long_link_has_several_appends_in_flight() {
     let has_timed_out = Arc::new(AtomicBool::new(false));
     let timed_out = has_timed_out.clone();
     let grpc_address = front(node, move || {
-        let wait = |timeout| block_in_place(|| waiting.lock().unwrap().recv_timeout(timeout));
+        #[expect(clippy::disallowed_methods, reason = "the hook cannot await")]
+        let wait =
+            |timeout| tokio::task::block_in_place(|| waiting.lock().unwrap().recv_timeout(timeout));
         if is_first.swap(false, Ordering::SeqCst) {
             let _ = wait(Duration::from_millis(10));
         } else if wait(Duration::from_secs(60)) == Err(RecvTimeoutError::Timeout) {
