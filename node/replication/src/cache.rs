@@ -12,7 +12,7 @@ mod order;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog};
@@ -21,10 +21,10 @@ use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::view::ViewError;
 use oci::Digest;
+use runtime::{Job, Shutdown};
 use storage::blob::{BlobStore, Unlink};
 use storage::error::BlobError;
 use tokio::sync::OnceCell;
-use tokio_util::sync::CancellationToken;
 
 use crate::state;
 
@@ -133,28 +133,32 @@ impl Cache {
         Cache { has_bucket, ..self }
     }
 
-    /// Learns what is here, and remembers now and then in which order it was used, until `stop`.
-    pub(crate) async fn tend(&self, stop: CancellationToken) {
-        let mut saved = tokio::time::Instant::now();
-        while self.max_bytes > 0 && !stop.is_cancelled() {
-            if let Some(order) = self.order.get() {
-                let now_ms = self.log_time_ms();
-                lock(order).now_ms = now_ms;
-            }
-            tokio::select! {
-                // It may have been given less room since it was filled.
-                room = self.make_room(0) => drop(room),
-                () = stop.cancelled() => {}
-            }
-            tokio::select! {
-                () = tokio::time::sleep(TEND_INTERVAL) => {}
-                () = stop.cancelled() => {}
-            }
-            if stop.is_cancelled() || saved.elapsed() >= SAVE_INTERVAL {
-                saved = tokio::time::Instant::now();
-                self.save().await;
-            }
+    /// Learns what is here, and remembers now and then in which order it was used, until `work` closes.
+    pub(crate) async fn tend(&self, work: &Shutdown) {
+        if self.max_bytes == 0 {
+            return;
         }
+        let mut job = Job::new(work, "cache", "maintain the cache", TEND_INTERVAL);
+        let mut saved = tokio::time::Instant::now();
+        let rounds = async {
+            loop {
+                let round = async {
+                    if let Some(order) = self.order.get() {
+                        let now_ms = self.log_time_ms();
+                        lock(order).now_ms = now_ms;
+                    }
+                    // It may have been given less room since it was filled.
+                    drop(self.make_room(0).await);
+                    if saved.elapsed() >= SAVE_INTERVAL {
+                        saved = tokio::time::Instant::now();
+                        self.save().await;
+                    }
+                };
+                job.observe(round).await;
+            }
+        };
+        work.token().run_until_cancelled(rounds).await;
+        self.save().await;
     }
 
     /// Whether this node keeps what is read through it.
@@ -381,7 +385,7 @@ impl Cache {
                 return Err(());
             }
             // After a power cut the state may be older than what this node did with its blobs.
-            let confirmed = self.log.barrier(Instant::now() + ANSWER_TIME).await;
+            let confirmed = self.log.barrier(runtime::now() + ANSWER_TIME).await;
             confirmed.map_err(
                 |error| tracing::debug!(%error, "caching postponed until this node has caught up"),
             )?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::connectivity::Contacts;
 use metadata::ids::{NodeId, TicketId};
@@ -84,7 +84,7 @@ pub(crate) fn upload_to_wire(request: UploadRequest) -> (wire::UploadHeader, Opt
             (Action::Finish(finish), Some(bytes))
         }
     };
-    let patience = request.deadline.saturating_duration_since(Instant::now());
+    let patience = request.deadline.saturating_duration_since(runtime::now());
     let header = wire::UploadHeader {
         upload: request.upload,
         repository: request.repository.as_str().to_owned(),
@@ -133,7 +133,7 @@ pub(crate) fn upload(
         repository: RepositoryName::parse(&header.repository)
             .map_err(|_| malformed("repository"))?,
         subject: header.subject,
-        deadline: Instant::now() + patience,
+        deadline: runtime::now() + patience,
         action,
     })
 }

@@ -33,7 +33,6 @@ mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use metadata::command::{CloseTickets, Command};
 use metadata::ids::TicketId;
@@ -133,7 +132,7 @@ impl Replication {
             });
         let tended = replication.clone();
         replication.shutdown.spawn("tend the cache", async move {
-            tended.cache.tend(tended.shutdown.token()).await;
+            tended.cache.tend(&tended.shutdown).await;
         });
         replication
     }
@@ -150,7 +149,7 @@ impl Replication {
 
     /// Proposes on behalf of the cluster itself.
     async fn propose(&self, command: Command) -> Result<Response, LogError> {
-        let deadline = Instant::now() + self.options.propose_timeout;
+        let deadline = runtime::now() + self.options.propose_timeout;
         Ok(self.log.propose(command, "", deadline).await?.response)
     }
 

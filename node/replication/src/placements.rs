@@ -44,7 +44,7 @@ impl Placements {
                         if taken == 0 {
                             return;
                         }
-                        count(log.as_ref(), batch, Instant::now() + propose_timeout).await;
+                        count(log.as_ref(), batch, runtime::now() + propose_timeout).await;
                     }
                 }
             }

@@ -70,7 +70,7 @@ pub fn channel(
     address: &str,
     flow: Flow,
 ) -> Result<Channel, tonic::transport::Error> {
-    Ok(link::connect_lazy(&endpoint(dialer, node, address, flow)?))
+    Ok(dialer.connect_lazy(&endpoint(dialer, node, address, flow)?))
 }
 
 pub(crate) fn endpoint(

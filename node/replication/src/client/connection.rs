@@ -7,7 +7,7 @@ use std::time::Duration;
 use metadata::ids::NodeId;
 use striping::{Budget, Direction, Link, Striped};
 use tonic::transport::Channel;
-use trust::{Dialer, link};
+use trust::Dialer;
 
 use crate::contact::Contact;
 use crate::peers::{BlobPart, Flow};
@@ -55,6 +55,7 @@ impl Connection {
         let edition = dialer.edition();
         let client = |flow| transport::channel(dialer, node, &address, flow);
         let endpoint = transport::endpoint(dialer, node, &address, Flow::Eager)?;
+        let striping = dialer.clone();
         Ok(Connection {
             node,
             edition,
@@ -62,7 +63,7 @@ impl Connection {
             paced: client(Flow::Paced)?,
             short: client(Flow::Paced)?,
             control: client(Flow::Eager)?,
-            stripes: Link::new(budget, move || link::connect_lazy(&endpoint)),
+            stripes: Link::new(budget, move || striping.connect_lazy(&endpoint)),
             address,
             received: Arc::default(),
             health: Mutex::default(),

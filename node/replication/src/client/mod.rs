@@ -17,11 +17,12 @@ use metadata::ids::{NodeId, TicketId};
 use metadata::log::MetadataLog;
 use oci::{Algorithm, Digest};
 use proto::blob as wire;
+use runtime::Job;
 use runtime::{Clients, Shutdown};
 use storage::blob::StagedReader;
 use striping::Budget;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 use trust::Dialer;
 
@@ -129,11 +130,15 @@ impl GrpcPeers {
             copies_timeout,
             connections: Mutex::default(),
         });
-        let (pinger, stop) = (peers.clone(), shutdown.token());
-        shutdown.spawn("peer pings", async move {
-            tokio::select! {
-                () = pinger.ping_forever() => {}
-                () = stop.cancelled() => {}
+        let pinger = peers.clone();
+        let mut job = Job::new(shutdown, "peer-pings", "ping the peers", PING_INTERVAL);
+        shutdown.background("peer pings", async move {
+            loop {
+                job.wait().await;
+                let started = Instant::now();
+                job.observe(pinger.ping_all()).await;
+                // A slow peer must not delay the pings of the others.
+                job.run_next_in(PING_INTERVAL.saturating_sub(started.elapsed()));
             }
         });
         peers
@@ -170,23 +175,18 @@ impl GrpcPeers {
             .cloned()
     }
 
-    async fn ping_forever(&self) {
-        let mut interval = interval(PING_INTERVAL);
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            interval.tick().await;
-            let members = (self.directory.members)();
-            let pings = members
-                .iter()
-                .filter(|&&node| node != self.this)
-                .map(|&node| self.ping(node));
-            join_all(pings).await;
-            let mut connections = self
-                .connections
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            connections.retain(|node, _| members.contains(node));
-        }
+    async fn ping_all(&self) {
+        let members = (self.directory.members)();
+        let pings = members
+            .iter()
+            .filter(|&&node| node != self.this)
+            .map(|&node| self.ping(node));
+        join_all(pings).await;
+        let mut connections = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        connections.retain(|node, _| members.contains(node));
     }
 
     async fn ping(&self, node: NodeId) {

@@ -1,6 +1,6 @@
 //! Asking the owner of an upload session, and passing a client's body on to it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -47,7 +47,7 @@ pub(super) async fn ask(
     let reply = tokio::select! {
         reply = &mut answer => reply,
         _ = all_sent => {
-            let mut latest = deadline.max(Instant::now() + patience);
+            let mut latest = deadline.max(runtime::now() + patience);
             loop {
                 match timeout_at(latest.into(), &mut answer).await {
                     Ok(reply) => break reply,

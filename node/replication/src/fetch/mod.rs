@@ -81,6 +81,8 @@ struct State {
     /// Known at the end: whether the bytes became a counted copy of this node, or are in its cache.
     is_kept: Option<bool>,
     failure: Option<Failure>,
+    /// Why this node's disk did not take the bytes.
+    local_error: Option<String>,
     /// Each reader for which a client waits holds a clone.
     clients: Arc<()>,
     /// Whether there ever was such a reader.

@@ -4,7 +4,7 @@
 //! fetch it. A node waits only for nodes before itself, so none wait in a circle.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -143,7 +143,7 @@ impl Replication {
     ) -> Option<FetchReader> {
         if keep_of(self, digest).is_none() {
             self.log
-                .wait_applied(revision, Instant::now() + CATCH_UP_TIMEOUT)
+                .wait_applied(revision, runtime::now() + CATCH_UP_TIMEOUT)
                 .await
                 .ok()?;
             keep_of(self, digest)?;

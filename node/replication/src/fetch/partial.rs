@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oci::Digest;
+use runtime::Job;
 use storage::blob::StagedBlob;
 use tokio::time::Instant;
 
@@ -60,9 +61,15 @@ impl Replication {
     }
 
     pub(crate) async fn expire_partials(&self) {
+        let mut job = Job::new(
+            &self.shutdown,
+            "partial-blobs",
+            "expire partial blobs",
+            EXPIRY_INTERVAL,
+        )
+        .delayed();
         loop {
-            tokio::time::sleep(EXPIRY_INTERVAL).await;
-            self.discard_partials(TTL).await;
+            job.observe(self.discard_partials(TTL)).await;
         }
     }
 }

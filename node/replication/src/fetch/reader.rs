@@ -156,6 +156,14 @@ impl FetchReader {
             Ok(now) => (now.is_kept, now.failure),
             Err(_) => (None, Some(Failure::ShuttingDown)),
         };
+        let local_error = self.state.borrow().local_error.clone();
+        if let (None | Some(Failure::Local), Some(error)) = (failure, local_error) {
+            return Err(ReplicationError::Local(BlobError::Io {
+                action: "store",
+                path: self.digest.to_string().into(),
+                source: std::io::Error::other(error),
+            }));
+        }
         match (is_kept, failure) {
             (Some(true), _) => Ok(()),
             (_, Some(failure)) => Err(failure.into_error(self.digest)),

@@ -262,6 +262,7 @@ impl Transfer {
             Err((error, staged)) => {
                 drop(room);
                 tracing::warn!(digest = %self.digest, %error, "failed to store a fetched blob");
+                self.note_local(&error);
                 replication.close_ticket(ticket).await;
                 match staged {
                     Some(staged) => self.serve_unkept(staged).await,
@@ -345,10 +346,18 @@ impl Transfer {
 
     fn local_failure(&self, error: &BlobError) -> Failure {
         tracing::warn!(digest = %self.digest, %error, "failed to write fetched data");
+        self.note_local(error);
         match error {
             BlobError::NoSpace => Failure::NoSpace,
             error if error.is_failing_disk() => Failure::NoSpace,
             _ => Failure::Local,
+        }
+    }
+
+    fn note_local(&self, error: &BlobError) {
+        if !matches!(error, BlobError::NoSpace) {
+            self.state
+                .send_modify(|state| state.local_error = Some(error.to_string()));
         }
     }
 

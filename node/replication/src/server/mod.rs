@@ -19,6 +19,7 @@ use oci::Digest;
 use proto::blob as wire;
 use proto::blob::blob_service_server::{BlobService, BlobServiceServer};
 use proto::blob::push_blob_request::Part;
+use runtime::Job;
 use runtime::{Clients, Shutdown};
 use storage::blob::{BlobHealth, BlobStore};
 use storage::error::BlobError;
@@ -135,7 +136,7 @@ impl BlobServer {
         server
             .0
             .shutdown
-            .spawn("blob health", shared.watch_health());
+            .background("blob health", shared.watch_health());
         server
             .0
             .shutdown
@@ -178,16 +179,24 @@ impl Shared {
     }
 
     async fn keep_report(self: Arc<Self>) {
+        let mut job = Job::new(
+            &self.shutdown,
+            "peer-report",
+            "report contacts",
+            HEALTH_INTERVAL,
+        );
         let mut awaits_offer = true;
         loop {
-            let contacts = self
-                .replication()
-                .and_then(|own| own.connectivity().0.remove(&own.log.node_id()));
-            self.report().contacts = contacts.as_ref().map(convert::contacts_to_wire);
-            // It never becomes true while the node runs.
-            awaits_offer = awaits_offer && self.blobs.awaits_offer().await.unwrap_or(false);
-            self.report().awaits_offer = awaits_offer;
-            sleep(HEALTH_INTERVAL).await;
+            let report = async {
+                let contacts = self
+                    .replication()
+                    .and_then(|own| own.connectivity().0.remove(&own.log.node_id()));
+                self.report().contacts = contacts.as_ref().map(convert::contacts_to_wire);
+                // It never becomes true while the node runs.
+                awaits_offer = awaits_offer && self.blobs.awaits_offer().await.unwrap_or(false);
+                self.report().awaits_offer = awaits_offer;
+            };
+            job.observe(report).await;
         }
     }
 
@@ -211,25 +220,29 @@ impl Shared {
     /// Looks again and again whether the blobs here can be written. Pings only tell: they measure the network, and each would
     /// hold a thread of its own while the file system hangs.
     async fn watch_health(self: Arc<Self>) {
-        let stop = self.shutdown.token();
+        let mut job = Job::new(
+            &self.shutdown,
+            "disk-health",
+            "check the blob directory",
+            HEALTH_INTERVAL,
+        );
         loop {
-            let mut answer = self.blobs.health();
-            let health = loop {
-                tokio::select! {
-                    health = &mut answer => break health,
-                    // An answer that does not come counts as no. To ask again would take one more thread each time.
-                    () = sleep(HEALTH_TIMEOUT) => self.refuses_copies.store(true, Ordering::Relaxed),
-                    () = stop.cancelled() => return,
-                }
-            };
-            self.report().is_full = matches!(health, Ok(BlobHealth::Full));
-            let is_writable = health.is_ok_and(BlobHealth::is_writable);
-            self.refuses_copies.store(!is_writable, Ordering::Relaxed);
-            tokio::select! {
-                () = sleep(HEALTH_INTERVAL) => {}
-                () = stop.cancelled() => return,
-            }
+            job.observe(self.check_health()).await;
         }
+    }
+
+    async fn check_health(&self) {
+        let mut answer = self.blobs.health();
+        let health = loop {
+            tokio::select! {
+                health = &mut answer => break health,
+                // An answer that does not come counts as no. To ask again would take one more thread each time.
+                () = sleep(HEALTH_TIMEOUT) => self.refuses_copies.store(true, Ordering::Relaxed),
+            }
+        };
+        self.report().is_full = matches!(health, Ok(BlobHealth::Full));
+        let is_writable = health.is_ok_and(BlobHealth::is_writable);
+        self.refuses_copies.store(!is_writable, Ordering::Relaxed);
     }
 }
 

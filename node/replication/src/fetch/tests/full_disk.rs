@@ -95,6 +95,7 @@ async fn a_reader_goes_on_without_the_disk() {
     let mut staged = blobs.stage("fetch").await.unwrap();
     staged.append(body.slice(..300_000)).await.unwrap();
     let state = State {
+        local_error: None,
         clients: Arc::default(),
         was_read: Arc::default(),
         is_kept: None,

@@ -1,7 +1,6 @@
 //! A file system that does not answer.
 
 use tokio::runtime::Builder;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{PEER, default_wire, stop};
@@ -21,7 +20,7 @@ fn a_peer_takes_no_copies_while_its_file_system_hangs() {
         let refuses = || wire.peers.refuses_copies(PEER);
         let hang = || {
             let (end, hanging) = std::sync::mpsc::channel::<()>();
-            spawn_blocking(move || hanging.recv());
+            runtime::blocking(move || hanging.recv());
             end
         };
         eventually("it answers", async || {

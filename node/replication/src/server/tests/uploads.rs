@@ -1,7 +1,7 @@
 //! Requests to upload sessions, passed from one node to another.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
@@ -31,7 +31,7 @@ fn recording(seen: Arc<Mutex<Seen>>, answer: UploadAnswer) -> UploadHandler {
     Arc::new(move |request| {
         let (seen, answer) = (seen.clone(), answer.clone());
         async move {
-            assert!(request.deadline > Instant::now() + PATIENCE * 3 / 4);
+            assert!(request.deadline > runtime::now() + PATIENCE * 3 / 4);
             assert_eq!(request.repository.as_str(), "a/blobs/b");
             let (digest, chunk) = match request.action {
                 UploadAction::Append(chunk) => (None, Some(chunk)),
@@ -65,7 +65,7 @@ fn request(action: UploadAction) -> UploadRequest {
         upload: "opaque".into(),
         repository: RepositoryName::parse("a/blobs/b").unwrap(),
         subject: "alice".into(),
-        deadline: Instant::now() + PATIENCE,
+        deadline: runtime::now() + PATIENCE,
         action,
     }
 }
@@ -159,7 +159,7 @@ async fn an_owner_may_take_its_time_to_finish() {
     let wire = wire(ServerOptions::default(), owner).await;
     // The deadline of the caller comes sooner.
     let finish = UploadRequest {
-        deadline: Instant::now(),
+        deadline: runtime::now(),
         ..request(UploadAction::Finish(sha256(b"x"), chunk(Vec::new())))
     };
     let answer = wire.peers.upload(PEER, finish).await;
