@@ -164,6 +164,7 @@ impl From<GcError> for AdminError {
             GcError::Refused(Rejection::OutOfBounds) => Invalid(message).into(),
             GcError::Paused(_)
             | GcError::NodeUnreachable(_)
+            | GcError::NodeFailed(..)
             | GcError::Refused(_)
             | GcError::NotAHolder => AdminError::Precondition(message),
             GcError::NotLeader | GcError::Busy | GcError::Interrupted(_) | GcError::Stopping => {

@@ -1,12 +1,15 @@
 //! How old this node's state may be: the last moment of which it is known to have everything acknowledged until then.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metadata::ids::LogIndex;
+use runtime::Age as _;
 use tokio::sync::Semaphore;
 
-use crate::{Registry, heal};
+use crate::error::not_stored;
+use crate::{Registry, Result};
 
 /// The note that carries a confirmation over a restart: Unix milliseconds, and the index applied by then.
 const NOTE: &str = "confirmed";
@@ -45,9 +48,15 @@ impl Confirmed {
 
     /// The age of the state at `revision` by the wall clock, for a process that has no confirmation of its own. Unknown if
     /// the clock or the state went back.
-    pub(crate) fn age_before_restart(&self, revision: LogIndex) -> Option<Duration> {
+    pub(crate) fn age_before_restart(
+        &self,
+        revision: LogIndex,
+        now: SystemTime,
+    ) -> Option<Duration> {
         let (moment, applied) = self.before_restart.get()?;
-        moment.elapsed().ok().filter(|_| revision >= *applied)
+        now.duration_since(*moment)
+            .ok()
+            .filter(|_| revision >= *applied)
     }
 }
 
@@ -55,28 +64,33 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let Some(interval) = registry.options.reads.confirm_interval else {
         return;
     };
-    heal::every(registry, "confirm the state", interval, move |registry| {
-        Box::pin(async move { registry.confirm_if_idle(interval).await })
+    let job = registry.job("confirm-state", "confirm the state", interval);
+    registry.repeat(job, move |registry| async move {
+        registry.confirm_if_idle(interval).await;
+        Ok::<(), Infallible>(())
     });
     if registry.options.reads.level.falls_back() {
         let loading = registry.clone();
         let load = async move { loading.load_confirmation().await };
         drop(registry.shutdown.spawn("load the confirmation", load));
-        heal::every(
-            registry,
-            "save the confirmation",
+        let job = registry.job(
+            "save-confirmation",
+            "save the time of the last confirmation",
             NOTE_INTERVAL,
-            |registry| Box::pin(async move { registry.save_confirmation().await }),
         );
+        // A node with a full disk still serves.
+        registry.repeat(job.advisory(true), |registry| async move {
+            registry.save_confirmation().await
+        });
     }
 }
 
 impl Registry {
     async fn confirm_if_idle(&self, interval: Duration) {
         let last = self.confirmed.last();
-        if last.is_none_or(|last| last.elapsed() >= interval) {
+        if last.is_none_or(|last| last.age() >= interval) {
             // Without a response the state just grows older.
-            let _ = self.barrier(Instant::now() + CONFIRM_TIMEOUT).await;
+            let _ = self.barrier(runtime::now() + CONFIRM_TIMEOUT).await;
         }
     }
 
@@ -93,18 +107,17 @@ impl Registry {
         }
     }
 
-    async fn save_confirmation(&self) {
-        let age = self.confirmed.last().map(|last| last.elapsed());
+    async fn save_confirmation(&self) -> Result<()> {
+        let age = self.confirmed.last().map(|last| last.age());
         let Some(age) = age.filter(|age| *age < NOTE_INTERVAL) else {
-            return;
+            return Ok(());
         };
-        let Ok(seen) = self.look(|_| Ok(())) else {
-            return;
-        };
-        let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age);
+        let seen = self.look(|_| Ok(()))?;
+        let unix_ms = Duration::from_millis(self.shutdown.clock().unix_ms()).saturating_sub(age);
         let note = format!("{} {}", unix_ms.as_millis(), seen.revision.0);
-        if let Err(error) = self.blobs.save_note(NOTE, note.into_bytes()).await {
-            tracing::debug!(%error, "failed to save the time of the last confirmation");
-        }
+        self.blobs
+            .save_note(NOTE, note.into_bytes())
+            .await
+            .map_err(not_stored)
     }
 }

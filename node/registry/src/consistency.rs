@@ -14,6 +14,7 @@ use metadata::ids::LogIndex;
 use metadata::log::{LogError, QuorumLoss};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
+use runtime::Age as _;
 
 use crate::error::{About, RegistryError, no_answer, refused, unreadable};
 use crate::read_level::Promise;
@@ -150,10 +151,10 @@ impl Registry {
         }
         let is_recent = || {
             let last = self.confirmed.last();
-            last.is_some_and(|moment| moment.elapsed() < offline) && self.log.may_answer_alone()
+            last.is_some_and(|moment| moment.age() < offline) && self.log.may_answer_alone()
         };
         let deadline = match is_recent() {
-            true => caller.deadline.min(Instant::now() + BLOB_PATIENCE),
+            true => caller.deadline.min(runtime::now() + BLOB_PATIENCE),
             false => caller.deadline,
         };
         match self.barrier(deadline).await {
@@ -172,7 +173,7 @@ impl Registry {
         // A request may name any bound; no question takes that long.
         let longest = longest.min(UPKEEP_TIMEOUT);
         let question = async move {
-            let asked = Instant::now();
+            let asked = runtime::now();
             // Without an answer the state grows older, and whom it is too old for asks again.
             if log.barrier(asked + longest).await.is_ok() {
                 confirmed.at(asked);
@@ -196,13 +197,13 @@ impl Registry {
         let entries = self.log.committed();
         // `Bounded` is a guarantee, and so must not depend on the wall clock.
         let before_restart = || {
-            let age = self.confirmed.age_before_restart(seen.revision);
+            let age = self
+                .confirmed
+                .age_before_restart(seen.revision, self.shutdown.clock().wall());
             age.filter(|_| promise.level.falls_back())
         };
         let lag = Lag {
-            age: confirmed
-                .map(|moment| moment.elapsed())
-                .or_else(before_restart),
+            age: confirmed.map(|moment| moment.age()).or_else(before_restart),
             entries: entries.map(|committed| committed.0.saturating_sub(seen.revision.0)),
         };
         Ok((seen, lag))
@@ -216,7 +217,7 @@ impl Registry {
         about: About<'_>,
     ) -> Result<Seen<Response>> {
         self.claim_for(&command);
-        let asked = Instant::now();
+        let asked = runtime::now();
         let outcome = Box::pin(self.propose_for(caller, command)).await?;
         // Applied here, behind everything that was acknowledged before. What is refused for its size alone need not have
         // been in the log.
@@ -247,7 +248,7 @@ impl Registry {
     }
 
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<()> {
-        let asked = Instant::now();
+        let asked = runtime::now();
         let passed = self.log.barrier(deadline);
         self.unless_quorum_lost(passed, LogError::QuorumLost)
             .await?;
@@ -323,7 +324,7 @@ impl Registry {
 
     /// Proposes upkeep of this node.
     pub(crate) async fn upkeep(&self, command: Command) -> Result<Seen<Response>> {
-        let deadline = Instant::now() + UPKEEP_TIMEOUT;
+        let deadline = runtime::now() + UPKEEP_TIMEOUT;
         let caller = Caller {
             host: String::new(),
             source_time: None,

@@ -91,7 +91,7 @@ impl Registry {
         let (log, repository) = (self.log.clone(), repository.clone());
         let look =
             move || metadata::log::read(&*log, |view| linked_of(view, &repository, &foreign));
-        let linked = tokio::task::spawn_blocking(look).await;
+        let linked = runtime::blocking(look).await;
         let linked = linked.map_err(|error| RegistryError::Internal(error.to_string()))?;
         parsed.facts.blobs.extend(linked.map_err(unreadable)?);
         Ok(())

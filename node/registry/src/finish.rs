@@ -1,7 +1,6 @@
 //! The end of an upload: the bytes become a blob on W nodes, then the log makes it visible.
 
 use std::pin::pin;
-use std::time::Instant;
 
 use bytes::BytesMut;
 use futures::future::{Either, select};
@@ -358,7 +357,7 @@ impl Registry {
             Command::CommitBlob(command)
         };
         let mut caller = goal.caller.clone();
-        caller.deadline = caller.deadline.max(Instant::now() + COMMIT_TIMEOUT);
+        caller.deadline = caller.deadline.max(runtime::now() + COMMIT_TIMEOUT);
         let seen = self
             .submit(command, &caller, About::Blob(&goal.digest))
             .await?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use metadata::log::{Behind, LogError};
 use oci::Reference;
+use runtime::Age as _;
 
 use crate::read_level::Promise;
 use crate::{Caller, ReadLevel, Registry, RegistryError, Result, Seen, SeenState};
@@ -135,14 +136,17 @@ impl Registry {
     }
 
     fn was_ever_current(&self) -> bool {
-        let before_restart =
-            |seen: Seen<()>| self.confirmed.age_before_restart(seen.revision).is_some();
+        let before_restart = |seen: Seen<()>| {
+            self.confirmed
+                .age_before_restart(seen.revision, self.shutdown.clock().wall())
+                .is_some()
+        };
         self.confirmed.last().is_some() || self.look(|_| Ok(())).is_ok_and(before_restart)
     }
 
     fn has_just_stalled(&self) -> bool {
         let last = self.confirmed.last();
-        last.is_some_and(|last| last.elapsed() < STALLED_MAX_AGE)
+        last.is_some_and(|last| last.age() < STALLED_MAX_AGE)
     }
 
     /// False if there is no quorum, or this node is too far behind it.

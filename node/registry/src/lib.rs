@@ -51,6 +51,7 @@ mod finish;
 mod freshness;
 pub mod gc;
 pub mod heal;
+mod jobs;
 pub mod lists;
 pub mod manifests;
 mod memory;
@@ -215,7 +216,7 @@ impl Registry {
             heal,
             warming: prefetch::Warming::default(),
             routes: routes::CachedTable::default(),
-            started: Instant::now(),
+            started: runtime::now(),
         });
         tend::start(&registry);
         confirmed::start(&registry);

@@ -1,7 +1,7 @@
 //! Manifests and the tags that point to them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition, PutManifest};
@@ -10,6 +10,7 @@ use metadata::placement::Topology;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, MediaType, Reference, RepositoryName, Tag};
+use runtime::Age as _;
 use storage::error::BlobError;
 
 use crate::error::{About, RegistryError};
@@ -94,7 +95,7 @@ impl Registry {
             };
             match body {
                 // Deleted while this request waited for memory: the reference may name another manifest by now.
-                Err(RegistryError::ManifestUnknown { .. }) if Instant::now() < caller.deadline => {}
+                Err(RegistryError::ManifestUnknown { .. }) if runtime::now() < caller.deadline => {}
                 body => {
                     let value = (value.0, body?);
                     return Ok(Seen { revision, value });
@@ -173,12 +174,12 @@ impl Registry {
         if body.len() as u64 > limit_bytes {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }
-        let queued_at = Instant::now();
+        let queued_at = runtime::now();
         let memory = self.memory.processing(body.len(), caller.deadline).await?;
         let tags = all_tags(reference, tags);
         let (registry, mut caller, repository) = (self.clone(), caller.clone(), repository.clone());
         // In a long queue, each push would otherwise get its turn just in time to end with an unknown outcome.
-        caller.deadline += queued_at.elapsed();
+        caller.deadline += queued_at.age();
         let (reference, content_type) = (reference.clone(), content_type.cloned());
         let task = async move {
             let _memory = memory;
@@ -247,7 +248,7 @@ impl Registry {
     async fn copies_come(&self, caller: &Caller, command: &PutManifest) -> bool {
         let limit = caller
             .deadline
-            .min(Instant::now() + self.options.copies_timeout);
+            .min(runtime::now() + self.options.copies_timeout);
         // Whether any is lacking; `None` when a node that is down has to make it.
         let lack = |view: &dyn MetadataView| {
             let topology = Topology::load(view)?;
@@ -264,7 +265,7 @@ impl Registry {
             }
             Ok(Some(false))
         };
-        while Instant::now() < limit {
+        while runtime::now() < limit {
             match self.look(lack).map(|seen| seen.value) {
                 Ok(Some(false)) => return true,
                 Ok(Some(true)) => tokio::time::sleep(COPIES_INTERVAL).await,
@@ -402,8 +403,7 @@ async fn parse(
     if body.len() < LARGE_BODY_BYTES {
         return facts::parse(expected, content_type.as_ref(), &body);
     }
-    let parsing =
-        tokio::task::spawn_blocking(move || facts::parse(expected, content_type.as_ref(), &body));
+    let parsing = runtime::blocking(move || facts::parse(expected, content_type.as_ref(), &body));
     parsing
         .await
         .unwrap_or_else(|error| Err(RegistryError::Internal(error.to_string())))

@@ -328,7 +328,7 @@ mod tests {
         let budget = MemoryBudget::new(16 * MIB);
         let large = budget.hold(zeros(4 * MIB)).unwrap();
         let mut waiting = Reservation::default();
-        let refused = budget.grow(&mut waiting, MIB, MIB, Instant::now()).await;
+        let refused = budget.grow(&mut waiting, MIB, MIB, runtime::now()).await;
         assert!(matches!(refused, Err(RegistryError::Overloaded)));
         let small = budget.hold(zeros(1024)).unwrap();
         assert_eq!(budget.used_bytes(), 4 * MIB + 1024);
@@ -342,7 +342,7 @@ mod tests {
         let mut stalled: [Reservation; 9] = Default::default();
         let mut admitted = 0;
         for body in &mut stalled {
-            let grown = budget.grow(body, SMALL_BODY_BYTES, MIB, Instant::now());
+            let grown = budget.grow(body, SMALL_BODY_BYTES, MIB, runtime::now());
             admitted += usize::from(grown.await.is_ok());
         }
         assert_eq!(admitted, 8);
@@ -353,10 +353,10 @@ mod tests {
     async fn large_transfers_cannot_starve_small_ones() {
         let budget = MemoryBudget::new(16 * MIB);
         let mut stalled = Vec::new();
-        while let Ok(transfer) = budget.transfer(MIB, Instant::now()).await {
+        while let Ok(transfer) = budget.transfer(MIB, runtime::now()).await {
             stalled.push(transfer);
         }
-        assert!(budget.transfer(1024, Instant::now()).await.is_ok());
+        assert!(budget.transfer(1024, runtime::now()).await.is_ok());
     }
 
     #[tokio::test]
@@ -365,7 +365,7 @@ mod tests {
         let digest = Digest::of(Algorithm::Sha256, b"");
         let mut readers = Vec::new();
         for _ in 0..10 {
-            let body = budget.share(digest, 3 * MIB, Instant::now(), || Ok(zeros(3 * MIB)));
+            let body = budget.share(digest, 3 * MIB, runtime::now(), || Ok(zeros(3 * MIB)));
             readers.push(body.await.unwrap());
         }
         assert_eq!(budget.used_bytes(), 3 * MIB);
@@ -376,7 +376,7 @@ mod tests {
     #[tokio::test]
     async fn a_stalled_transfer_is_held_to_one_small_piece() {
         let budget = MemoryBudget::new(16 * MIB);
-        let transfer = budget.transfer(usize::MAX, Instant::now()).await.unwrap();
+        let transfer = budget.transfer(usize::MAX, runtime::now()).await.unwrap();
         let mut pieces = Vec::new();
         while let Some(allowance) = transfer.next(MIB).now_or_never() {
             pieces.push(allowance);

@@ -247,7 +247,7 @@ impl OpenBlob {
 
     /// At least one byte, or an error: a source that ends early must not become a loop.
     async fn read_at(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {
-        let transfer = self.transfer(Instant::now() + MEMORY_WAIT).await?;
+        let transfer = self.transfer(runtime::now() + MEMORY_WAIT).await?;
         let allowance = transfer.next(limit_bytes).await;
         let mut bytes = self.read_some(offset, allowance.max_bytes).await?;
         if bytes.len() < CHUNK_BYTES && (bytes.len() as u64) < self.info.size_bytes {

@@ -1,7 +1,6 @@
 //! Authorizes a write where it commits, instead of after a barrier for each request (decision 26).
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -80,7 +79,7 @@ impl Registry {
         if let Some(Permit(check)) = caller.permit.clone() {
             let end = async move {
                 let current = log
-                    .barrier(Instant::now() + COMMIT_TIMEOUT)
+                    .barrier(runtime::now() + COMMIT_TIMEOUT)
                     .await
                     .map_err(RegistryError::Unavailable);
                 current

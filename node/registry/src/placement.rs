@@ -1,6 +1,6 @@
 //! Rules of placement, as an operator sets them and proves what they do.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::apply::{MAX_RECOUNT_BUDGET, apply};
 use metadata::changes::Overlay;
@@ -98,7 +98,7 @@ impl Registry {
             expected_revision: expected,
             rules,
         });
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let deadline = runtime::now() + PROPOSAL_TIMEOUT;
         let outcome = self.log.propose(command, subject, deadline).await?;
         match outcome.response {
             Response::Rejected(rejection) => Err(PlacementError::Refused(rejection)),
@@ -117,7 +117,7 @@ impl Registry {
                 .map_err(|_| PlacementError::Refused(Rejection::OutOfBounds))?;
             let outcome = self
                 .log
-                .propose(command, subject, Instant::now() + PROPOSAL_TIMEOUT)
+                .propose(command, subject, runtime::now() + PROPOSAL_TIMEOUT)
                 .await?;
             if let Response::Rejected(rejection) = outcome.response {
                 return Err(PlacementError::Refused(rejection));
@@ -174,7 +174,7 @@ impl Registry {
         };
         let log = self.log.clone();
         let look = move |view: &dyn MetadataView| Ok(rehearse(view, &command));
-        let rehearsal = tokio::task::spawn_blocking(move || log::read(&*log, look));
+        let rehearsal = runtime::blocking(move || log::read(&*log, look));
         rehearsal.await.map_err(|_| LogError::ShuttingDown)??
     }
 
@@ -223,7 +223,7 @@ impl Registry {
     }
 
     async fn placement_barrier(&self) -> Result<()> {
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let deadline = runtime::now() + PROPOSAL_TIMEOUT;
         Ok(self.log.barrier(deadline).await.map(drop)?)
     }
 }

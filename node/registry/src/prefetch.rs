@@ -22,7 +22,6 @@ use tokio::sync::Mutex;
 pub(crate) use self::image::Warming;
 pub use self::image::{EdgeImage, WarmProgress, WarmState};
 use crate::error::not_stored;
-use crate::heal::every;
 use crate::{Registry, Result};
 
 /// Between two looks at the log.
@@ -41,16 +40,15 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     }
     backfill::start(registry);
     let followed = Arc::new(Mutex::new(None::<LogIndex>));
-    every(registry, "prefetch", ROUND, move |registry| {
+    let job = registry.job("prefetch", "prefetch images", ROUND);
+    registry.repeat(job, move |registry| {
         let followed = followed.clone();
-        Box::pin(async move {
+        async move {
             if !registry.replication.cache().is_open().await {
-                return;
+                return Ok(());
             }
-            if let Err(error) = registry.follow_tags(&mut *followed.lock().await).await {
-                tracing::warn!(%error, "failed to prefetch images");
-            }
-        })
+            registry.follow_tags(&mut *followed.lock().await).await
+        }
     });
 }
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use replication::cache::CacheStatus;
+use runtime::Age as _;
 
 use crate::{ReadLevel, Registry};
 
@@ -61,7 +62,7 @@ impl Registry {
 
     /// The time since a quorum last confirmed this node's state.
     pub fn state_age(&self) -> Option<std::time::Duration> {
-        Some(self.confirmed.last()?.elapsed())
+        Some(self.confirmed.last()?.age())
     }
 
     /// Reads since this node started, at `Linearizable`, `Bounded` and `Local`.

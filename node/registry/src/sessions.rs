@@ -12,6 +12,7 @@ use metadata::ids::TicketId;
 use oci::{Algorithm, Digest, RepositoryName, UploadId};
 use replication::Spread;
 use replication::objects::ObjectUpload;
+use runtime::Age as _;
 use storage::blob::StagedBlob;
 use tokio::sync::OwnedMutexGuard;
 
@@ -80,7 +81,7 @@ impl Session {
         Session {
             id,
             repository,
-            opened: Instant::now(),
+            opened: runtime::now(),
             object: tokio::sync::Mutex::default(),
             arrived_bytes: AtomicU64::new(0),
             touched: AtomicBool::new(false),
@@ -135,7 +136,7 @@ impl Session {
     /// Notes that it is alive.
     pub(crate) fn touch(&self) {
         self.touched.store(true, Ordering::Relaxed);
-        let age_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let age_ms = u64::try_from(self.opened.age().as_millis()).unwrap_or(u64::MAX);
         self.alive_ms.store(age_ms, Ordering::Relaxed);
     }
 
@@ -155,7 +156,7 @@ impl Session {
     /// The time since it last received bytes.
     pub(crate) fn silence(&self) -> Duration {
         let alive = Duration::from_millis(self.alive_ms.load(Ordering::Relaxed));
-        self.opened.elapsed().saturating_sub(alive)
+        self.opened.age().saturating_sub(alive)
     }
 
     /// Tells a request that still writes to the session that it is over.
@@ -252,13 +253,13 @@ impl Sessions {
 
     /// Notes that a client was given a new one.
     pub(crate) fn note_opened(&self) {
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
     }
 
     /// Whether a client is in the middle of an upload: it opened one, or sent something, within `quiet`.
     pub(crate) fn are_busy(&self, quiet: Duration) -> bool {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        newest.is_some_and(|opened| opened.elapsed() < quiet)
+        newest.is_some_and(|opened| opened.age() < quiet)
             || self.open().values().any(|session| session.is_busy(quiet))
     }
 

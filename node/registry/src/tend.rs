@@ -1,17 +1,19 @@
 //! Keeping upload sessions alive while bytes come, and clearing away those that are over.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::command::{Command, RenewTickets};
 use metadata::ids::TicketId;
 use metadata::query::{self, TicketState};
 use oci::RepositoryName;
+use runtime::Age as _;
+use runtime::Job;
 
 use crate::error::not_stored;
 use crate::failpoints::hit;
 use crate::sessions::{Session, ticket_of_name};
-use crate::{Registry, Result};
+use crate::{Registry, RegistryError, Result};
 
 /// Most tickets that one entry can renew.
 const RENEWED_PER_ENTRY: usize = 4096;
@@ -31,19 +33,15 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(50);
 /// time, so a third of an upload's lifetime in real time is often enough.
 pub(crate) fn start(registry: &Arc<Registry>) {
     let interval = Duration::from_millis(registry.options.upload_ttl_ms / 3).max(SHORTEST_INTERVAL);
-    let stop = registry.shutdown.token();
-    let tended: Weak<Registry> = Arc::downgrade(registry);
-    drop(registry.shutdown.spawn("tend uploads", async move {
-        // Starting with what a restart left behind.
-        while let Some(registry) = tended.upgrade() {
-            registry.tend_uploads().await;
-            drop(registry);
-            tokio::select! {
-                () = tokio::time::sleep(interval) => {}
-                () = stop.cancelled() => return,
-            }
+    // The first run clears what a restart left behind.
+    let job = Job::new(&registry.shutdown, "uploads", "maintain uploads", interval)
+        .retrying(SHORTEST_INTERVAL, interval);
+    registry.repeat(job, |registry| async move {
+        match registry.tend_uploads().await {
+            Err(RegistryError::Unavailable(_)) if !registry.log.has_quorum() => Ok(()),
+            tended => tended,
         }
-    }));
+    });
 }
 
 impl Registry {
@@ -62,21 +60,15 @@ impl Registry {
     }
 
     /// One round. What fails is tried again in the next one.
-    pub(crate) async fn tend_uploads(&self) {
+    pub(crate) async fn tend_uploads(&self) -> Result<()> {
         let sessions = self.sessions.all();
-        if let Err(error) = self.renew(&sessions).await {
-            tracing::warn!(error = %error, "failed to renew upload tickets");
-        }
+        let renewed = self.renew(&sessions).await;
         for session in sessions {
-            match self.is_closed(session.ticket()) {
-                Ok(true) => self.clear(&session).await,
-                Ok(false) => {}
-                Err(error) => tracing::warn!(error = %error, "failed to read a ticket"),
+            if self.is_closed(session.ticket())? {
+                self.clear(&session).await;
             }
         }
-        if let Err(error) = self.clear_staged().await {
-            tracing::warn!(error = %error, "failed to list leftover upload files");
-        }
+        renewed.and(self.clear_staged().await)
     }
 
     /// Renews the tickets of the sessions that received bytes since the last round.
@@ -85,7 +77,7 @@ impl Registry {
             Duration::from_millis(self.options.upload_ttl_ms).saturating_mul(LIFETIMES_MAX);
         let alive: Vec<&Arc<Session>> = sessions
             .iter()
-            .filter(|session| session.opened.elapsed() < oldest && session.take_touched())
+            .filter(|session| session.opened.age() < oldest && session.take_touched())
             .collect();
         let mut outcome = Ok(());
         for batch in alive.chunks(RENEWED_PER_ENTRY) {

@@ -134,7 +134,7 @@ impl Tickets {
         });
         let outcome = self
             .log
-            .propose(command, "", Instant::now() + REFILL_TIMEOUT)
+            .propose(command, "", runtime::now() + REFILL_TIMEOUT)
             .await?;
         match outcome.response {
             Response::TicketsOpened { first, count } => {

@@ -116,7 +116,9 @@ pub fn of_view(error: &ViewError) -> Status {
 pub(super) fn of_gc(error: &GcError) -> Status {
     let message = error.to_string();
     match error {
-        GcError::Paused(_) | GcError::NodeUnreachable(_) => Status::failed_precondition(message),
+        GcError::Paused(_) | GcError::NodeUnreachable(_) | GcError::NodeFailed(..) => {
+            Status::failed_precondition(message)
+        }
         GcError::NotAHolder => Status::invalid_argument(message),
         GcError::Busy => Status::resource_exhausted(message),
         GcError::Refused(rejection) => of_rejection(rejection, message),

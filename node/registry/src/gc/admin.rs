@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::command::{Command, PauseGc, UnneededManifest};
 use metadata::ids::{LogTime, NodeId, RepositoryId, TicketId};
@@ -10,6 +10,7 @@ use metadata::key::{self, Reader, Table};
 use metadata::query::{self, Due, TicketRecord, TicketState, Unneeded};
 use metadata::response::Rejection;
 use oci::Digest;
+use runtime::Age as _;
 use storage::blob::TrashUsage;
 
 use super::stepper::limits;
@@ -140,9 +141,7 @@ impl Registry {
         Local {
             node: self.log.node_id(),
             is_leader: self.log.is_leader(),
-            last_round: last
-                .as_ref()
-                .map(|(at, round)| (at.elapsed(), round.clone())),
+            last_round: last.as_ref().map(|(at, round)| (at.age(), round.clone())),
             rounds,
             busy_rounds,
             verifying_manifests: scan.as_ref().map(|count| count.load(Ordering::Relaxed)),
@@ -283,7 +282,7 @@ impl Registry {
 
     /// What was done before the question is in the answer.
     pub(crate) async fn gc_barrier(&self) -> Result<(), GcError> {
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let deadline = runtime::now() + PROPOSAL_TIMEOUT;
         let barrier = self.log.barrier(deadline).await;
         barrier.map(drop).map_err(GcError::Unavailable)
     }

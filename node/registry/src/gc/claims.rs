@@ -8,6 +8,7 @@ use std::time::Duration;
 use metadata::command::Command;
 use metadata::ids::LogIndex;
 use oci::{Digest, RepositoryName};
+use runtime::Age as _;
 use tokio::time::Instant;
 
 use super::GcError;
@@ -153,7 +154,7 @@ impl Registry {
         self.gc.claims.claim(repository, digest, applied);
     }
 
-    /// This node's part of [`Registry::gc_run_now`].
+    /// This node's part of [`Registry::collect_now`].
     pub async fn blob_uses(
         &self,
         links: &[(RepositoryName, Digest)],
@@ -163,7 +164,7 @@ impl Registry {
         let sessions = self.sessions.all();
         for session in sessions.iter().filter(|one| time_left(one).is_some()) {
             let oldest = uploads.entry(session.repository.clone()).or_default();
-            *oldest = session.opened.elapsed().max(*oldest);
+            *oldest = session.opened.age().max(*oldest);
         }
         let mut state = self.gc.claims.lock();
         state.reported = Some(Instant::now());

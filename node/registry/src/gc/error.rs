@@ -13,6 +13,9 @@ pub enum GcError {
         "node {0} does not respond, and may have pushes in progress; retry once it is back, down or removed"
     )]
     NodeUnreachable(metadata::ids::NodeId),
+    /// Another node responded to such a round with an error.
+    #[error("node {0} failed to free its space: {1}")]
+    NodeFailed(metadata::ids::NodeId, String),
     /// Rounds happen on the leader only.
     #[error("this node is not the leader")]
     NotLeader,

@@ -7,6 +7,7 @@ use metadata::apply::MAX_FORGOTTEN_PER_COMMAND;
 use metadata::command::{Command, ForgetTags};
 use metadata::feature_level::{self, HISTORY_LEVEL};
 use metadata::query;
+use runtime::Age as _;
 
 use super::GcError;
 use crate::Registry;
@@ -42,7 +43,7 @@ impl Registry {
                 feature_level::is_active(view, HISTORY_LEVEL)?,
             ))
         })?;
-        let rests = pass.ended_at.is_some_and(|at| at.elapsed() < PASS_INTERVAL);
+        let rests = pass.ended_at.is_some_and(|at| at.age() < PASS_INTERVAL);
         if !is_active || now.log_time.0 < min_age_ms || (rests && !is_wanted) {
             return Ok(());
         }
@@ -58,7 +59,7 @@ impl Registry {
                 self.gc_propose(Command::ForgetTags(ForgetTags { epoch, tags }), "")
                     .await?;
             }
-            pass.ended_at = pass.cursor.is_none().then(Instant::now);
+            pass.ended_at = pass.cursor.is_none().then(runtime::now);
             if !is_wanted || pass.cursor.is_none() {
                 return Ok(());
             }

@@ -1,7 +1,7 @@
 //! A round without waiting periods. It frees the blobs of deleted images, and spares the others that a push may need.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metadata::apply::{MAX_BLOBS_PER_COMMAND, MAX_TICKETS_PER_COMMAND};
@@ -63,7 +63,7 @@ impl Registry {
         abandons_pushes: bool,
     ) -> Result<ImmediateRound, GcError> {
         self.log
-            .require_level(GUARDS_LEVEL, Instant::now() + PROPOSAL_TIMEOUT)
+            .require_level(GUARDS_LEVEL, runtime::now() + PROPOSAL_TIMEOUT)
             .await
             .map_err(GcError::Unavailable)?;
         // Before anything is purged.
@@ -213,7 +213,9 @@ impl Registry {
                 .await?;
         }
         self.gc_barrier().await?;
-        self.tend_uploads().await;
+        if let Err(error) = self.tend_uploads().await {
+            tracing::warn!(%error, "failed to remove abandoned uploads");
+        }
         Ok(rest)
     }
 

@@ -128,6 +128,7 @@ pub(crate) struct Gc {
     rounds: mpsc::Sender<Reply>,
     pub(crate) activity: Activity,
     pub(crate) claims: claims::Claims,
+    stuck: sweeper::Stuck,
 }
 
 impl Gc {
@@ -140,6 +141,7 @@ impl Gc {
                 rounds,
                 activity,
                 claims: claims::Claims::default(),
+                stuck: sweeper::Stuck::default(),
             },
             requests,
         )

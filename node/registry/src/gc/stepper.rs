@@ -16,6 +16,8 @@ use metadata::command::{
 use metadata::ids::LogTime;
 use metadata::query::{self, GcStatus, Unneeded};
 use metadata::response::{GcStepped, Rejection, Response};
+use runtime::Age as _;
+use runtime::Job;
 use storage::failpoints::blob_hit;
 use tokio::sync::{mpsc, oneshot};
 
@@ -43,57 +45,64 @@ pub(crate) struct Memory {
 }
 
 pub(super) fn start(registry: &Arc<Registry>, mut requests: mpsc::Receiver<Reply>) {
-    let options = registry.options.gc.clone();
-    let stop = registry.shutdown.token();
+    let options = &registry.options.gc;
+    let leads = metadata::log::leading(&registry.log);
+    let is_automatic = options.is_automatic;
+    let job = Job::new(
+        &registry.shutdown,
+        "gc",
+        "collect garbage",
+        options.interval,
+    );
+    let mut job = job
+        .on_leader(move || is_automatic && leads())
+        .delayed()
+        .steady();
     let collected: Weak<Registry> = Arc::downgrade(registry);
-    drop(registry.shutdown.spawn("garbage collection", async move {
-        let mut memory = Memory::default();
-        loop {
-            let reply = tokio::select! {
-                request = requests.recv() => match request {
-                    Some(reply) => Some(reply),
-                    None => return,
-                },
-                () = tokio::time::sleep(options.interval) => None,
-                () = stop.cancelled() => return,
-            };
-            let Some(registry) = collected.upgrade() else {
-                return;
-            };
-            tokio::select! {
-                () = registry.step(&mut memory, reply) => {}
-                () = stop.cancelled() => return,
+    registry
+        .shutdown
+        .background("garbage collection", async move {
+            let mut memory = Memory::default();
+            loop {
+                let reply = tokio::select! {
+                    request = requests.recv() => match request {
+                        Some(reply) => Some(reply),
+                        None => return,
+                    },
+                    is_due = job.wait() => if is_due { None } else { continue },
+                };
+                let Some(registry) = collected.upgrade() else {
+                    return;
+                };
+                if let Some(reply) = reply {
+                    // Whoever asked may have gone.
+                    drop(reply.send(registry.step(&mut memory, true).await));
+                    continue;
+                }
+                let round = async {
+                    match registry.step(&mut memory, false).await {
+                        // `health` has a warning of its own for a pause.
+                        Ok(_) | Err(GcError::Paused(_)) => Ok(()),
+                        Err(error) => Err(error),
+                    }
+                };
+                job.run(round).await;
             }
-        }
-    }));
+        });
 }
 
 impl Registry {
     /// A round that the clock or an operator asked for.
-    async fn step(&self, memory: &mut Memory, reply: Option<Reply>) {
-        let is_wanted = reply.is_some();
-        let is_on_duty = self.options.gc.is_automatic && self.log.is_leader();
-        if !is_wanted && !is_on_duty {
-            return;
+    async fn step(&self, memory: &mut Memory, is_wanted: bool) -> Result<GcRound, GcError> {
+        let round = self.round(memory, is_wanted).await?;
+        let activity = &self.gc.activity;
+        activity.rounds.fetch_add(1, Ordering::Relaxed);
+        if round != GcRound::default() {
+            activity.busy_rounds.fetch_add(1, Ordering::Relaxed);
         }
-        let outcome = self.round(memory, is_wanted).await;
-        if let Ok(round) = &outcome {
-            let activity = &self.gc.activity;
-            activity.rounds.fetch_add(1, Ordering::Relaxed);
-            if *round != GcRound::default() {
-                activity.busy_rounds.fetch_add(1, Ordering::Relaxed);
-            }
-            let last = activity.last_round.lock();
-            *last.unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), round.clone()));
-        }
-        match (reply, outcome) {
-            // Whoever asked may have gone.
-            (Some(reply), outcome) => drop(reply.send(outcome)),
-            (None, Ok(_) | Err(GcError::Paused(_))) => {}
-            (None, Err(error)) => {
-                tracing::debug!(error = %error, "failed to finish a garbage collection round");
-            }
-        }
+        let last = activity.last_round.lock();
+        *last.unwrap_or_else(PoisonError::into_inner) = Some((runtime::now(), round.clone()));
+        Ok(round)
     }
 
     /// Asks the stepper of this node for a round now.
@@ -200,14 +209,14 @@ impl Registry {
             round.kept_for_backup = blobs.len() as u64;
             return Ok(());
         }
-        let last = memory.verified_at.map(|at| at.elapsed());
+        let last = memory.verified_at.map(|at| at.age());
         if !is_wanted && last.is_some_and(|elapsed| elapsed < options.verify_interval) {
             round.unverified_blobs = blobs.len() as u64;
             return Ok(());
         }
         round.is_more_due |= blobs.len() == CANDIDATES_MAX;
         let verdict = self.verify(&blobs, round).await?;
-        memory.verified_at = Some(Instant::now());
+        memory.verified_at = Some(runtime::now());
         let held = match verdict {
             Verdict::Agreed { held } => held,
             Verdict::Disagreed { reason } => {
@@ -337,7 +346,7 @@ impl Registry {
         command: Command,
         subject: &str,
     ) -> Result<Response, GcError> {
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let deadline = runtime::now() + PROPOSAL_TIMEOUT;
         let outcome = self.log.propose(command, subject, deadline).await;
         match outcome.map_err(GcError::Unavailable)?.response {
             Response::Rejected(rejection) => Err(GcError::Refused(rejection)),

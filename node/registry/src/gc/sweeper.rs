@@ -6,10 +6,11 @@
 //! history may not reach back to where this node left it, as after the installation of a snapshot, and on an edge when
 //! the rules of placement changed. Both ask the blob store, which asks the state under the lock of the digest.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use metadata::apply::DELETED_TTL_MS;
@@ -17,6 +18,8 @@ use metadata::ids::{LogIndex, LogTime};
 use metadata::placement::PlacementRules;
 use metadata::query;
 use oci::Digest;
+use runtime::Age as _;
+use runtime::Job;
 use storage::blob::{self, Unlink, WalkCursor};
 use storage::failpoints::blob_hit;
 
@@ -48,6 +51,23 @@ struct Progress {
     emptied_at: Option<Instant>,
 }
 
+/// Blobs whose file could not be removed. Those beyond a page wait for the next walk.
+#[derive(Default)]
+pub(super) struct Stuck(Mutex<BTreeSet<Digest>>);
+
+impl Stuck {
+    fn add(&self, digest: Digest) {
+        let mut stuck = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if stuck.len() < PAGE {
+            stuck.insert(digest);
+        }
+    }
+
+    fn take(&self) -> BTreeSet<Digest> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
 /// A walk under way: over the blobs, then over the directories.
 enum Walk {
     /// Behind this one.
@@ -58,22 +78,12 @@ enum Walk {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let interval = registry.options.gc.interval;
-    let stop = registry.shutdown.token();
-    let swept: Weak<Registry> = Arc::downgrade(registry);
-    drop(registry.shutdown.spawn("sweep blobs", async move {
-        let mut progress = Progress::default();
-        while let Some(registry) = swept.upgrade() {
-            let pause = tokio::select! {
-                pause = registry.sweep(&mut progress, interval) => pause,
-                () = stop.cancelled() => return,
-            };
-            drop(registry);
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = stop.cancelled() => return,
-            }
-        }
-    }));
+    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval).steady();
+    let progress = Arc::new(tokio::sync::Mutex::new(Progress::default()));
+    registry.repeat(job, move |registry| {
+        let progress = progress.clone();
+        async move { registry.sweep(&mut *progress.lock().await).await }
+    });
 }
 
 impl Registry {
@@ -82,23 +92,44 @@ impl Registry {
         self.gc_barrier().await?;
         let mut progress = Progress::default();
         while self.follow_history(&mut progress).await? {}
-        let far_future = SystemTime::now() + Duration::from_secs(u32::MAX.into());
+        let far_future = self.shutdown.clock().wall() + Duration::from_secs(u32::MAX.into());
         while self.blobs.empty_trash(far_future, PAGE).await?.files == PAGE as u64 {}
         Ok(())
     }
 
-    /// One bounded piece of work; returns how long to rest.
-    async fn sweep(&self, progress: &mut Progress, interval: Duration) -> Duration {
-        let started = Instant::now();
-        match self.sweep_once(progress).await {
-            // As long as it works it rests, so that requests have at least half of the disk.
-            Ok(true) => started.elapsed(),
-            Ok(false) => interval,
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to sweep blobs; will retry");
-                interval
+    /// Everything that is due, and then the files that could not be removed before.
+    async fn sweep(&self, progress: &mut Progress) -> Result<(), GcError> {
+        let swept = async {
+            let mut started = runtime::now();
+            while self.sweep_once(progress).await? {
+                // As long as it works it rests, so that requests have at least half of the disk.
+                tokio::time::sleep(started.age()).await;
+                started = runtime::now();
             }
+            self.retry_stuck().await
+        };
+        match swept.await {
+            Err(GcError::Unavailable(_)) if !self.log.has_quorum() => Ok(()),
+            swept => swept,
         }
+    }
+
+    async fn retry_stuck(&self) -> Result<(), GcError> {
+        let mut outcome = Ok(());
+        for digest in self.gc.stuck.take() {
+            let retried = async {
+                self.sweep_blob(&digest).await?;
+                // A failed unlink leaves the file without its record. If the state knows the blob, the walk decides.
+                if !self.awaits_offer().await
+                    && self.gc_look(|view| query::blob(view, &digest))?.is_none()
+                {
+                    self.blobs.discard_orphan(&digest).await?;
+                }
+                Ok(())
+            };
+            outcome = outcome.and(retried.await.inspect_err(|_| self.gc.stuck.add(digest)));
+        }
+        outcome
     }
 
     /// Whether there is more to do at once.
@@ -111,25 +142,27 @@ impl Registry {
         }
         self.follow_rules(progress).await?;
         let options = &self.options.gc;
-        let is_over =
-            |at: Option<Instant>, after: Duration| at.is_none_or(|at| at.elapsed() >= after);
+        let is_over = |at: Option<Instant>, after: Duration| at.is_none_or(|at| at.age() >= after);
         if progress.walk.is_none() && is_over(progress.walked_at, options.walk_interval) {
             progress.walk = Some(Walk::Blobs(None));
         }
         if let Some(walk) = &mut progress.walk {
             if self.walk(walk).await? {
                 progress.walk = None;
-                progress.walked_at = Some(Instant::now());
+                progress.walked_at = Some(runtime::now());
                 self.gc.activity.walks.fetch_add(1, Ordering::Relaxed);
             }
             return Ok(true);
         }
         if is_over(progress.emptied_at, options.interval * TRASH_INTERVALS) {
-            let gone = self.blobs.empty_trash(SystemTime::now(), PAGE).await?;
+            let gone = self
+                .blobs
+                .empty_trash(self.shutdown.clock().wall(), PAGE)
+                .await?;
             if gone.files == PAGE as u64 {
                 return Ok(true);
             }
-            progress.emptied_at = Some(Instant::now());
+            progress.emptied_at = Some(runtime::now());
         }
         Ok(false)
     }
@@ -150,7 +183,7 @@ impl Registry {
         }
         progress.seen = Some(now);
         if let Some(last) = page.last() {
-            // Behind them even when one fails: the next walk tries again.
+            // Behind them even when one fails: that one is retried by itself.
             progress.followed = Some((last.record.deleted_index, last.digest));
         }
         self.sweep_blobs(page.iter().map(|deleted| deleted.digest).collect())
@@ -225,7 +258,11 @@ impl Registry {
     async fn sweep_blobs(&self, digests: Vec<Digest>) -> Result<(), GcError> {
         let is_busy = self.peers.serves_clients(self.log.node_id());
         futures::stream::iter(digests)
-            .map(|digest| async move { self.sweep_blob(&digest).await })
+            .map(|digest| async move {
+                self.sweep_blob(&digest)
+                    .await
+                    .inspect_err(|_| self.gc.stuck.add(digest))
+            })
             .buffer_unordered(if is_busy { 1 } else { UNLINKS_AT_ONCE })
             .fold(Ok(()), |so_far, swept| ready(so_far.and(swept)))
             .await
@@ -256,6 +293,7 @@ impl Registry {
             let digest = &orphan.digest;
             if let Err(error) = self.adopt_or_discard(digest).await {
                 tracing::warn!(%digest, %error, "failed to adopt or remove an orphaned blob");
+                self.gc.stuck.add(*digest);
             }
         }
         for name in &found.staged {

@@ -20,13 +20,13 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use metadata::ids::RepositoryId;
 use metadata::log::{self, MetadataLog};
 use metadata::query::{self, ManifestBody};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Manifest, ParseError};
+use runtime::Age as _;
 
 use super::GcError;
 
@@ -61,10 +61,10 @@ pub(crate) async fn verify(
     let mut held = BTreeSet::new();
     let mut after = None;
     loop {
-        let started = Instant::now();
+        let started = runtime::now();
         let (log, wanted) = (log.clone(), candidates.clone());
         let page = move || log::read(&*log, |view| look_at_page(view, &wanted, after));
-        let page = tokio::task::spawn_blocking(page).await;
+        let page = runtime::blocking(page).await;
         let page = page.map_err(|_| GcError::Stopping)??;
         scanned.fetch_add(page.manifests, Ordering::Relaxed);
         held.extend(page.held);
@@ -75,7 +75,7 @@ pub(crate) async fn verify(
         if after.is_none() {
             return Ok(Verdict::Agreed { held });
         }
-        tokio::time::sleep(started.elapsed()).await;
+        tokio::time::sleep(started.age()).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Comparing the directory with the state (protocols.md section 7, anti-entropy): names and lengths, no bytes.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::query;
 use oci::Digest;
@@ -29,32 +29,34 @@ pub(super) fn first_at(options: &HealOptions, draw: f64) -> Duration {
 impl Registry {
     /// Compares when it is time and this node has applied what the others have: while it lags, what they dropped or
     /// deleted meanwhile would look lost, and every such copy would be looked at for nothing.
-    pub(crate) async fn check_if_due(self: &Arc<Self>) {
-        if self.heal.memory().next_check > self.heal_clock() {
-            return;
+    /// Returns the pause before the next look.
+    pub(crate) async fn check_if_due(self: &Arc<Self>) -> Result<Duration> {
+        let options = &self.options.heal;
+        let early = self
+            .heal
+            .memory()
+            .next_check
+            .saturating_sub(self.heal_clock());
+        if !early.is_zero() {
+            return Ok(early);
         }
-        if let Err(error) = self.log.barrier(Instant::now() + CATCH_UP_TIME).await {
+        if let Err(error) = self.log.barrier(runtime::now() + CATCH_UP_TIME).await {
             tracing::debug!(%error, "check of local copies postponed until this node has caught up");
-            return;
+            return Ok(options.repair_interval.min(options.check_interval));
         }
-        self.check_copies().await;
-        let now = self.heal_clock();
-        self.heal.memory().next_check = now + self.options.heal.check_interval;
+        self.check_copies().await?;
+        self.heal.memory().next_check = self.heal_clock() + options.check_interval;
+        Ok(options.check_interval)
     }
 
     /// One comparison of everything.
-    pub(crate) async fn check_copies(self: &Arc<Self>) {
-        match self.compare_placements().await {
-            Ok(()) => {
-                let now = self.heal_clock();
-                let mut memory = self.heal.memory();
-                memory.counts.checks += 1;
-                memory.last_check = Some(now);
-            }
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to check local copies")
-            }
-        }
+    pub(crate) async fn check_copies(self: &Arc<Self>) -> Result<()> {
+        self.compare_placements().await?;
+        let now = self.heal_clock();
+        let mut memory = self.heal.memory();
+        memory.counts.checks += 1;
+        memory.last_check = Some(now);
+        Ok(())
     }
 
     async fn compare_placements(self: &Arc<Self>) -> Result<()> {

@@ -72,7 +72,7 @@ impl Registry {
         let log = self.log.clone();
         let read =
             move || metadata::log::read(&*log, |view| page(view, after, damaged, with_images));
-        let page = tokio::task::spawn_blocking(read).await;
+        let page = runtime::blocking(read).await;
         page.map_err(|error| RegistryError::Internal(error.to_string()))?
             .map_err(unreadable)
     }

@@ -33,14 +33,13 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use metadata::ids::NodeId;
 use oci::Digest;
-use runtime::Pacer;
-use tokio::sync::Semaphore;
+use runtime::{Job, Pacer};
+use tokio::sync::{Notify, Semaphore};
 
 use crate::Registry;
 use crate::options::HealOptions;
@@ -63,6 +62,8 @@ pub(crate) struct Heal {
     inspections: Semaphore,
     /// Saves asking the blob store once it has nothing left to offer.
     has_offered: AtomicBool,
+    rebalance_requested: Arc<Notify>,
+    scrub_requested: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -73,6 +74,8 @@ struct Memory {
     lost_regions: Option<Vec<String>>,
     counts: HealCounts,
     running: BTreeSet<Digest>,
+    /// The last repair that failed, until another succeeds or that blob needs none.
+    failed_repair: Option<repair::Failure>,
     /// Copies being looked at because a read failed.
     inspected: BTreeSet<Digest>,
     /// Whether all manifests were read since the start.
@@ -103,6 +106,8 @@ impl Heal {
             scrub_pacer: Pacer::new(options.scrub_bytes_per_second),
             inspections: Semaphore::new(INSPECTIONS_AT_ONCE),
             has_offered: AtomicBool::new(false),
+            rebalance_requested: Arc::default(),
+            scrub_requested: Arc::default(),
         }
     }
 
@@ -112,60 +117,54 @@ impl Heal {
     }
 }
 
-/// Starts every worker; they end when `registry` is dropped or its shutdown begins.
+/// Starts every job.
 pub(crate) fn start(registry: &Arc<Registry>) {
-    let options = &registry.options.heal;
-    let round = options.repair_interval;
-    every(registry, "repair", round, |registry| {
-        Box::pin(async move { registry.repair_round().await })
-    });
-    every(registry, "node states", round, |registry| {
-        Box::pin(async move { registry.watch_nodes().await })
-    });
-    every(registry, "lost regions", regions::INTERVAL, |registry| {
-        Box::pin(async move { registry.watch_regions().await })
+    let (heal, round) = (&registry.heal, registry.options.heal.repair_interval);
+    let job = |name, action| registry.job(name, action, round);
+    registry.repeat(
+        job("repair", "repair missing copies"),
+        |registry| async move { registry.repair_round().await },
+    );
+    registry.repeat(
+        job("node-states", "change the state of a node"),
+        |registry| async move { registry.watch_nodes().await },
+    );
+    let lost_regions = registry.job("lost-regions", "record the lost regions", regions::INTERVAL);
+    registry.repeat(lost_regions, |registry| async move {
+        registry.watch_regions().await
     });
     offer::start(registry);
-    every(registry, "surplus copies", round, |registry| {
-        Box::pin(async move { registry.trim_surplus().await })
+    registry.repeat(job("trim", "drop surplus copies"), |registry| async move {
+        registry.trim_surplus().await
     });
-    every(registry, "rebalance", round, |registry| {
-        Box::pin(async move { registry.rebalance_if_wanted().await })
+    let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
+        .retrying(round, round)
+        .woken_by(heal.rebalance_requested.clone());
+    registry.repeat_paced(rebalance, |registry| async move {
+        registry.rebalance_if_wanted().await
     });
-    every(registry, "placement rules", round, |registry| {
-        Box::pin(async move { registry.recount_links().await })
+    registry.repeat(
+        job("recount", "apply new placement rules"),
+        |registry| async move { registry.recount_links().await },
+    );
+    let interval = registry.options.heal.check_interval;
+    let mut check = Job::new(
+        &registry.shutdown,
+        "check-copies",
+        "check local copies",
+        interval,
+    );
+    check.run_next_in(
+        heal.memory()
+            .next_check
+            .saturating_sub(registry.heal_clock()),
+    );
+    registry.repeat_paced(check, |registry| async move {
+        registry.check_if_due().await.map(Some)
     });
-    let look = round.min(options.check_interval);
-    every(registry, "check copies", look, |registry| {
-        Box::pin(async move { registry.check_if_due().await })
-    });
-    every(registry, "scrub", round, |registry| {
-        Box::pin(async move { registry.scrub_if_due().await })
-    });
-}
-
-/// Runs `step` again and again, `pause` apart, until the registry is gone.
-pub(crate) fn every(
-    registry: &Arc<Registry>,
-    name: &'static str,
-    pause: Duration,
-    step: impl Fn(Arc<Registry>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
-) {
-    let stop = registry.shutdown.token();
-    let healed: Weak<Registry> = Arc::downgrade(registry);
-    drop(registry.shutdown.spawn(name, async move {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = stop.cancelled() => return,
-            }
-            let Some(registry) = healed.upgrade() else {
-                return;
-            };
-            tokio::select! {
-                () = step(registry) => {}
-                () = stop.cancelled() => return,
-            }
-        }
-    }));
+    let scrub = job("scrub", "scrub").woken_by(heal.scrub_requested.clone());
+    registry.repeat(
+        scrub,
+        |registry| async move { registry.scrub_if_due().await },
+    );
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::log::LogError;
@@ -84,7 +84,7 @@ impl Registry {
 
     /// False after the last page.
     async fn offer_page(&self, after: &mut Option<Digest>) -> Result<bool> {
-        self.barrier(Instant::now() + replication::COMMIT_TIMEOUT)
+        self.barrier(runtime::now() + replication::COMMIT_TIMEOUT)
             .await?;
         let topology = self.look(Topology::load)?.value;
         let own = topology.nodes.get(&self.log.node_id());

@@ -123,6 +123,13 @@ impl Planner {
         due.into_iter().map(|due| due.blob).collect()
     }
 
+    /// Ends the blob's back-off.
+    pub(super) fn retry(&mut self, digest: &Digest) {
+        if let Some(known) = self.known.get_mut(digest) {
+            known.not_before = Duration::ZERO;
+        }
+    }
+
     pub(super) fn succeeded(&mut self, digest: &Digest) {
         self.known.remove(digest);
     }

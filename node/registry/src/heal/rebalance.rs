@@ -5,6 +5,7 @@
 //! is the least proven one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use metadata::ids::NodeId;
@@ -62,6 +63,7 @@ impl Registry {
         }
         let note = if is_running { RUNNING } else { b"" };
         let saved = self.blobs.save_note(NOTE, note.to_vec()).await;
+        self.heal.rebalance_requested.notify_one();
         saved.map_err(not_stored)
     }
 
@@ -94,17 +96,19 @@ impl Registry {
         Ok(note.as_deref() == Some(RUNNING))
     }
 
-    pub(super) async fn rebalance_if_wanted(self: &Arc<Self>) {
-        if !self.is_rebalancing().await.unwrap_or(false) || self.awaits_offer().await {
-            return;
+    /// Returns the pause before the next look.
+    pub(super) async fn rebalance_if_wanted(self: &Arc<Self>) -> Result<Option<Duration>> {
+        if self.is_rebalancing().await? {
+            if self.awaits_offer().await {
+                return Ok(Some(self.options.heal.repair_interval));
+            }
+            self.rebalance().await?;
         }
-        if let Err(error) = self.rebalance().await {
-            tracing::warn!(%error, "failed to rebalance; will retry");
-        }
+        Ok(Some(crate::jobs::UNTIL_WOKEN))
     }
 
     async fn rebalance(self: &Arc<Self>) -> Result<()> {
-        self.barrier(std::time::Instant::now() + replication::COMMIT_TIMEOUT)
+        self.barrier(runtime::now() + replication::COMMIT_TIMEOUT)
             .await?;
         let status = self.rebalance_status().await?;
         let mut lacking = status.share_bytes.saturating_sub(status.held_bytes);

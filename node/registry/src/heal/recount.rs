@@ -1,6 +1,6 @@
 //! Counting links anew, after repositories may have got another rule of placement.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::command::{Command, RecountLinks};
 use metadata::placement::PlacementRules;
@@ -18,28 +18,20 @@ const ROUND_TIME: Duration = Duration::from_secs(30);
 
 impl Registry {
     /// Everything that is left to count, while this node leads.
-    pub(crate) async fn recount_links(&self) {
-        let until = Instant::now() + ROUND_TIME;
-        while self.log.is_leader() && Instant::now() < until {
-            let rules = match self.look(PlacementRules::load) {
-                Ok(rules) => rules.value,
-                Err(error) => {
-                    tracing::warn!(error = %error, "failed to read placement rules");
-                    return;
-                }
-            };
+    pub(crate) async fn recount_links(&self) -> crate::Result<()> {
+        let until = runtime::now() + ROUND_TIME;
+        while self.log.is_leader() && runtime::now() < until {
+            let rules = self.look(PlacementRules::load)?.value;
             if rules.recount.is_none() {
-                return;
+                break;
             }
             let command = Command::RecountLinks(RecountLinks {
                 revision: rules.revision,
                 budget: LINKS_PER_ENTRY,
             });
-            if let Err(error) = self.upkeep(command).await {
-                tracing::debug!(error = %error, "failed to recount links");
-                return;
-            }
+            self.upkeep(command).await?;
             tokio::time::sleep(PAUSE).await;
         }
+        Ok(())
     }
 }

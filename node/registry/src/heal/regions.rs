@@ -44,14 +44,12 @@ fn lost(topology: &Topology, before: &[String], heard: impl Fn(NodeId) -> Heard)
 }
 
 impl Registry {
-    pub(super) async fn watch_regions(&self) {
+    pub(super) async fn watch_regions(&self) -> Result<()> {
         let last = self.heal.memory().lost_regions.take();
-        if self.log.is_leader()
-            && self.log.has_quorum()
-            && let Err(error) = self.record_lost_regions(last).await
-        {
-            tracing::warn!(%error, "failed to record the lost regions");
+        if self.log.is_leader() && self.log.has_quorum() {
+            self.record_lost_regions(last).await?;
         }
+        Ok(())
     }
 
     /// It takes two looks that agree: a leader that was paused has heard nobody at the first.

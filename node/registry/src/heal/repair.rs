@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use metadata::command::Placement;
@@ -37,20 +37,27 @@ const SMALL_AT_ONCE: u32 = 8;
 /// Small copies made at once, whatever `repair_parallel`: fetches for clients must find turns, too.
 const SMALL_MAX: usize = 32;
 
+const RETRY_INTERVAL: Duration = Duration::from_secs(45);
+
+/// A copy that could not be made.
+pub(super) struct Failure {
+    digest: Digest,
+    message: String,
+    /// By [`Registry::heal_clock`].
+    tried: Duration,
+}
+
 impl Registry {
     /// One look at what is missing, and the copies that are this node's to make.
-    pub(crate) async fn repair_round(self: &Arc<Self>) {
+    pub(crate) async fn repair_round(self: &Arc<Self>) -> std::result::Result<(), String> {
+        // `/readyz` reports the disk, and the job `offer` itself.
         if !self.is_writable().await || self.awaits_offer().await {
-            return;
+            return Ok(());
         }
         self.look_again_at_damaged().await;
-        let (mut blobs, topology) = match self.look(|view| missing(view, self.log.node_id())) {
-            Ok(found) => found.value,
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to list under-replicated blobs");
-                return;
-            }
-        };
+        let found = self.look(|view| missing(view, self.log.node_id()));
+        let (mut blobs, topology) = found.map_err(|error| error.to_string())?.value;
+        self.review_failure(&blobs);
         // The node whose turn it is may have no source for these.
         let cache = self.replication.cache();
         for blob in blobs
@@ -77,8 +84,8 @@ impl Registry {
             .memory()
             .planner
             .plan(blobs, &situation, self.heal_clock());
-        let (until, full) = (Instant::now() + ROUND_TIME, AtomicBool::new(false));
-        let is_over = || Instant::now() >= until || full.load(Ordering::Relaxed);
+        let (until, full) = (runtime::now() + ROUND_TIME, AtomicBool::new(false));
+        let is_over = || runtime::now() >= until || full.load(Ordering::Relaxed);
         futures::stream::iter(plan)
             .take_while(|_| futures::future::ready(!is_over()))
             .for_each_concurrent(width.copies, |blob| {
@@ -95,6 +102,30 @@ impl Registry {
                 }
             })
             .await;
+        // A blob that failed has a back-off of its own, and the rounds in between are no success.
+        let memory = self.heal.memory();
+        memory
+            .failed_repair
+            .as_ref()
+            .map_or(Ok(()), |failure| Err(failure.message.clone()))
+    }
+
+    /// Forgets the last failure once its blob needs no repair. Until then it has that blob tried again within a minute, so that the job
+    /// recovers soon after the cause has gone.
+    fn review_failure(&self, missing: &[Missing]) {
+        let mut memory = self.heal.memory();
+        let is_over = |failure: &mut Failure| {
+            !self.log.has_quorum() || missing.iter().all(|blob| blob.digest != failure.digest)
+        };
+        memory.failed_repair.take_if(is_over);
+        let is_due = |failure: &&mut Failure| {
+            self.heal_clock().saturating_sub(failure.tried) >= RETRY_INTERVAL
+        };
+        if let Some(failure) = memory.failed_repair.as_mut().filter(is_due) {
+            failure.tried = self.heal_clock();
+            let digest = failure.digest;
+            memory.planner.retry(&digest);
+        }
     }
 
     async fn repair(self: &Arc<Self>, blob: &Missing) -> Repaired {
@@ -107,6 +138,7 @@ impl Registry {
             Ok(Made::Nothing) => memory.planner.succeeded(&blob.digest),
             Ok(Made::Copied) => {
                 memory.planner.succeeded(&blob.digest);
+                memory.failed_repair = None;
                 memory.counts.repaired += 1;
                 memory.counts.repaired_bytes += blob.size_bytes;
             }
@@ -126,6 +158,11 @@ impl Registry {
                 if matches!(error, RegistryError::NoSpace) {
                     return Repaired::NotHere;
                 }
+                memory.failed_repair = Some(Failure {
+                    digest: blob.digest,
+                    message: error.to_string(),
+                    tried: now,
+                });
             }
         }
         Repaired::Done

@@ -26,39 +26,35 @@ impl Registry {
     /// Starts a scrub now, or lets one that runs go on.
     pub fn start_scrub(&self) {
         self.heal.memory().scrub_wanted = true;
+        self.heal.scrub_requested.notify_one();
         if let Some(objects) = self.replication.objects() {
             objects.start_scrub();
         }
     }
 
     /// Scrubs when it is time, from where the last run of this process stopped. Manifests are read after each start as well.
-    pub(crate) async fn scrub_if_due(self: &Arc<Self>) {
-        let scrubbed = async {
-            let last = self.blobs.scrub_progress().await.map_err(not_stored)?;
-            let is_wanted = std::mem::take(&mut self.heal.memory().scrub_wanted);
-            self.heal.memory().scrub = last;
-            let interval_ms = self.options.heal.scrub_interval.as_millis();
-            let pass = next_pass(
-                last,
-                is_wanted,
-                interval_ms,
-                self.shutdown.clock().unix_ms(),
-            );
-            let begins = matches!(&pass, Pass::Due(progress) if progress.after.is_none());
-            // What was found in them is forgotten with the process, and the state may be another one since.
-            let has_read_manifests = self.heal.memory().has_read_manifests;
-            if begins || !has_read_manifests {
-                self.scrub_manifests().await?;
-                self.heal.memory().has_read_manifests = true;
-            }
-            match pass {
-                Pass::NotDue => Ok(()),
-                Pass::Counted(idle) => self.note(idle).await,
-                Pass::Due(progress) => self.scrub_blobs(progress).await,
-            }
-        };
-        if let Err::<(), _>(error) = scrubbed.await {
-            tracing::warn!(error = %error, "failed to finish the scrub; will retry");
+    pub(crate) async fn scrub_if_due(self: &Arc<Self>) -> Result<()> {
+        let last = self.blobs.scrub_progress().await.map_err(not_stored)?;
+        let is_wanted = std::mem::take(&mut self.heal.memory().scrub_wanted);
+        self.heal.memory().scrub = last;
+        let interval_ms = self.options.heal.scrub_interval.as_millis();
+        let pass = next_pass(
+            last,
+            is_wanted,
+            interval_ms,
+            self.shutdown.clock().unix_ms(),
+        );
+        let begins = matches!(&pass, Pass::Due(progress) if progress.after.is_none());
+        // What was found in them is forgotten with the process, and the state may be another one since.
+        let has_read_manifests = self.heal.memory().has_read_manifests;
+        if begins || !has_read_manifests {
+            self.scrub_manifests().await?;
+            self.heal.memory().has_read_manifests = true;
+        }
+        match pass {
+            Pass::NotDue => Ok(()),
+            Pass::Counted(idle) => self.note(idle).await,
+            Pass::Due(progress) => self.scrub_blobs(progress).await,
         }
     }
 

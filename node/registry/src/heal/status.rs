@@ -6,6 +6,7 @@ use metadata::command::NodeState;
 use metadata::ids::NodeId;
 use metadata::query;
 use oci::Digest;
+use runtime::Age as _;
 use storage::blob::{BlobHealth, QuarantineUsage, ScrubProgress};
 
 use crate::error::not_stored;
@@ -157,6 +158,6 @@ impl Registry {
 
     /// Time since this registry began, for what needs no other.
     pub(super) fn heal_clock(&self) -> Duration {
-        self.started.elapsed()
+        self.started.age()
     }
 }

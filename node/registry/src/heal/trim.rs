@@ -13,8 +13,8 @@ use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 use replication::placement;
 
-use crate::Registry;
 use crate::failpoints::hit;
+use crate::{Registry, RegistryError};
 
 /// Blobs looked at in one round.
 const ROUND_BLOBS: usize = 4_096;
@@ -59,12 +59,9 @@ impl Surplus {
 
 impl Registry {
     /// Drops the copies of this node that were too many for long enough.
-    pub(crate) async fn trim_surplus(self: &Arc<Self>) {
-        match self.due_surplus() {
-            Ok(due) => self.drop_copies(due).await,
-            Err(error) => tracing::warn!(error = %error, "failed to list surplus copies"),
-        }
-        self.give_up_displaced().await;
+    pub(crate) async fn trim_surplus(self: &Arc<Self>) -> crate::Result<()> {
+        let trimmed = async { self.drop_copies(self.due_surplus()?).await }.await;
+        trimmed.and(self.give_up_displaced().await)
     }
 
     fn due_surplus(&self) -> crate::Result<Vec<Digest>> {
@@ -87,7 +84,7 @@ impl Registry {
         }
     }
 
-    async fn drop_copies(&self, digests: Vec<Digest>) {
+    async fn drop_copies(&self, digests: Vec<Digest>) -> crate::Result<()> {
         let node = self.log.node_id();
         let drop_one = |digest: Digest| async move {
             let command = Command::DropPlacement(DropPlacement { node, digest });
@@ -101,22 +98,24 @@ impl Registry {
                     self.unlink(&digest).await;
                     self.heal.memory().counts.trimmed += 1;
                 }
+                Err(error @ RegistryError::Unavailable(_)) if self.log.has_quorum() => {
+                    return Err(error);
+                }
                 Err(error) => tracing::debug!(%digest, error = %error, "failed to drop a copy"),
             }
+            Ok(())
         };
-        futures::stream::iter(digests)
-            .for_each_concurrent(AT_ONCE, drop_one)
-            .await;
+        let drops = futures::stream::iter(digests)
+            .map(drop_one)
+            .buffer_unordered(AT_ONCE);
+        drops.collect::<Vec<_>>().await.into_iter().collect()
     }
 
     /// Drops the copies that only wait for others to be made: those of a node that drains, and those where no rule allows
     /// them. There is no delay, because neither comes and goes by itself.
-    async fn give_up_displaced(&self) {
-        let me = self.log.node_id();
-        match self.look(|view| displaced_of(view, me)) {
-            Ok(displaced) => self.drop_copies(displaced.value).await,
-            Err(error) => tracing::warn!(error = %error, "failed to list misplaced copies"),
-        }
+    async fn give_up_displaced(&self) -> crate::Result<()> {
+        let displaced = self.look(|view| displaced_of(view, self.log.node_id()))?;
+        self.drop_copies(displaced.value).await
     }
 }
 

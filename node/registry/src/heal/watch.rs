@@ -75,22 +75,16 @@ impl Watch {
 
 impl Registry {
     /// One look at the others, while this node leads.
-    pub(crate) async fn watch_nodes(self: &Arc<Self>) {
+    pub(crate) async fn watch_nodes(self: &Arc<Self>) -> crate::Result<()> {
         if !self.log.is_leader() {
             let mut memory = self.heal.memory();
             memory.watch = Watch::default();
             memory.silent.clear();
-            return;
+            return Ok(());
         }
         let me = self.log.node_id();
         let seen = self.look(|view| Ok((query::nodes(view)?, query::time(view)?.0.0)));
-        let (nodes, now_ms) = match seen {
-            Ok(seen) => seen.value,
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to read cluster nodes");
-                return;
-            }
-        };
+        let (nodes, now_ms) = seen?.value;
         let nodes: Vec<Seen> = nodes
             .into_iter()
             .map(|known| Seen {
@@ -115,6 +109,7 @@ impl Registry {
                 .watch
                 .look(&nodes, now_ms, options.suspect_after, options.down_after_ms)
         };
+        let mut outcome = Ok(());
         for (node, is_down) in changes {
             tracing::warn!(peer = %node, is_down, "changing node state");
             let change = SetNodeState::down(node, is_down);
@@ -122,10 +117,9 @@ impl Registry {
                 Ok(()) => self.upkeep(Command::SetNodeState(change)).await,
                 Err(error) => Err(error),
             };
-            if let Err(error) = changed {
-                tracing::warn!(error = %error, "failed to change node state");
-            }
+            outcome = outcome.and(changed.map(drop));
         }
+        outcome
     }
 }
 

@@ -102,7 +102,6 @@ impl Drop for Reader {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use oci::Algorithm;
 
@@ -136,7 +135,7 @@ mod tests {
         let readers = [(); 2].map(|()| budget.chunks_of(digest));
         (0..8).for_each(|number| drop(readers[0].chunk(number, false)));
         let mut admitted = Vec::new();
-        while let Ok(transfer) = budget.transfer(usize::MAX, Instant::now()).await {
+        while let Ok(transfer) = budget.transfer(usize::MAX, runtime::now()).await {
             admitted.push(transfer);
         }
         assert_eq!(admitted.len(), 96);

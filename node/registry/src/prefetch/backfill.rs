@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::query;
 use oci::RepositoryName;
 use replication::cache::Rank;
+use runtime::Job;
 
 use super::image::EdgeImage;
 use super::{PAGE, ROUND, WarmState};
@@ -26,11 +28,17 @@ pub(super) fn start(registry: &Arc<Registry>) {
             {
                 tokio::time::sleep(ROUND).await;
             }
+            let job = Job::new(
+                &edge.shutdown,
+                "prefetch-existing",
+                "prefetch existing tags",
+                Duration::ZERO,
+            );
+            let mut job = job.woken_by(edge.warming.rescan.clone());
             loop {
-                if let Err(error) = edge.backfill().await {
-                    tracing::warn!(%error, "failed to prefetch existing tags");
+                if let Some(Ok(())) = job.run(edge.backfill()).await {
+                    job.run_next_in(crate::jobs::UNTIL_WOKEN);
                 }
-                edge.warming.rescan.notified().await;
             }
         });
 }

@@ -104,7 +104,7 @@ pub struct WarmProgress {
 pub(crate) struct Warming {
     pending: Mutex<BTreeMap<EdgeImage, Option<String>>>,
     turns: tokio::sync::Semaphore,
-    pub(super) rescan: tokio::sync::Notify,
+    pub(super) rescan: Arc<tokio::sync::Notify>,
     pub(super) pulls: super::usage::Pulls,
 }
 
@@ -113,7 +113,7 @@ impl Default for Warming {
         Warming {
             pending: Mutex::default(),
             turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
-            rescan: tokio::sync::Notify::new(),
+            rescan: Arc::default(),
             pulls: super::usage::Pulls::default(),
         }
     }

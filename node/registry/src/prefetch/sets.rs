@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use metadata::ids::{LogIndex, NodeId};
@@ -14,6 +14,7 @@ use oci::{Digest, Platforms, Reference, RepositoryName};
 use proto::resource::SetReport;
 use proto::resource::set_report::State;
 use replication::cache::{Cache, Hold, Rank};
+use runtime::Age as _;
 use runtime::Job;
 
 use super::image::FetchError;
@@ -115,21 +116,29 @@ fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let (owner, replication) = (Arc::downgrade(registry), registry.replication.clone());
+    let work = registry.shutdown.clone();
     registry.shutdown.background("hold image sets", async move {
         let cache = replication.cache();
         let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
         while owner.strong_count() > 0 && !cache.is_open().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        let mut holding = Job::new(
+            &work,
+            "hold-imagesets",
+            "read the image sets",
+            Duration::ZERO,
+        )
+        .steady();
         while let Some(edge) = owner.upgrade() {
-            let (seen, started) = (edge.sets_version(), Instant::now());
-            let held = edge.hold_sets(cache, &mut hold).await;
+            let (seen, started) = (edge.sets_version(), runtime::now());
+            let held = holding.run(edge.hold_sets(cache, &mut hold)).await;
             drop(pause.take());
             let work = async {
-                let interval = CHECK_INTERVAL.max(started.elapsed() * DUTY);
+                let interval = CHECK_INTERVAL.max(started.age() * DUTY);
                 match held {
-                    Ok(sets) if sets.is_empty() => job = None,
-                    Ok(sets) => {
+                    Some(Ok(sets)) if sets.is_empty() => job = None,
+                    Some(Ok(sets)) => {
                         let job = job.get_or_insert_with(|| {
                             Job::new(
                                 &edge.shutdown,
@@ -140,7 +149,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
                         });
                         while let Some(Err(_)) = job.run(edge.bring_sets(&sets)).await {}
                     }
-                    Err(error) => tracing::warn!(%error, "failed to read the image sets"),
+                    Some(Err(_)) | None => {}
                 }
                 drop(edge);
                 tokio::time::sleep(interval).await;
@@ -205,10 +214,9 @@ impl Registry {
             return Ok(Vec::new());
         }
         let registry = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            registry.look(|view| wanted(view, registry.log.node_id()))
-        })
-        .await;
+        let read =
+            runtime::blocking(move || registry.look(|view| wanted(view, registry.log.node_id())))
+                .await;
         let (mut sets, mut held) = (
             read.map_err(|error| RegistryError::Internal(error.to_string()))??
                 .value,
@@ -312,7 +320,7 @@ impl Registry {
             let put = resource::put::<Reports>(&name, report, None)
                 .map_err(|error| RegistryError::Internal(error.0))?;
             self.log
-                .propose(put, "", Instant::now() + REPORT_TIMEOUT)
+                .propose(put, "", runtime::now() + REPORT_TIMEOUT)
                 .await
                 .map_err(RegistryError::Unavailable)?;
         }

@@ -42,13 +42,10 @@ impl Pulls {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let cursor = Arc::new(tokio::sync::Mutex::new(None));
-    crate::heal::every(registry, "rank cached images", INTERVAL, move |registry| {
+    let job = registry.job("cache-rank", "rank cached images", INTERVAL);
+    registry.repeat(job, move |registry| {
         let cursor = cursor.clone();
-        Box::pin(async move {
-            if let Err(error) = registry.rank_images(&mut *cursor.lock().await).await {
-                tracing::warn!(%error, "failed to rank cached images");
-            }
-        })
+        async move { registry.rank_images(&mut *cursor.lock().await).await }
     });
 }
 

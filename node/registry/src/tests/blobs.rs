@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::LogError;
+use runtime::Age as _;
 use storage::blob::MemoryBlobs;
 
 use super::fixture::*;
@@ -361,12 +362,12 @@ async fn without_a_quorum_blobs_are_served_for_a_while() {
         }
     };
     for _ in 0..2 {
-        let start = Instant::now();
+        let start = runtime::now();
         // The quorum's last answer.
         read(registry, &repository(), &digest).await.unwrap();
         cluster.log.set_failure(Some(LogError::QuorumLost));
         until_refused().await;
-        assert!(start.elapsed() >= WHILE, "{:?}", start.elapsed());
+        assert!(start.age() >= WHILE, "{:?}", start.age());
         let info = registry.blob_info(&caller(), &repository(), &digest).await;
         assert!(matches!(info, Err(RegistryError::Unavailable(_))));
         cluster.log.set_failure(None);

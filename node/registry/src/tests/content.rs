@@ -1,7 +1,6 @@
 //! Requests, blobs and manifests for tests.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream;
@@ -21,7 +20,7 @@ pub(super) fn caller() -> Caller {
         subject: "alice".into(),
         min_revision: None,
         wish: None,
-        deadline: Instant::now() + PATIENCE,
+        deadline: runtime::now() + PATIENCE,
         seen: SeenState::default(),
     }
 }

@@ -72,7 +72,7 @@ async fn an_edge_keeps_what_is_pulled_and_pushed_through_it() {
     assert_eq!((status.blobs, status.hits, status.misses), (2, 2, 1));
     assert_eq!(edge.transfers(), 1);
     // The comparison with the state finds copies that do not count, and leaves them.
-    edge.check_copies().await;
+    edge.check_copies().await.unwrap();
     assert!(is_here(&cluster, &first).await && is_here(&cluster, &second).await);
 }
 

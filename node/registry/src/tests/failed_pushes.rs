@@ -28,10 +28,10 @@ async fn a_renewal_that_failed_is_made_up_for() {
         .await
         .unwrap();
     cluster.log.set_failure(Some(LogError::NoLeader));
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap_err();
     cluster.log.set_failure(None);
     cluster.log.advance_ms(TTL_MS * 2 / 3).unwrap();
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     cluster.log.advance_ms(TTL_MS * 2 / 3).unwrap();
     registry
         .finish_upload(&caller(), &repository(), &id, &sha256(&blob), empty())

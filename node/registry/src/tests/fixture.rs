@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metadata::ids::{LogIndex, NodeId};
@@ -41,6 +41,7 @@ pub(super) struct Cluster {
     pub(super) options: RegistryOptions,
     /// Of nodes that are started from now on.
     pub(super) cache_max_bytes: u64,
+    pub(super) collects_automatically: bool,
     directory: Option<TempDir>,
 }
 
@@ -111,6 +112,7 @@ impl Cluster {
             nodes: Vec::new(),
             options,
             cache_max_bytes: 0,
+            collects_automatically: false,
             directory,
         }
     }
@@ -131,11 +133,11 @@ impl Cluster {
             batch_bytes: 1024,
             ..options
         };
-        let until = Instant::now() + PATIENCE;
+        let until = runtime::now() + PATIENCE;
         loop {
             match DirectoryBlobs::open(&directory, options.clone()) {
                 Ok(blobs) => return Arc::new(blobs),
-                Err(error) => assert!(Instant::now() < until, "{error}"),
+                Err(error) => assert!(runtime::now() < until, "{error}"),
             }
             // What a stopped node had begun on another thread keeps its directory open until it is done.
             std::thread::sleep(Duration::from_millis(5));
@@ -197,7 +199,7 @@ impl Cluster {
         );
         // Tests ask for the rounds they want, and say which nodes are down: this log never hears of any.
         let mut options = self.options.clone();
-        options.gc.is_automatic = false;
+        options.gc.is_automatic = self.collects_automatically;
         options.heal.down_after_ms = u64::MAX;
         let registry = Registry::new(
             log,

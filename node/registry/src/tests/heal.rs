@@ -78,7 +78,7 @@ async fn the_check_finds_what_nobody_reads() {
     push_to_three(&cluster, &blob).await;
     let path = files_of(&cluster, 3).remove(0);
     std::fs::write(&path, &blob[..100]).unwrap();
-    cluster.registry(3).check_copies().await;
+    cluster.registry(3).check_copies().await.unwrap();
     eventually("the copy is whole", || async {
         std::fs::read(&path).is_ok_and(|bytes| bytes == blob)
             && cluster.holders(&digest) == [1, 2, 3]
@@ -152,7 +152,7 @@ async fn a_corrupt_or_dying_source_is_replaced_by_another() {
         for path in files_of(&cluster, 3) {
             std::fs::remove_file(path).unwrap();
         }
-        cluster.registry(3).check_copies().await;
+        cluster.registry(3).check_copies().await.unwrap();
         eventually("a whole copy is counted", || async {
             cluster.holders(&digest) == [1, 2, 3]
                 && files_of(&cluster, 3)

@@ -15,6 +15,7 @@ mod gc_races;
 mod heal;
 mod histories;
 mod immediate;
+mod jobs;
 mod kept;
 mod lagging;
 mod lists;

@@ -4,13 +4,14 @@ mod stalled;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::ids::NodeId;
 use metadata::log::LogError;
 use metadata::memory::MemoryView;
 use oci::Page;
+use runtime::Age as _;
 use storage::blob::MemoryBlobs;
 
 use super::fixture::*;
@@ -188,7 +189,7 @@ async fn without_a_quorum_bounded_reads_end_with_their_bound_and_blobs_a_while_l
     let body = behind.push(1).await;
     let digest = sha256(&pattern(100, 1));
     let registry = behind.cluster.registry(2);
-    let start = Instant::now();
+    let start = runtime::now();
     registry.catalog(&caller(), &Page::default()).await.unwrap();
     behind.lose_quorum();
     loop {
@@ -199,7 +200,7 @@ async fn without_a_quorum_bounded_reads_end_with_their_bound_and_blobs_a_while_l
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert!(start.elapsed() >= BOUND, "{:?}", start.elapsed());
+    assert!(start.age() >= BOUND, "{:?}", start.age());
     // What the strictest level serves, a weaker one does not refuse.
     for caller in [within(BOUND, 0), wishing(ReadLevel::Linearizable)] {
         let info = registry.blob_info(&caller, &repository(), &digest).await;
@@ -235,7 +236,7 @@ async fn only_what_nobody_confirmed_is_behind() {
 async fn bounded_reads_that_come_in_keep_the_state_fresh() {
     let behind = Behind::new(ReadOptions::default());
     let old = behind.push(1).await;
-    let (bound, start) = (Duration::from_secs(6), Instant::now());
+    let (bound, start) = (Duration::from_secs(6), runtime::now());
     assert_eq!(behind.tag(&within(bound, 1_000), "v1").await.unwrap(), old);
     behind.log.freeze();
     let new = behind.push(2).await;
@@ -245,7 +246,7 @@ async fn bounded_reads_that_come_in_keep_the_state_fresh() {
     .await;
     let asked = (behind.barriers(), behind.asked());
     // Who comes when the bound is over has to ask.
-    assert!(asked == (2, 1) || start.elapsed() > bound, "{asked:?}");
+    assert!(asked == (2, 1) || start.age() > bound, "{asked:?}");
 }
 
 #[tokio::test]

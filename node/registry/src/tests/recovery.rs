@@ -40,7 +40,7 @@ async fn a_session_resumes_after_a_restart_where_its_bytes_are_durable() {
     cluster.start(NodeId(1), blobs);
 
     let registry = cluster.registry(1);
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     let offset = registry
         .upload_status(&caller(), &repository(), &ids[0])
         .await
@@ -89,7 +89,7 @@ async fn an_idle_session_expires_and_its_bytes_go() {
         .append_upload(&caller(), &repository(), &id, chunk(&blob))
         .await
         .unwrap();
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     cluster.log.advance_ms(2 * TTL_MS + 1).unwrap();
     let digest = sha256(&blob);
     let finish = registry
@@ -97,7 +97,7 @@ async fn an_idle_session_expires_and_its_bytes_go() {
         .await;
     assert!(matches!(finish, Err(RegistryError::UploadUnknown)));
     assert_eq!(registry.sessions.all().len(), 1);
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     assert!(registry.sessions.all().is_empty());
     cluster.nothing_is_staged().await;
     assert!(
@@ -124,7 +124,7 @@ async fn what_a_crash_left_of_an_expired_session_goes() {
     drop(stopped);
     cluster.start(NodeId(1), blobs);
     let registry = cluster.registry(1);
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     assert_eq!(
         cluster.nodes[0].blobs.staged_names().await.unwrap().len(),
         1,
@@ -134,7 +134,7 @@ async fn what_a_crash_left_of_an_expired_session_goes() {
         .log
         .advance_ms(2 * cluster.options.upload_ttl_ms + 1)
         .unwrap();
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     cluster.nothing_is_staged().await;
 }
 
@@ -150,7 +150,7 @@ async fn a_session_that_receives_bytes_does_not_expire() {
             .append_upload(&caller(), &repository(), &id, part)
             .await
             .unwrap();
-        registry.tend_uploads().await;
+        registry.tend_uploads().await.unwrap();
         cluster.log.advance_ms(TTL_MS * 2 / 3).unwrap();
     }
     let last = ranged(900, &blob.slice(900..));
@@ -165,7 +165,7 @@ async fn a_session_that_receives_bytes_does_not_expire() {
         .await
         .unwrap();
     for _ in 0..3 {
-        registry.tend_uploads().await;
+        registry.tend_uploads().await.unwrap();
         cluster.log.advance_ms(TTL_MS * 2 / 3).unwrap();
     }
     let status = registry.upload_status(&caller(), &repository(), &id).await;
@@ -395,7 +395,7 @@ async fn an_unknown_outcome_is_said_to_be_unknown() {
         .await;
     assert!(matches!(append, Err(RegistryError::UploadUnknown)));
     assert_eq!(read(registry, &repository(), &digest).await.unwrap(), blob);
-    registry.tend_uploads().await;
+    registry.tend_uploads().await.unwrap();
     assert!(registry.sessions.all().is_empty());
     assert_eq!(
         read(registry, &repository(), &digest).await.unwrap(),

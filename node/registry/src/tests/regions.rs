@@ -225,7 +225,7 @@ async fn a_cached_blob_becomes_a_copy_when_no_other_is_left() {
         .log
         .apply(metadata::command::Command::SetNodeState(down))
         .unwrap();
-    far.repair_round().await;
+    far.repair_round().await.unwrap();
     assert!(
         pushed
             .iter()

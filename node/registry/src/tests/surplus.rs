@@ -54,7 +54,7 @@ async fn all_that_became_too_many_together_is_dropped_after_one_delay() {
     (0..BLOBS).for_each(|number| commit(&cluster, number));
     let trim = || async {
         for node in [1, 2] {
-            cluster.registry(node).trim_surplus().await;
+            cluster.registry(node).trim_surplus().await.unwrap();
         }
     };
     let held_by_both = || {

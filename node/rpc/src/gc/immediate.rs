@@ -54,7 +54,11 @@ impl GcFront {
             let (node, reply) = reply.await;
             reply.map_err(|error| {
                 tracing::warn!(%node, %error, "failed to collect at once");
-                GcError::NodeUnreachable(node)
+                if error.code() == tonic::Code::Internal {
+                    GcError::NodeFailed(node, error.message().to_owned())
+                } else {
+                    GcError::NodeUnreachable(node)
+                }
             })
         });
         try_join_all(replies).await

@@ -16,7 +16,7 @@ fn pull() -> Caller {
 async fn behind(reads: ReadOptions, why: Why, age: Duration) -> (Behind, Bytes) {
     let node = Behind::new(reads);
     let old = node.push(1).await;
-    node.cluster.registry(2).confirmed.at(Instant::now() - age);
+    node.cluster.registry(2).confirmed.at(runtime::now() - age);
     node.log.freeze();
     node.push(2).await;
     *node.log.behind.lock().unwrap() = Some(why);

@@ -1,0 +1,62 @@
+//! Runs the periodic work of a registry as jobs, which end when it is dropped or its shutdown begins.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::Job;
+
+use crate::Registry;
+
+/// The pause of a job that has nothing to do until it is woken.
+pub(crate) const UNTIL_WOKEN: Duration = Duration::MAX;
+
+impl Registry {
+    /// A job that first runs after `interval`, and retries at the same pace.
+    pub(crate) fn job(&self, name: &str, action: &'static str, interval: Duration) -> Job {
+        Job::new(&self.shutdown, name, action, interval)
+            .delayed()
+            .steady()
+    }
+
+    /// Runs `step` at the job's interval.
+    pub(crate) fn repeat<F, E>(
+        self: &Arc<Self>,
+        job: Job,
+        step: impl Fn(Arc<Registry>) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + Send + 'static,
+    {
+        self.repeat_paced(job, move |registry| {
+            let done = Box::pin(step(registry));
+            async move { done.await.map(|()| None) }
+        });
+    }
+
+    /// Runs `step`, which may return the pause before its next run.
+    pub(crate) fn repeat_paced<F, E>(
+        self: &Arc<Self>,
+        mut job: Job,
+        step: impl Fn(Arc<Registry>) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<Option<Duration>, E>> + Send + 'static,
+        E: Display + Send + 'static,
+    {
+        let owner = Arc::downgrade(self);
+        self.shutdown
+            .background("run a job of the registry", async move {
+                while owner.strong_count() > 0 {
+                    let run = async {
+                        match owner.upgrade() {
+                            Some(registry) => Box::pin(step(registry)).await,
+                            None => Ok(None),
+                        }
+                    };
+                    if let Some(Ok(Some(pause))) = job.run(run).await {
+                        job.run_next_in(pause);
+                    }
+                }
+            });
+    }
+}
