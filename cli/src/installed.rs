@@ -40,8 +40,5 @@ pub(crate) fn secret() -> Option<&'static Path> {
 
 /// The members that the service knew last.
 pub(crate) fn peers() -> Vec<String> {
-    let text = std::fs::read_to_string(PEERS).unwrap_or_default();
-    let lines = text.lines().filter_map(|line| line.split('#').next());
-    let words = lines.flat_map(|line| line.split(|c: char| !c.is_ascii_graphic() || c == ','));
-    Vec::from_iter(words.filter(|word| !word.is_empty()).map(str::to_owned))
+    input::peers::parse(&input::peers::load(Path::new(PEERS)).unwrap_or_default())
 }

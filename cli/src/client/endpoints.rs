@@ -283,8 +283,8 @@ impl Endpoints {
                 )
             }
             (Some(Cause::NotTls), _) => format!("{reason}; use the gRPC port, not the registry's"),
-            (Some(cause), Some(file)) if cause.is_untrusted() => format!(
-                "{reason} than {}, or this is not its gRPC port",
+            (Some(Cause::UnknownIssuer | Cause::SelfSigned), Some(file)) => format!(
+                "the peer belongs to another cluster, or has a different secret than {}, or this is not its gRPC port",
                 file.display()
             ),
             _ => reason,

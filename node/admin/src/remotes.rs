@@ -238,18 +238,12 @@ impl Remotes {
         &self,
         name: &str,
         endpoint: &RemoteEndpoint,
-        password: String,
-        proxy: String,
+        secret: &RemoteSecret,
     ) -> Result<Command> {
-        if endpoint.username.is_empty() != password.is_empty() {
+        if endpoint.username.is_empty() != secret.password.is_empty() {
             return Err(Invalid("a username and a password go together".to_owned()).into());
         }
-        let secret = RemoteSecret {
-            password,
-            proxy,
-            url: endpoint.url.clone(),
-        };
-        self.cache.connector().check(endpoint, &secret)?;
+        self.cache.connector().check(endpoint, secret)?;
         if secret.password.is_empty() && secret.proxy.is_empty() {
             return Ok(Vault::delete_command(name));
         }
@@ -274,16 +268,11 @@ impl Remotes {
         let endpoint = upstream.endpoint.get_or_insert_default();
         let namespace = normalize_endpoint(endpoint)?;
         let login = RemoteSecret {
-            password: request.password.clone(),
-            proxy: request.proxy.clone(),
+            password: request.password,
+            proxy: request.proxy,
             url: endpoint.url.clone(),
         };
-        let secret = self.secret(
-            &cache::secret_name(&name),
-            endpoint,
-            request.password,
-            request.proxy,
-        )?;
+        let secret = self.secret(&cache::secret_name(&name), endpoint, &login)?;
         // Only a warning: behind an air gap, an upstream is never reachable.
         let failure = self.cache.connector().probe(endpoint, &login).await.err();
         upstream.namespace = if upstream.namespace.is_empty() {

@@ -18,15 +18,7 @@ impl Governance {
         pattern: &str,
         dry_run: bool,
     ) -> Result<RetainReply> {
-        let authority = principal.authority()?;
-        let patterns = if !pattern.is_empty() {
-            authority.require(pattern)?;
-            vec![pattern.to_owned()]
-        } else if authority.is_admin() {
-            vec!["*".to_owned()]
-        } else {
-            principal.teams()
-        };
+        let patterns = principal.authority()?.scope(pattern)?;
         if !dry_run && !matches!(principal, Principal::Operator) {
             self.registry.require_deletes()?;
         }

@@ -10,6 +10,7 @@ mod limits;
 mod measure;
 mod members;
 mod moment;
+pub mod peers;
 mod plural;
 mod print;
 mod rate;

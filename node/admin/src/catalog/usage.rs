@@ -291,14 +291,11 @@ impl Catalog {
         limit: usize,
     ) -> Result<UsageReport> {
         let authority = principal.authority()?;
-        let patterns = if !pattern.is_empty() {
-            authority.require(pattern)?;
-            vec![pattern.parse()?]
-        } else if authority.is_admin() {
-            vec!["*".parse()?]
-        } else {
-            authority.patterns().to_vec()
-        };
+        let scope = authority.scope(pattern)?;
+        let patterns: Vec<RepositoryPattern> = scope
+            .iter()
+            .map(|one| one.parse())
+            .collect::<std::result::Result<_, _>>()?;
         let wanted = patterns.clone();
         let tally = self.read(principal, move |view| Tally::read(view, &wanted));
         let locals =

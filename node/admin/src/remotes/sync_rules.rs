@@ -24,16 +24,11 @@ impl Remotes {
         let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
         normalize_endpoint(endpoint)?;
         let login = RemoteSecret {
-            password: request.password.clone(),
-            proxy: request.proxy.clone(),
+            password: request.password,
+            proxy: request.proxy,
             url: endpoint.url.clone(),
         };
-        let secret = self.secret(
-            &sync::secret_name(name),
-            endpoint,
-            request.password,
-            request.proxy,
-        )?;
+        let secret = self.secret(&sync::secret_name(name), endpoint, &login)?;
         if let Some(source) = rule
             .endpoint
             .as_ref()

@@ -104,6 +104,22 @@ impl Authority {
         }
     }
 
+    /// The repositories that a command covers: `pattern` if it is allowed, and without one all that are.
+    pub(crate) fn scope(&self, pattern: &str) -> Result<Vec<String>> {
+        if !pattern.is_empty() {
+            self.require(pattern)?;
+            Ok(vec![pattern.to_owned()])
+        } else if self.is_admin() {
+            Ok(vec!["*".to_owned()])
+        } else {
+            Ok(self
+                .patterns()
+                .iter()
+                .map(|owned| owned.as_str().to_owned())
+                .collect())
+        }
+    }
+
     pub(crate) fn owns(&self, pattern: &str) -> bool {
         self.is_admin()
             || (!pattern.is_empty() && self.patterns().iter().any(|owned| owned.contains(pattern)))

@@ -53,16 +53,8 @@ struct NamespacePage<'a> {
 }
 
 impl NamespacePage<'_> {
-    /// How many grants share the member of the one at `index`, if that is the first of them; else 0.
-    fn rows_of_member(&self, index: impl std::borrow::Borrow<usize>) -> usize {
-        let mut start = 0;
-        for member in self.team.grants.chunk_by(|a, b| a.subject == b.subject) {
-            if start == *index.borrow() {
-                return member.len();
-            }
-            start += member.len();
-        }
-        0
+    fn grants_by_member(&self) -> impl Iterator<Item = &[proto::resource::Grant]> {
+        self.team.grants.chunk_by(|a, b| a.subject == b.subject)
     }
 }
 

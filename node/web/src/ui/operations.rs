@@ -107,7 +107,8 @@ struct GcFields {
 #[template(path = "gc.html")]
 struct GcPage<'a> {
     status: GcStatusReply,
-    waiting_bytes: u64,
+    /// It takes a pass over all manifests, so only the plain page shows it.
+    waiting_bytes: Option<u64>,
     plan: Option<DryRun>,
     digest: &'a str,
     explanation: Vec<String>,
@@ -126,13 +127,15 @@ async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Res
     let (gc, who) = (&call.services.gc, &call.who);
     let mut content = GcPage {
         status: gc.status(who).await?,
-        waiting_bytes: waiting_bytes(&call).await?,
+        waiting_bytes: None,
         plan: None,
         digest: &fields.digest,
         explanation: Vec::new(),
     };
     if fields.dry_run {
         content.plan = Some(gc.dry_run(who, fields.after.as_deref()).await?);
+    } else if fields.digest.is_empty() {
+        content.waiting_bytes = Some(waiting_bytes(&call).await?);
     }
     if !fields.digest.is_empty() {
         match gc.explain(who, &fields.digest).await {
