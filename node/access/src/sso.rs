@@ -1,6 +1,6 @@
 //! Single sign-on: OIDC's authorization code flow with PKCE. Nodes keep no state, so any of them can finish a login.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -200,7 +200,7 @@ impl Access {
             );
             let (principal, deadline) = (
                 Subject::User(name.clone()).to_string(),
-                Instant::now() + BIND_TIMEOUT,
+                runtime::now() + BIND_TIMEOUT,
             );
             let unavailable = |error: LogError| AccessError::Unavailable(error.to_string());
             // If it is rejected, somebody else came first.

@@ -166,6 +166,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, OwnedSemaphorePermit), AccessError> {
-    let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
+    let done = runtime::blocking(move || (work(), permit)).await;
     done.map_err(|error| AccessError::Unavailable(error.to_string()))
 }

@@ -1,7 +1,7 @@
 //! Secrets that must be readable again. The state and backups hold them encrypted under each cluster secret.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::command::Command;
@@ -151,7 +151,7 @@ impl Vault {
         principal: &str,
     ) -> Result<LogIndex, VaultError> {
         let command = self.put_command(name, value, Some(expected))?;
-        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let deadline = runtime::now() + WRITE_TIMEOUT;
         let outcome = self.log.propose(command, principal, deadline).await?;
         match outcome.response {
             Response::Rejected(_) => Err(VaultError::Conflict(name.to_owned())),

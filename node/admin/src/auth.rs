@@ -157,7 +157,7 @@ impl Admin {
         loop {
             match self.access.vault().reseal().await {
                 // The leader does the same, and may be first for each secret.
-                Err(VaultError::Conflict(_)) if std::time::Instant::now() < until => {}
+                Err(VaultError::Conflict(_)) if runtime::now() < until => {}
                 done => return Ok(done?),
             }
         }

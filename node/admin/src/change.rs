@@ -184,7 +184,7 @@ impl Admin {
             // Only a warning: a revocation must work while the bucket is down.
             if admin
                 .log
-                .await_archived(revision, std::time::Instant::now() + ARCHIVE_TIMEOUT)
+                .await_archived(revision, runtime::now() + ARCHIVE_TIMEOUT)
                 .await
                 .is_err()
             {

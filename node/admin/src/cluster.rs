@@ -9,6 +9,7 @@ use proto::admin::{
     EdgeCache, GcRound, HealthVerdict, ListRequestsRequest, LocalUsage, Member, RequestList,
     StatusReply,
 };
+use runtime::Age as _;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
@@ -152,11 +153,11 @@ impl Cluster {
         principal.require_map()?;
         let mut latest = self.latest.lock().await;
         let mut map = match &*latest {
-            Some((made, map)) if made.elapsed() < MAX_AGE => map.clone(),
+            Some((made, map)) if made.age() < MAX_AGE => map.clone(),
             _ => {
                 let (own, others) = self.nodes.statuses().await?;
                 latest
-                    .insert((Instant::now(), combine(&own, &others)))
+                    .insert((runtime::now(), combine(&own, &others)))
                     .1
                     .clone()
             }

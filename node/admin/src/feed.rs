@@ -1,7 +1,7 @@
 //! The event feed: the event table from a position on, oldest first.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use access::Role;
 use metadata::event::{self, Event};
@@ -114,7 +114,7 @@ impl Admin {
 
     /// Returns when there is an event after `since`, after `wait`, or when the node stops.
     pub async fn wait_for_event(&self, since: u64, wait: Duration) {
-        let wait = event::wait(&*self.log, since, Instant::now() + wait.min(WAIT_MAX));
+        let wait = event::wait(&*self.log, since, runtime::now() + wait.min(WAIT_MAX));
         self.work.token().run_until_cancelled(wait).await;
     }
 }

@@ -3,7 +3,7 @@
 mod status;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::imageset::{ImageSets, Progress, SetVersions};
@@ -219,7 +219,7 @@ impl Governance {
 
     /// Waits until the keeps follow the change at `revision`. Returns a warning if they do not.
     pub(crate) async fn await_kept(&self, name: &str, revision: LogIndex) -> Option<String> {
-        let deadline = Instant::now() + KEEP_TIMEOUT;
+        let deadline = runtime::now() + KEEP_TIMEOUT;
         let is_kept = |view: &dyn MetadataView| {
             let set = resource::get::<SetVersions>(view, name)?.map(|set| set.revision.0);
             Ok(view.applied() >= revision
@@ -228,7 +228,7 @@ impl Governance {
                         .map(|progress| progress.body.kept_revision))
         };
         while !self.admin.look(is_kept).unwrap_or(false) {
-            if Instant::now() > deadline || self.admin.work.is_closing() {
+            if runtime::now() > deadline || self.admin.work.is_closing() {
                 return Some(format!(
                     "the leader has not acted on the image set {name} yet; see `clusterctl imageset status`"
                 ));

@@ -197,10 +197,10 @@ impl Admin {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = runtime::blocking(work).await;
     done.map_err(|error| AdminError::Internal(error.to_string()))?
 }
 
 fn deadline() -> Instant {
-    Instant::now() + TIMEOUT
+    runtime::now() + TIMEOUT
 }

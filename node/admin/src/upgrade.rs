@@ -1,6 +1,6 @@
 //! Holds the feature level during an upgrade, so that every node can go back to its previous version.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::feature_level::{FIRST_LEVEL, GUARDS_LEVEL, Hold};
 use metadata::query;
@@ -69,7 +69,7 @@ impl Admin {
             )));
         }
         self.end_hold(principal).await?;
-        let deadline = Instant::now() + RAISE_TIMEOUT;
+        let deadline = runtime::now() + RAISE_TIMEOUT;
         self.log
             .require_level(before.newest_level, deadline)
             .await?;

@@ -1,7 +1,7 @@
 //! The leader's loop: observe, plan, audit, and make one change.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus::{Member, MembershipError, RemoveOptions};
 use metadata::command::{Command, SetNodeState};
@@ -79,7 +79,7 @@ impl Autopilot {
             Action::Remove(node) => {
                 self.update(node, |managed| managed.removed_by_autopilot = Some(true))
                     .await?;
-                let deadline = Instant::now() + REMOVE_TIMEOUT;
+                let deadline = runtime::now() + REMOVE_TIMEOUT;
                 self.raft
                     .remove_as(crate::PRINCIPAL, node, RemoveOptions::default(), deadline)
                     .await?;

@@ -1,7 +1,7 @@
 //! Admits nodes in two steps: an empty node gets an ID, starts with it, and is then added as a learner.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus::{Member, MembershipError};
 use metadata::ids::NodeId;
@@ -48,7 +48,7 @@ impl Autopilot {
             .members
             .iter()
             .filter(|member| member.grpc_address == address);
-        lock(&self.emptied).extend(former.map(|member| (member.node, Instant::now())));
+        lock(&self.emptied).extend(former.map(|member| (member.node, runtime::now())));
         if !status.has_quorum {
             return Err(AutopilotError::Unavailable(self.explain_no_quorum()));
         }
@@ -136,7 +136,7 @@ impl Autopilot {
             let address = &member.grpc_address;
             match autopilot
                 .raft
-                .add_learner(&member, Instant::now() + ADD_TIMEOUT)
+                .add_learner(&member, runtime::now() + ADD_TIMEOUT)
                 .await
             {
                 Err(MembershipError::Silent { .. }) => Err(unreachable(&member)),

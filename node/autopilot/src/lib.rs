@@ -135,7 +135,7 @@ impl Autopilot {
 }
 
 fn deadline() -> Instant {
-    Instant::now() + TIMEOUT
+    runtime::now() + TIMEOUT
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

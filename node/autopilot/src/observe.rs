@@ -156,7 +156,7 @@ impl Autopilot {
         // After a recovery, the lost nodes are registered but no members.
         let members = status.members.iter().map(|member| member.node);
         let ids = BTreeSet::from_iter(members.chain(records.iter().map(|record| record.node)));
-        history.advance(status.term, Instant::now());
+        history.advance(status.term, runtime::now());
         history.contacts.retain(|node, _| ids.contains(node));
         let mut nodes = Vec::new();
         for id in ids {
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn only_watched_time_makes_a_node_dead_or_stable() {
-        let (mut history, start) = (History::default(), Instant::now());
+        let (mut history, start) = (History::default(), runtime::now());
         let mut look = |term, seconds, contact| {
             history.advance(term, start + Duration::from_secs(seconds));
             history
@@ -305,7 +305,7 @@ mod tests {
         let links =
             |second| Connectivity([(NodeId(1), contacts(&[2], &[3])), (NodeId(2), second)].into());
         let (cut, dead) = (links(contacts(&[1, 3], &[])), links(contacts(&[1], &[3])));
-        let (mut history, start) = (History::default(), Instant::now());
+        let (mut history, start) = (History::default(), runtime::now());
         let mut look = |seconds, leader, links: &Connectivity| {
             let mut nodes = cluster("V V V!").nodes;
             history.advance(1, start + Duration::from_secs(seconds));

@@ -7,6 +7,7 @@ use metadata::log::{self, MetadataLog as _};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use proto::admin::{AutopilotNode, AutopilotStatus};
+use runtime::Age as _;
 
 use crate::plan::{Cluster, Node, Plan, list, tolerance};
 use crate::{Autopilot, Report, Result, lock};
@@ -110,10 +111,11 @@ impl Autopilot {
             .iter()
             .filter(|_| !status.has_quorum)
             .find_map(|voters| {
-                let empty =
-                    Vec::from_iter(voters.iter().filter(|node| {
-                        emptied.get(node).is_some_and(|at| at.elapsed() < EMPTY_FOR)
-                    }));
+                let empty = Vec::from_iter(
+                    voters
+                        .iter()
+                        .filter(|node| emptied.get(node).is_some_and(|at| at.age() < EMPTY_FOR)),
+                );
                 (!empty.is_empty() && 2 * empty.len() >= voters.len()).then(|| list(empty))
             })?;
         Some(format!(

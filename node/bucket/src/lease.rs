@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::bucket::History;
 use metadata::feature_level::{self, GUARDS_LEVEL};
@@ -88,7 +88,7 @@ impl Bucket {
             read = self.store.owner().await?;
         }
         let read = read.ok_or(BucketError::Contested)?;
-        self.first_contact.get_or_init(Instant::now);
+        self.first_contact.get_or_init(runtime::now);
         let mut facts = self.facts()?;
         if self.relation(&facts, &read.owner) != Relation::Own {
             // This node may only be lagging.
@@ -251,7 +251,7 @@ impl Bucket {
         let watched = self
             .first_contact
             .get()
-            .map(Instant::elapsed)
+            .map(runtime::Age::age)
             .unwrap_or_default();
         tokio::time::sleep((head.lease() / 2).saturating_sub(watched)).await;
         let (read, facts) = self.own().await?;

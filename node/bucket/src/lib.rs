@@ -286,7 +286,7 @@ impl Bucket {
     async fn barrier(&self) -> Result<()> {
         Ok(self
             .log
-            .barrier(Instant::now() + PROPOSE_TIMEOUT)
+            .barrier(runtime::now() + PROPOSE_TIMEOUT)
             .await
             .map(drop)?)
     }
@@ -298,7 +298,7 @@ impl Bucket {
     async fn propose_as(&self, subject: &str, command: Command) -> Result<Response> {
         match self
             .log
-            .propose(command, subject, Instant::now() + PROPOSE_TIMEOUT)
+            .propose(command, subject, runtime::now() + PROPOSE_TIMEOUT)
             .await?
             .response
         {

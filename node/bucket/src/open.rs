@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
-use std::time::Instant;
 
 use metadata::resource::Invalid;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use objects::{Client, Ended, Failure, Observer, Profile};
+use runtime::Age as _;
 use runtime::RequestScope;
 use runtime::metrics::{Counter, Latency};
 use runtime::trace::{Span, SpanKind};
@@ -55,12 +55,12 @@ pub struct Store {
 }
 
 fn observe(operation: &'static str, path: &str) -> Ended {
-    let (started, parent) = (Instant::now(), RequestScope::current_trace());
+    let (started, parent) = (runtime::now(), RequestScope::current_trace());
     let mut span = Span::child(format!("bucket.{operation}"), SpanKind::Client, parent);
     span.set("url.path", || path.to_owned());
     Box::new(move |failure| {
         let name = failure.map_or("ok", Failure::name);
-        REQUESTS.observe([operation, name], started.elapsed());
+        REQUESTS.observe([operation, name], started.age());
         if failure.is_some_and(|failure| failure != Failure::Absent) {
             span.fail(name);
         }

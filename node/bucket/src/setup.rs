@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use metadata::resource::{self, SINGLETON};
 use object_store::ObjectStoreExt as _;
 use proto::resource::BucketInUse;
+use runtime::Age as _;
 use runtime::{Backoff, Job, Shutdown};
 use tokio::time::timeout;
 
@@ -30,7 +31,7 @@ impl Bucket {
     pub async fn verify(&self) -> Result<()> {
         if self
             .verified()
-            .is_none_or(|when| when.elapsed() > VERIFY_INTERVAL)
+            .is_none_or(|when| when.age() > VERIFY_INTERVAL)
         {
             self.claim().await?;
         }
@@ -60,7 +61,7 @@ impl Bucket {
                 Some(_) => return Err(BucketError::Live(read.owner.cluster_id)),
             }
         }
-        *self.verified() = Some(Instant::now());
+        *self.verified() = Some(runtime::now());
         Ok(BucketInUse {
             url: self.store.url.clone(),
             owner: facts.cluster_id,

@@ -51,7 +51,7 @@ fn hashing<'a>(
                     .iter()
                     .for_each(|bytes| hashed.blocking_lock().update(bytes))
             };
-            tokio::task::spawn_blocking(update)
+            runtime::blocking(update)
                 .await
                 .map_err(|error| BucketError::Source(error.to_string()))?;
             Ok(part)

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{Command, Publish, TagUpdate, TagUpdates};
@@ -135,7 +135,7 @@ impl Import {
         let keeps_times = self
             .local
             .log
-            .require_level(GUARDS_LEVEL, Instant::now() + LEVEL_TIMEOUT)
+            .require_level(GUARDS_LEVEL, runtime::now() + LEVEL_TIMEOUT)
             .await
             .is_ok();
         let (names, copier) = (

@@ -1,7 +1,7 @@
 //! This cluster as the source or destination of a copy.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -56,7 +56,7 @@ impl Local {
     fn caller(&self) -> Caller {
         Caller {
             subject: self.subject.clone(),
-            ..Caller::until(Instant::now() + TIMEOUT)
+            ..Caller::until(runtime::now() + TIMEOUT)
         }
     }
 
@@ -74,14 +74,14 @@ impl Local {
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError> + Send + 'static,
     ) -> Result<T> {
         let local = self.clone();
-        tokio::task::spawn_blocking(move || local.look(query))
+        runtime::blocking(move || local.look(query))
             .await
             .map_err(MirrorError::unavailable)?
     }
 
     /// Makes the reads after it linearizable.
     pub async fn barrier(&self) -> Result<LogIndex> {
-        Ok(self.log.barrier(Instant::now() + TIMEOUT).await?)
+        Ok(self.log.barrier(runtime::now() + TIMEOUT).await?)
     }
 
     /// The inner result is the state machine's decision.
@@ -91,7 +91,7 @@ impl Local {
     ) -> Result<std::result::Result<LogIndex, Rejection>> {
         let outcome = self
             .log
-            .propose(command, &self.subject, Instant::now() + TIMEOUT)
+            .propose(command, &self.subject, runtime::now() + TIMEOUT)
             .await?;
         Ok(match outcome.response {
             Response::Rejected(rejection) => Err(rejection),

@@ -158,9 +158,11 @@ impl Policies {
     }
 
     async fn record_pending(&self) -> Result<()> {
-        if !self
-            .local
-            .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
+        // The pulls stay pending, and the lost quorum is reported elsewhere.
+        if !self.local.log.has_quorum()
+            || !self
+                .local
+                .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
         {
             return Ok(());
         }

@@ -1,7 +1,6 @@
 //! The gRPC adapter for accounts and permissions.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use admin::Admin;
 use consensus::RaftNode;
@@ -223,7 +222,7 @@ impl Access for AccessService {
         let revision = LogIndex(request.get_ref().revision);
         let applied = self
             .raft
-            .wait_applied(revision, Instant::now() + CONFIRM_TIMEOUT);
+            .wait_applied(revision, runtime::now() + CONFIRM_TIMEOUT);
         applied.await.map_err(|error| of_admin(error.into()))?;
         Ok(Response::new(wire::AwaitRevisionReply {}))
     }

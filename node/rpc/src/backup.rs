@@ -1,7 +1,7 @@
 //! Backup and restore, as `clusterctl` asks for them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use admin::{Admin, Principal};
 use consensus::{IncomingState, RaftNode, RestoreError, StatePart, export_backup};
@@ -178,7 +178,7 @@ impl Backup for BackupFront {
     ) -> Result<Response<Self::ReadStateStream>, Status> {
         Auditor::of(&request).record("backup.start", "", "").await;
         let hold = TicketId::from_u64(request.into_inner().hold);
-        let cut = self.raft.checkpoint(Instant::now() + CUT_TIME).await;
+        let cut = self.raft.checkpoint(runtime::now() + CUT_TIME).await;
         let cut = cut.map_err(|error| status::of_log(&error, error.to_string()))?;
         let header = header(&*cut, hold)?;
         let mut size_bytes = 0;

@@ -1,7 +1,7 @@
 //! The gRPC adapter for edges.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use mirror::cache::Cache;
@@ -58,7 +58,7 @@ impl Edge for EdgeService {
     async fn resolve(&self, request: Request<WarmImage>) -> Reply<WarmImage> {
         let (image, caller) = (
             request.into_inner(),
-            Caller::until(Instant::now() + TIMEOUT),
+            Caller::until(runtime::now() + TIMEOUT),
         );
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
         let platforms = Platforms::parse(&image.platforms).map_err(invalid)?;
@@ -71,7 +71,7 @@ impl Edge for EdgeService {
         let reference = fetched
             .map_err(|error| of_admin(error.into()))?
             .map_or(reference, Reference::Digest);
-        let caller = Caller::until(Instant::now() + TIMEOUT);
+        let caller = Caller::until(runtime::now() + TIMEOUT);
         let found = self
             .registry
             .manifest_info(&caller, &name, &reference)
@@ -88,7 +88,7 @@ impl Edge for EdgeService {
         let image = request.into_inner();
         let caller = Caller {
             min_revision: Some(LogIndex(image.revision)),
-            ..Caller::until(Instant::now() + TIMEOUT)
+            ..Caller::until(runtime::now() + TIMEOUT)
         };
         let name = RepositoryName::parse(&image.repository).map_err(invalid)?;
         let platforms = Platforms::parse(&image.platforms).map_err(invalid)?;

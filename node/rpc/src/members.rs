@@ -63,14 +63,13 @@ impl Members {
             .address_of(node)
             .ok_or_else(|| Status::unavailable(format!("the address of node {node} is unknown")))?;
         let unreachable = |error| unreachable(node, error);
-        self.dialer
+        let endpoint = self
+            .dialer
             .endpoint(&address, Bearer::Node(node.0).name())
             .map_err(unreachable)?
             .connect_timeout(timeout)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .connect()
-            .await
-            .map_err(unreachable)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL);
+        self.dialer.connect(endpoint).await.map_err(unreachable)
     }
 
     /// The connection and the request that forward `message` in the operator's name: to `leader`, or else to the leader that

@@ -1,7 +1,7 @@
 //! The gRPC adapter for air-gap snapshots.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use admin::AdminError;
 use admin::snapshot::{
@@ -73,7 +73,7 @@ impl Snapshot for SnapshotService {
             platforms: oci::Platforms::parse(&wanted.platforms).map_err(invalid)?,
             max_format: wanted.max_format,
         };
-        let checkpoint = self.raft.checkpoint(Instant::now() + CUT_TIMEOUT).await;
+        let checkpoint = self.raft.checkpoint(runtime::now() + CUT_TIMEOUT).await;
         let checkpoint = checkpoint.map_err(|error| of_admin(error.into()))?;
         let parts = self
             .snapshots

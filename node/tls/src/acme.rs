@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use access::vault::Vault;
 use instant_acme::{
@@ -191,7 +191,7 @@ impl Acme {
         while self.due(advice).is_some()
             && self
                 .log
-                .barrier(Instant::now() + BARRIER_TIMEOUT)
+                .barrier(runtime::now() + BARRIER_TIMEOUT)
                 .await
                 .is_err()
         {

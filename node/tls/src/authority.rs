@@ -2,7 +2,7 @@
 //! P-256, since browsers reject the Ed25519 of the CA between nodes.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use access::vault::{AUTHORITIES, Slot, Vault};
 use metadata::log::MetadataLog;
@@ -156,14 +156,13 @@ impl Authority {
             POLL_INTERVAL,
         )
         .retrying(POLL_INTERVAL, BARRIER_TIMEOUT);
-        let mut issued = (None, SystemTime::now());
+        let mut issued = (None, work.clock().wall());
         loop {
             let renew = async {
-                let (issuer, now) = (self.issuer(work.clock().unix_ms())?, SystemTime::now());
+                let (issuer, now) = (self.issuer(work.clock().unix_ms())?, work.clock().wall());
                 let is_fresh = issued.0 == issuer
-                    && issued
-                        .1
-                        .elapsed()
+                    && now
+                        .duration_since(issued.1)
                         .is_ok_and(|age| age < DAY * RENEW_AFTER_DAYS);
                 match &issuer {
                     Some((key, chain)) if !is_fresh => {
@@ -176,7 +175,7 @@ impl Authority {
                     }
                     // Clients trust a lost CA, so only an operator replaces it.
                     None if log.is_leader() && !self.is_lost()? => {
-                        log.barrier(Instant::now() + BARRIER_TIMEOUT).await?;
+                        log.barrier(runtime::now() + BARRIER_TIMEOUT).await?;
                         if self.certificate()?.is_none() && !self.is_lost()? {
                             self.create("").await?;
                         }

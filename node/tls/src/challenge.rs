@@ -1,7 +1,7 @@
 //! Pending ACME challenges. They are replicated, because the CA may reach any node.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::log::{self, MetadataLog};
 use metadata::resource::{self, Kind, Stored};
@@ -46,7 +46,7 @@ impl Challenges {
         let command =
             resource::put::<Challenges>(domain, AcmeChallenge { key_authorization }, None)?;
         self.log
-            .propose(command, "", Instant::now() + TIMEOUT)
+            .propose(command, "", runtime::now() + TIMEOUT)
             .await?;
         Ok(())
     }
@@ -55,7 +55,7 @@ impl Challenges {
         for pending in self.pending().await? {
             let command = resource::delete::<Challenges>(&pending.name, Some(pending.revision));
             self.log
-                .propose(command, "", Instant::now() + TIMEOUT)
+                .propose(command, "", runtime::now() + TIMEOUT)
                 .await?;
         }
         Ok(())
@@ -63,7 +63,7 @@ impl Challenges {
 
     /// The CA comes at once, perhaps before this node has applied the challenge: hence the barrier.
     async fn pending(&self) -> Result<Vec<Stored<AcmeChallenge>>, TlsError> {
-        self.log.barrier(Instant::now() + TIMEOUT).await?;
+        self.log.barrier(runtime::now() + TIMEOUT).await?;
         Ok(log::read(&*self.log, |view| {
             resource::list::<Challenges>(view, "", None, usize::MAX)
         })?)

@@ -4,7 +4,6 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
 
 use access::vault::Vault;
 use metadata::log::MetadataLog;
@@ -295,7 +294,7 @@ fn load_pair(certificate_file: &Path, key_file: &Path) -> Result<Arc<CertifiedKe
         if pair.cert.len() == 1 && !leaf.is_self_issued {
             tracing::warn!(%file, "the certificate has no chain; unless a root CA issued it, use the full chain (fullchain.pem)");
         }
-        if SystemTime::UNIX_EPOCH + Duration::from_millis(leaf.not_after_ms) < SystemTime::now() {
+        if leaf.not_after_ms < runtime::Clock::default().unix_ms() {
             tracing::warn!(%file, "the certificate has expired");
         }
     }

@@ -1,7 +1,7 @@
 //! One task for each webhook, while this node leads.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use access::vault::Vault;
 use metadata::event;
@@ -11,6 +11,7 @@ use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
 use prost::Message as _;
 use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
+use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
 
 use crate::endpoint::{DeliveryError, Endpoint};
@@ -70,7 +71,7 @@ impl Dispatcher {
             }
             .run(tasks.clone())
         };
-        runtime::supervise(work, "deliver a webhook", wanted, run);
+        runtime::supervise(work, "watch-webhooks", wanted, run);
     }
 }
 
@@ -119,7 +120,7 @@ impl Worker {
             return Ok(());
         };
         if end == stored.body.cursor {
-            event::wait(&*log, end, Instant::now() + IDLE_WAIT).await;
+            event::wait(&*log, end, runtime::now() + IDLE_WAIT).await;
             return Ok(());
         }
         let webhook = &self.webhook.body;
@@ -136,7 +137,7 @@ impl Worker {
         }
         // A rejection means that another leader was faster; the next step reads what it wrote.
         let put = resource::put::<Progress>(&stored.name, progress, Some(stored.revision))?;
-        log.propose(put, "", Instant::now() + COMMIT_TIMEOUT)
+        log.propose(put, "", runtime::now() + COMMIT_TIMEOUT)
             .await?;
         Ok(outcome?)
     }
@@ -188,10 +189,10 @@ impl Worker {
         end: u64,
         progress: &mut WebhookProgress,
     ) -> Result<(), DeliveryError> {
-        let started = Instant::now();
+        let started = runtime::now();
         for message in messages {
             progress.cursor = message.sequence - 1;
-            if started.elapsed() > BATCH_TIME {
+            if started.age() > BATCH_TIME {
                 return Ok(());
             }
             let now_ms = self.clock.unix_ms();

@@ -114,7 +114,7 @@ impl Admin {
         };
         runtime::supervise(
             &self.work,
-            "make backups",
+            "watch-backups",
             wanted,
             move |(revision, schedule)| {
                 let (admin, runner) = (admin.clone(), runner.clone());

@@ -11,6 +11,7 @@ use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ListedManifest, ManifestPage};
+use runtime::Age as _;
 
 use super::summary::Manifests;
 use super::{Catalog, Query, unknown};
@@ -42,7 +43,7 @@ impl Orders {
         after: Option<(u64, Digest)>,
     ) -> Result<Arc<Order>> {
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lock().retain(|order| order.made.elapsed() < ORDER_LIFETIME);
+        lock().retain(|order| order.made.age() < ORDER_LIFETIME);
         let known = lock().iter().find(|order| order.name == *name).cloned();
         if let Some(known) =
             known.filter(|known| after.is_some_and(|(index, _)| index <= known.applied))
@@ -70,7 +71,7 @@ impl Orders {
             name: name.clone(),
             manifests,
             applied: view.applied().0,
-            made: Instant::now(),
+            made: runtime::now(),
         });
         let (mut orders, mut left) = (lock(), ORDERED_MAX.saturating_sub(order.manifests.len()));
         orders.retain(|other| {

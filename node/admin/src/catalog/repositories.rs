@@ -116,12 +116,12 @@ impl Catalog {
 
     fn describe(&self, view: &dyn MetadataView, name: &RepositoryName) -> Result<Repository> {
         let usage = match self.usages.get(name) {
-            Some((usage, until)) if Instant::now() < until => usage,
+            Some((usage, until)) if runtime::now() < until => usage,
             _ => {
                 let usage = browse::usage(view, name)?.ok_or_else(|| unknown(name))?;
                 let objects = usage.tags + usage.manifests + usage.deleted_manifests + usage.blobs;
                 if objects > EXACT_OBJECTS_MAX {
-                    let until = Instant::now() + Duration::from_millis(objects).min(USAGE_MAX_AGE);
+                    let until = runtime::now() + Duration::from_millis(objects).min(USAGE_MAX_AGE);
                     self.usages.insert(name.clone(), (usage, until));
                 }
                 usage

@@ -12,6 +12,7 @@ use metadata::{query, resource};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::admin::{ListedAttachment, ListedTag, TagState};
 use quick_cache::sync::Cache;
+use runtime::Age as _;
 
 use super::summary;
 use crate::Result;
@@ -192,7 +193,7 @@ impl States {
             let known = self
                 .verdicts
                 .get(&(digest, sources))
-                .filter(|(_, at)| at.elapsed() < VERDICT_MAX_AGE);
+                .filter(|(_, at)| at.age() < VERDICT_MAX_AGE);
             let (refusal, is_verified) = if let Some((verdict, _)) = known {
                 verdict
             } else if tokio::time::Instant::now() < deadline
@@ -206,7 +207,7 @@ impl States {
                 .await
             {
                 self.verdicts
-                    .insert((digest, sources), (verdict.clone(), Instant::now()));
+                    .insert((digest, sources), (verdict.clone(), runtime::now()));
                 verdict
             } else {
                 state.is_unchecked = true;

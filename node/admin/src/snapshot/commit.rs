@@ -1,7 +1,7 @@
 //! The log entries of an import.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::command::{Command, Publish, PutManifest};
 use metadata::ids::LogIndex;
@@ -93,7 +93,7 @@ impl Snapshots {
         }
         self.admin
             .log
-            .wait_applied(revision, Instant::now() + PUBLISH_TIMEOUT)
+            .wait_applied(revision, runtime::now() + PUBLISH_TIMEOUT)
             .await?;
         // Again, since a new index may need an old manifest.
         let (service, job) = (self.clone(), job.clone());
@@ -126,7 +126,7 @@ impl Snapshots {
         let proposed = self.admin.log.propose(
             Command::Publish(command),
             subject,
-            Instant::now() + PUBLISH_TIMEOUT,
+            runtime::now() + PUBLISH_TIMEOUT,
         );
         let outcome = proposed.await?;
         match outcome.response {

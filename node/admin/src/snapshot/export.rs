@@ -77,7 +77,7 @@ impl Snapshots {
             .require_level(RESOURCES_LEVEL, deadline())
             .await?;
         let turn = self.take_turn().await?;
-        let (sender, receiver) = mpsc::channel(2);
+        let (sender, receiver) = runtime::blocking_channel(2);
         let (service, name) = (self.clone(), principal.name().to_owned());
         drop(self.admin.work.spawn("export a snapshot", async move {
             if let Err(error) = service
@@ -128,8 +128,7 @@ impl Snapshots {
         let sender = sender.clone();
         blocking(move || {
             let send = |part| {
-                sender
-                    .blocking_send(Ok(part))
+                runtime::blocking_send(&sender, Ok(part))
                     .map_err(|_| AdminError::Unavailable("the caller left".to_owned()))
             };
             if has_notes {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
@@ -18,6 +18,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
 use proto::resource::{CachedManifest, Upstream};
+use runtime::Age as _;
 use runtime::Job;
 
 use super::Cache;
@@ -178,12 +179,12 @@ impl Cache {
 
     async fn enforce_limits(&self, scanning: &mut Duration) -> Result<()> {
         for entry in &self.table()?.entries {
-            let (limits, started) = (&entry.settings, Instant::now());
+            let (limits, started) = (&entry.settings, runtime::now());
             if limits.max_bytes == 0 && limits.max_idle_ms == 0 {
                 continue;
             }
             let mut items = self.items(&entry.name).await?;
-            *scanning += started.elapsed();
+            *scanning += started.age();
             if items
                 .iter()
                 .any(|item| item.record.body.used_log_time_ms.is_none())

@@ -14,6 +14,7 @@ use proto::resource::CachedManifest;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as Lru;
 use registry::{Caller, ManifestInfo, Seen};
+use runtime::Age as _;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -96,7 +97,7 @@ impl Cache {
             self.manifests
                 .tags
                 .get(&tag)
-                .filter(|(_, until)| Instant::now() < *until)
+                .filter(|(_, until)| runtime::now() < *until)
         };
         if let Some(digest) = reference.digest().copied().or_else(|| Some(fresh()?.0)) {
             let stored = self
@@ -149,7 +150,7 @@ impl Cache {
                     key(target, reference),
                     (
                         digest,
-                        Instant::now() + Duration::from_millis(reply.fresh_ms),
+                        runtime::now() + Duration::from_millis(reply.fresh_ms),
                     ),
                 );
             }
@@ -193,14 +194,14 @@ impl Cache {
         reference: &Reference,
     ) -> Result<(Document, Duration)> {
         let (digest, until) = match reference {
-            Reference::Digest(digest) => (*digest, Instant::now()),
+            Reference::Digest(digest) => (*digest, runtime::now()),
             Reference::Tag(_) => {
                 self.follow_sets(target, reference)?;
                 let tag = key(target, reference);
                 let expired = self
                     .manifests
                     .tags
-                    .remove_if(&tag, |(_, until)| *until <= Instant::now());
+                    .remove_if(&tag, |(_, until)| *until <= runtime::now());
                 let check =
                     self.check_tag(target, reference, expired.map(|(_, (digest, _))| digest));
                 self.manifests.tags.get_or_insert_async(&tag, check).await?
@@ -212,7 +213,7 @@ impl Cache {
         } else {
             self.store_later(target, reference, &document);
         }
-        Ok((document, until.saturating_duration_since(Instant::now())))
+        Ok((document, until.saturating_duration_since(runtime::now())))
     }
 
     /// What the tag points to upstream, with that manifest at hand.
@@ -285,7 +286,7 @@ impl Cache {
             return Ok(self.check_tag(target, reference, None).await?.0);
         }
         let digest = self.ask_upstream(target, reference).await?;
-        let until = Instant::now() + Duration::from_millis(target.upstream.settings.ttl_ms);
+        let until = runtime::now() + Duration::from_millis(target.upstream.settings.ttl_ms);
         self.manifests
             .tags
             .insert(key(target, reference), (digest, until));
@@ -307,10 +308,10 @@ impl Cache {
         if let Some(digest) = stored
             && self.is_immutable(target, tag)?
         {
-            return Ok((digest, Instant::now() + ttl));
+            return Ok((digest, runtime::now() + ttl));
         }
         let Some(stale) = stored.or(last) else {
-            return Ok((self.ask_upstream(target, tag).await?, Instant::now() + ttl));
+            return Ok((self.ask_upstream(target, tag).await?, runtime::now() + ttl));
         };
         let ((sender, checked), cache, of, reference) = (
             oneshot::channel(),
@@ -323,7 +324,7 @@ impl Cache {
             if let Err(Ok(digest)) = sender.send(cache.ask_upstream(&of, &reference).await) {
                 cache.manifests.tags.insert(
                     key(&of, &reference),
-                    (digest, Instant::now() + ttl.max(CHECK_TIMEOUT)),
+                    (digest, runtime::now() + ttl.max(CHECK_TIMEOUT)),
                 );
             }
         });
@@ -334,12 +335,12 @@ impl Cache {
         match checked.unwrap_or_else(|| Err(MirrorError::unavailable("timed out"))) {
             Ok(digest) => {
                 LOOKUPS.add([name, "checked"], 1);
-                Ok((digest, Instant::now() + ttl))
+                Ok((digest, runtime::now() + ttl))
             }
             Err(error) if error.is_retryable() => {
                 tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached one");
                 LOOKUPS.add([name, "stale"], 1);
-                Ok((stale, Instant::now() + ttl.min(RETRY_INTERVAL)))
+                Ok((stale, runtime::now() + ttl.min(RETRY_INTERVAL)))
             }
             Err(error) => {
                 // It was allowed before, so the login has probably expired.
@@ -348,7 +349,7 @@ impl Cache {
                 }
                 // An image set keeps a tag that the upstream has withdrawn.
                 match stored.zip(self.local.registry.keeper(&target.local, tag)?) {
-                    Some((digest, _)) => Ok((digest, Instant::now() + ttl)),
+                    Some((digest, _)) => Ok((digest, runtime::now() + ttl)),
                     None => Err(error),
                 }
             }
@@ -360,7 +361,7 @@ impl Cache {
         let (state, slot) = (&self.manifests, key(target, reference));
         let weight = u32::try_from(document.body.len() + 4096).unwrap_or(u32::MAX);
         let is_under_way = state.storing.get(&slot).is_some_and(|(digest, since)| {
-            digest == document.digest && since.elapsed() < RETRY_INTERVAL
+            digest == document.digest && since.age() < RETRY_INTERVAL
         });
         let (false, Ok(room)) = (
             is_under_way,
@@ -370,7 +371,7 @@ impl Cache {
         };
         state
             .storing
-            .insert(slot.clone(), (document.digest, Instant::now()));
+            .insert(slot.clone(), (document.digest, runtime::now()));
         let (cache, target, reference, document) = (
             self.clone(),
             target.clone(),
@@ -434,11 +435,11 @@ impl Cache {
             .manifests
             .uses
             .get(&slot)
-            .is_some_and(|noted| noted.elapsed() < resolution)
+            .is_some_and(|noted| noted.age() < resolution)
         {
             return;
         }
-        self.manifests.uses.insert(slot, Instant::now());
+        self.manifests.uses.insert(slot, runtime::now());
         let (cache, target, digest) = (self.clone(), target.clone(), *digest);
         // A lost note makes the image look older than it is, and no more.
         self.work.background("note a pull", async move {

@@ -18,6 +18,7 @@ use oci::{
     Algorithm, Digest, Hasher, ImageName, Platforms, Reference, RepositoryName, glob_matches,
 };
 use proto::resource::{ImageSet, SetMember, SetProgress};
+use runtime::Age as _;
 use runtime::Job;
 
 use super::{Cache, Location};
@@ -92,7 +93,7 @@ pub(super) fn start(cache: &Arc<Cache>) {
         }
         .work()
     };
-    runtime::supervise(&cache.work, "bring an image set about", wanted, run);
+    runtime::supervise(&cache.work, "watch-imagesets", wanted, run);
 }
 
 type Set = Arc<Stored<ImageSet>>;
@@ -230,7 +231,7 @@ impl Worker {
                     format!("imageset:{}", self.name),
                     "keep the images of a set",
                 ),
-                Instant::now(),
+                runtime::now(),
             );
             loop {
                 job.run(self.keep(&mut count_at)).await;
@@ -280,7 +281,7 @@ impl Worker {
             })
             .await?;
             self.change(&others, |_, _, _| Ok(None)).await?;
-        } else if !is_new && Instant::now() < *count_at {
+        } else if !is_new && runtime::now() < *count_at {
             return Ok(());
         }
         let spent = self
@@ -289,7 +290,7 @@ impl Worker {
                     (set.revision.0, !set.body.team.is_empty())
             })
             .await?;
-        *count_at = Instant::now() + COUNT_INTERVAL.max(spent * DUTY);
+        *count_at = runtime::now() + COUNT_INTERVAL.max(spent * DUTY);
         Ok(())
     }
 
@@ -356,9 +357,9 @@ impl Worker {
     async fn recount(&self, set: &Set, update: impl Fn(&mut SetProgress)) -> Result<Duration> {
         // Or the slower of two counts would be saved last.
         let _turn = self.counting.lock().await;
-        let (counted, started) = (set.clone(), Instant::now());
+        let (counted, started) = (set.clone(), runtime::now());
         let counted = self.local.scan(move |view| count(view, &counted)).await?;
-        let spent = started.elapsed();
+        let spent = started.age();
         self.update_progress(|progress| {
             (progress.failed, progress.first_failed, progress.fingerprint) = (
                 counted.failed,

@@ -36,7 +36,7 @@ pub(super) struct Spool {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work)
+    let done = runtime::blocking(work)
         .await
         .map_err(MirrorError::unavailable)?;
     done.map_err(|error| {

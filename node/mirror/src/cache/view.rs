@@ -1,7 +1,7 @@
 //! A cached repository as a source, for what has to read its signatures.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use oci::closure::{Links, Step, Walk};
@@ -181,7 +181,7 @@ impl Source for View<'_> {
         let (info, body) = self
             .cache
             .manifest(
-                &Caller::until(Instant::now() + TIMEOUT),
+                &Caller::until(runtime::now() + TIMEOUT),
                 self.target,
                 reference,
             )

@@ -170,7 +170,7 @@ impl Authenticator {
             return Ok(None);
         };
         self.tokens
-            .remove_if(scopes, |token| token.1 < Instant::now());
+            .remove_if(scopes, |token| token.1 < runtime::now());
         let issue = async {
             let wanted = merge_scopes(&[scopes, &self.named.get(scopes).unwrap_or_default()]);
             let (text, seconds) = self.issue(client, &challenge, &wanted).await?;
@@ -179,7 +179,7 @@ impl Authenticator {
             value.set_sensitive(true);
             Ok::<_, MirrorError>(Arc::new((
                 value,
-                Instant::now() + Duration::from_secs(seconds.min(3600)) * 3 / 4,
+                runtime::now() + Duration::from_secs(seconds.min(3600)) * 3 / 4,
             )))
         };
         Ok(Some(

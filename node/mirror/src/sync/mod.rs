@@ -157,5 +157,5 @@ pub fn start(
             .inspect_err(|error| tracing::error!(%error, "failed to list sync rules"))
             .unwrap_or_default()
     };
-    runtime::supervise(work, "sync with another registry", wanted, run);
+    runtime::supervise(work, "watch-sync-rules", wanted, run);
 }

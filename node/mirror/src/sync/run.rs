@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRun};
+use runtime::Age as _;
 
 use super::FAILURES_LISTED;
 use super::worker::{Worker, failure};
@@ -205,13 +206,13 @@ impl Worker {
             if (unix_ms, &text) <= (run.tag_unix_ms, &run.tag) {
                 continue;
             }
-            if !copier.only_compares && saved.is_none_or(|saved| saved.elapsed() >= SAVE_INTERVAL) {
+            if !copier.only_compares && saved.is_none_or(|saved| saved.age() >= SAVE_INTERVAL) {
                 collect(copier, run);
                 self.update(|progress| {
                     (progress.current, progress.error) = (Some(run.clone()), String::new())
                 })
                 .await?;
-                *saved = Some(Instant::now());
+                *saved = Some(runtime::now());
             }
             let copied = match Tag::parse(&text) {
                 Ok(tag) => self.copy(copier, &pair, &Reference::Tag(tag)).await?,

@@ -1,5 +1,3 @@
-use std::time::Instant;
-
 use metadata::command::{Publish, RestoreTag, TagUpdate, TagUpdates};
 use metadata::ids::{LogIndex, Timestamp};
 use metadata::log::MetadataLog as _;
@@ -209,7 +207,7 @@ fn tags_that_were_copied_one_by_one_push_out_nothing() {
         push(&images, 1, "own");
         for name in ["1.10", "1.8", "1.9"] {
             let put = Command::PutManifest(images.image(name, &[], &[name]));
-            futures::executor::block_on(on(2, &images).log.propose(put, subject, Instant::now()))
+            futures::executor::block_on(on(2, &images).log.propose(put, subject, runtime::now()))
                 .unwrap();
         }
         assert!(deleted(&images, rule(1, 0, 0)).is_empty());

@@ -77,7 +77,7 @@ impl Trivy {
                 .await?;
             let report = self.report(work.path()).await?;
             let subject = format!("{name}@{}", image.digest);
-            let parsed = tokio::task::spawn_blocking(move || report::read(&report, &subject));
+            let parsed = runtime::blocking(move || report::read(&report, &subject));
             let (result, report) = parsed
                 .await
                 .map_err(std::io::Error::other)?
@@ -268,7 +268,7 @@ impl Trivy {
             *current = None;
             let (archive, directory) = (work.join("db.tar.gz"), self.options.directory.join("db"));
             self.save(name, &layer, &archive).await?;
-            let unpacked = tokio::task::spawn_blocking(move || unpack(&archive, &directory)).await;
+            let unpacked = runtime::blocking(move || unpack(&archive, &directory)).await;
             unpacked
                 .map_err(std::io::Error::other)?
                 .map_err(|error| failed(&error))?;

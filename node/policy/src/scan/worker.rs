@@ -16,6 +16,7 @@ use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
+use runtime::Age as _;
 use runtime::{Job, Shutdown};
 use serde_json::json;
 
@@ -208,9 +209,9 @@ impl Policies {
                 && queue
                     .walked
                     .as_ref()
-                    .is_none_or(|(known, when)| *known != rules || when.elapsed() > interval)
+                    .is_none_or(|(known, when)| *known != rules || when.age() > interval)
             {
-                (queue.walked, queue.walk) = (Some((rules, Instant::now())), first(None)?);
+                (queue.walked, queue.walk) = (Some((rules, runtime::now())), first(None)?);
             }
             return Ok(());
         };

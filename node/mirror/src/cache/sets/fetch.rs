@@ -32,7 +32,7 @@ impl Default for Retry {
     fn default() -> Retry {
         Retry {
             backoff: Backoff::new(Duration::from_secs(5), Duration::from_secs(900)),
-            due: Instant::now(),
+            due: runtime::now(),
             completed: String::new(),
         }
     }
@@ -54,7 +54,7 @@ impl Worker {
             return Ok(());
         };
         let is_new = progress.body.finished_revision != set.revision.0;
-        let is_due = Instant::now() >= retry.due;
+        let is_due = runtime::now() >= retry.due;
         let has_moved = progress.body.fingerprint != retry.completed;
         if progress.body.kept_revision != set.revision.0
             || !(is_new || (is_due && (progress.body.failed > 0 || has_moved)))
@@ -96,7 +96,7 @@ impl Worker {
         } else {
             String::new()
         };
-        retry.due = Instant::now() + retry.backoff.next_delay();
+        retry.due = runtime::now() + retry.backoff.next_delay();
         Ok(())
     }
 }
