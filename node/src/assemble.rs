@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus::{Formation, Member, RaftNode, RaftOptions};
 use metadata::ids::NodeId;
@@ -11,20 +11,19 @@ use metadata::log::{self, LogError};
 use metadata::profile::NodeProfile;
 use metadata::query;
 use registry::Registry;
-use runtime::{Clients, Shutdown};
-use storage::blob::{BlobOptions, BlobStore, DirectoryBlobs};
+use runtime::{Clients, Job, Shutdown};
+use storage::blob::BlobStore;
 use storage::error::StorageError;
 use storage::layout::{DataDir, assigned};
 use storage::reserve::Reserve;
-use storage::rocks::{RocksLog, RocksState, StorageOptions};
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use trust::Dialer;
+use trust::{Dialer, LiveCredentials};
 
 use crate::certificates::Keeper;
-use crate::config::{BlobDuty, Config};
+use crate::config::Config;
 use crate::grpc;
+use crate::host::{Host, Stores, System};
 use crate::journal::restore::Restorer;
 use crate::local_socket::LocalSocket;
 use crate::membership::Membership;
@@ -44,20 +43,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is open on disk.
-pub(crate) struct Stores {
-    pub(crate) directory: DataDir,
+pub(crate) struct Disk {
+    pub(crate) stores: Stores,
     reserve: Reserve,
-    pub(crate) log: Arc<RocksLog>,
-    pub(crate) state: Arc<RocksState>,
-    blobs: Arc<DirectoryBlobs>,
+    pub(crate) directory: DataDir,
 }
 
 /// A running node.
 pub struct Node {
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) security: Security,
-    state: Arc<RocksState>,
-    blobs: Arc<DirectoryBlobs>,
+    stores: Stores,
     registry: Arc<Registry>,
     pub(crate) membership: Membership,
     bucket: Option<Arc<Restorer>>,
@@ -74,38 +70,15 @@ pub struct Node {
     directory: Arc<DataDir>,
 }
 
-pub(crate) fn open_stores(config: &Config) -> Result<Stores, StartupError> {
+pub(crate) fn open_disk(config: &Config, host: &dyn Host) -> Result<Disk, StartupError> {
     // First: the databases may open more files than the usual soft limit allows.
     descriptors::raise();
     let raw = &config.raw;
     let directory = DataDir::open(&raw.node.data_dir, NodeId(raw.node.id))?;
-    let options = StorageOptions {
-        block_cache_bytes: usize::try_from(raw.storage.state_cache_bytes).unwrap_or(usize::MAX),
-        ..StorageOptions::default()
-    };
-    let reserve = Reserve::open(&directory.raft_dir(), raw.storage.reserve_bytes)?;
-    let log = Arc::new(RocksLog::open(&directory.raft_dir(), &options)?);
-    let state = Arc::new(RocksState::open(&directory.state_dir(), &options)?);
-    // What does not count is not worth a second chance, and would take the place of what is cached.
-    let holds = raw.node.blobs == BlobDuty::Hold;
-    let options = BlobOptions {
-        inline_limit_bytes: usize::try_from(raw.storage.inline_max_bytes).unwrap_or(usize::MAX),
-        inline_memory_bytes: raw.storage.inline_memory_bytes,
-        direct_after_bytes: Some(raw.storage.direct_io_after_bytes).filter(|bytes| *bytes > 0),
-        min_free_bytes: Some(raw.storage.min_free_bytes).filter(|bytes| *bytes > 0),
-        reserve_bytes: raw.storage.reserve_bytes,
-        trash_ttl: Duration::from_millis(if holds { raw.storage.trash_ttl_ms } else { 0 }),
-        trash_max_bytes: raw.storage.trash_max_bytes,
-        quarantine_max_bytes: raw.storage.quarantine_max_bytes,
-        ..BlobOptions::default()
-    };
-    let blobs = Arc::new(DirectoryBlobs::open(&raw.node.data_dir, options)?);
-    Ok(Stores {
+    Ok(Disk {
+        reserve: Reserve::open(&directory.raft_dir(), raw.storage.reserve_bytes)?,
+        stores: host.open_stores(config, &directory)?,
         directory,
-        reserve,
-        log,
-        state,
-        blobs,
     })
 }
 
@@ -160,34 +133,40 @@ fn snapshot_directory(data: &Path) -> std::path::PathBuf {
     data.join("snapshots")
 }
 
-pub(crate) async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
-    TcpListener::bind(&*crate::preflight::reachable(address))
-        .await
-        .and_then(|listener| {
-            // The default of 128 drops a crowd's connections. The kernel caps this at `net.core.somaxconn`.
-            rustix::net::listen(&listener, i32::MAX)?;
-            Ok(listener)
-        })
-        .map_err(|source| {
-            let address = address.to_owned();
-            StartupError::Listen {
-                key,
-                address,
-                source,
-            }
-        })
-}
-
-async fn http_listeners(config: &Config) -> Result<fronts::Listeners, StartupError> {
+async fn http_listeners(
+    config: &Config,
+    host: &dyn Host,
+) -> Result<fronts::Listeners, StartupError> {
     let address = &config.raw.telemetry.metrics_listen;
     Ok(fronts::Listeners {
-        main: listen("http.listen", &config.raw.http.listen).await?,
+        main: host
+            .listen_http("http.listen", &config.raw.http.listen)
+            .await?,
         metrics: if address.is_empty() {
             None
         } else {
-            Some(listen("telemetry.metrics_listen", address).await?)
+            Some(
+                host.listen_http("telemetry.metrics_listen", address)
+                    .await?,
+            )
         },
     })
+}
+
+async fn open_raft(
+    config: &Config,
+    disk: &Disk,
+    credentials: &LiveCredentials,
+    work: &Shutdown,
+) -> Result<Arc<RaftNode>, StartupError> {
+    let mut options = raft_options(config, &disk.directory, &Dialer::live(credentials));
+    options.work = work.clone();
+    tell_capacity(&mut options.profile, disk.stores.blobs.as_ref()).await;
+    let raft = RaftNode::open(options, disk.stores.log.clone(), disk.stores.state.clone()).await?;
+    if let Some(id) = disk.directory.cluster_id() {
+        credentials.set_cluster(&id);
+    }
+    Ok(raft)
 }
 
 impl Node {
@@ -197,21 +176,26 @@ impl Node {
     /// # Errors
     /// The disk is damaged, in use or another node's; an address is taken.
     pub async fn start(config: &Config) -> Result<Node, StartupError> {
+        Node::start_on(config, Arc::new(System)).await
+    }
+
+    /// [`Node::start`] on any machine.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn start_on(config: &Config, host: Arc<dyn Host>) -> Result<Node, StartupError> {
         let raw = &config.raw;
-        let stores = open_for_serving(config.clone()).await?;
-        let listeners = http_listeners(config).await?;
-        let grpc_listener = listen("grpc.listen", &raw.grpc.listen).await?;
+        let disk = open_for_serving(config.clone(), host.clone()).await?;
+        let listeners = http_listeners(config, &*host).await?;
+        let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
         let socket = LocalSocket::open(config)?;
-        let credentials = credentials::of(config, &stores.directory.disk_id()).await?;
+        let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
+        let credentials = credentials.over(host.network());
         let dialer = Dialer::live(&credentials);
-        let mut options = raft_options(config, &stores.directory, &dialer);
-        tell_capacity(&mut options.profile, stores.blobs.as_ref()).await;
-        let raft = RaftNode::open(options, stores.log, stores.state.clone()).await?;
-        if let Some(id) = stores.directory.cluster_id() {
-            credentials.set_cluster(&id);
-        }
-        let work = Shutdown::new();
-        tend_reserve(stores.reserve, &work);
+        let work = Shutdown::with_clock(host.clock());
+        let raft = open_raft(config, &disk, &credentials, &work).await?;
+        let stores = disk.stores;
+        tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
         crate::backups::start(config, &security.admin, &credentials);
         let keeper = Keeper::new(config, &credentials);
@@ -244,15 +228,14 @@ impl Node {
         probes::announce(&parts, &probes, &work);
         probes::offer_downloads(&parts, &probes, &work);
         let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
-        let grpc = grpc::serve(grpc_listener, credentials, services, grpc_stop.clone());
+        let grpc = grpc_listener.serve(grpc::server(credentials, services, grpc_stop.clone()));
         let http_stop = web.stop.clone();
         let http = fronts::serve_http(&parts, listeners, probes, web, clients, &keeper);
         say_started(config);
         Ok(Node {
             raft,
             security,
-            state: stores.state,
-            blobs: stores.blobs.clone(),
+            stores,
             registry: upper.registry,
             membership,
             bucket,
@@ -262,7 +245,7 @@ impl Node {
             grpc: (grpc_stop, tokio::spawn(grpc)),
             stop_notice: Duration::from_millis(raw.limits.stop_notice_ms),
             drain: Duration::from_millis(raw.limits.drain_ms),
-            directory: Arc::new(stores.directory),
+            directory: Arc::new(disk.directory),
         })
     }
 
@@ -283,8 +266,7 @@ impl Node {
             refused = self.bind_to_cluster() => Err(refused),
             retired = self.membership.retired() => Err(retired.map_or_else(Into::into, |()| StartupError::Retired)),
             failed = self.raft.failed() => Err(StartupError::Failed(failed)),
-            damage = self.state.damaged() => Err(damage.into()),
-            damage = self.blobs.damaged() => Err(damage.into()),
+            damage = (self.stores.damage)() => Err(damage.into()),
         }
     }
 
@@ -299,7 +281,7 @@ impl Node {
         loop {
             let raft = self.raft.clone();
             let directory = self.directory.clone();
-            let bound = tokio::task::spawn_blocking(move || bind(raft.as_ref(), &directory)).await;
+            let bound = runtime::blocking(move || bind(raft.as_ref(), &directory)).await;
             match bound {
                 Ok(Ok(true)) => {
                     self.directory
@@ -339,7 +321,7 @@ impl Node {
         if let Some(restorer) = self.bucket {
             restorer.bucket.release().await;
         }
-        if let Err(error) = self.raft.shutdown(Instant::now() + STOP_TIME).await {
+        if let Err(error) = self.raft.shutdown(runtime::now() + STOP_TIME).await {
             tracing::warn!(%error, "failed to shut down Raft cleanly");
         }
         let (grpc_stop, grpc) = self.grpc;
@@ -347,19 +329,19 @@ impl Node {
         if tokio::time::timeout(STOP_TIME, grpc).await.is_err() {
             tracing::warn!("failed to stop the gRPC server before the timeout");
         }
-        drop(self.state);
+        drop(self.stores);
         tracing::info!("node stopped");
     }
 }
 
-async fn open_for_serving(config: Config) -> Result<Stores, StartupError> {
-    let stores = tokio::task::spawn_blocking(move || open_stores(&config));
-    let stores = stores.await.map_err(|_| StartupError::Interrupted)??;
-    if assigned::has_returned(stores.directory.path()) {
-        stores.blobs.save_awaits_offer(true).await?;
-        assigned::forget_return(stores.directory.path())?;
+async fn open_for_serving(config: Config, host: Arc<dyn Host>) -> Result<Disk, StartupError> {
+    let disk = runtime::blocking(move || open_disk(&config, &*host));
+    let disk = disk.await.map_err(|_| StartupError::Interrupted)??;
+    if assigned::has_returned(disk.directory.path()) {
+        disk.stores.blobs.save_awaits_offer(true).await?;
+        assigned::forget_return(disk.directory.path())?;
     }
-    Ok(stores)
+    Ok(disk)
 }
 
 fn say_started(config: &Config) {
@@ -391,21 +373,21 @@ fn bind(raft: &RaftNode, directory: &DataDir) -> Result<bool, StartupError> {
 /// Gives the reserve up and makes it again as the disk fills and empties.
 fn tend_reserve(reserve: Reserve, work: &Shutdown) {
     let reserve = Arc::new(reserve);
-    let stop = work.token();
-    drop(work.spawn("tend the reserve", async move {
+    let job = Job::new(
+        work,
+        "disk-reserve",
+        "maintain the disk space reserve",
+        RESERVE_INTERVAL,
+    );
+    let mut job = job.delayed().steady();
+    work.background("tend the reserve", async move {
         loop {
-            tokio::select! {
-                () = tokio::time::sleep(RESERVE_INTERVAL) => {}
-                () = stop.cancelled() => return,
-            }
-            let tended = reserve.clone();
-            match tokio::task::spawn_blocking(move || tended.tend()).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "failed to maintain the disk space reserve")
-                }
-                Err(_) => return,
-            }
+            let reserve = reserve.clone();
+            let tend = async {
+                let tended = runtime::blocking(move || reserve.tend()).await;
+                Ok::<_, StartupError>(tended.map_err(|_| StartupError::Interrupted)??)
+            };
+            job.run(tend).await;
         }
-    }));
+    });
 }

@@ -72,11 +72,10 @@ impl Runner for Clusterctl {
     ) -> io::Result<serde_json::Value> {
         let identity = Removed(self.identity.clone().lock_owned().await);
         let credentials = self.credentials.get();
-        let identity = tokio::task::spawn_blocking(move || {
-            credentials.save_bundle(&identity.0).map(|()| identity)
-        })
-        .await?
-        .map_err(io::Error::other)?;
+        let identity =
+            runtime::blocking(move || credentials.save_bundle(&identity.0).map(|()| identity))
+                .await?
+                .map_err(io::Error::other)?;
         let mut command = Command::new(&self.program);
         command
             .args([

@@ -2,9 +2,10 @@
 //! change, and says when nobody changes what expires.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use runtime::Shutdown;
+use runtime::Age as _;
+use runtime::{Clock, Job, Shutdown};
 use trust::{ClusterSecret, Credentials, LiveCredentials, TrustError};
 
 use crate::assemble::StartupError;
@@ -19,10 +20,9 @@ const SOON: Duration = Duration::from_secs(30 * 86_400);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// How long the certificate of this node is good, zero when it has expired; `None` when it does not expire.
-pub(crate) fn left(credentials: &Credentials) -> Option<Duration> {
-    let end = Duration::from_millis(credentials.not_after_ms()?);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    Some(end.saturating_sub(now.unwrap_or_default()))
+pub(crate) fn left(credentials: &Credentials, clock: &Clock) -> Option<Duration> {
+    let left_ms = credentials.not_after_ms()?.saturating_sub(clock.unix_ms());
+    Some(Duration::from_millis(left_ms))
 }
 
 /// Holds what this node proves itself with to what its files say. Clones are the same.
@@ -90,25 +90,31 @@ impl Keeper {
             failed_looks: 0,
             reminded: None,
         };
-        let (stop, mut hangup) = (work.token(), crate::hangup::subscribe());
-        drop(work.spawn("tend the certificates", async move {
+        let clock = work.clock().clone();
+        let mut hangup = crate::hangup::subscribe();
+        let job = Job::new(
+            work,
+            "credentials",
+            "reload the secret or certificates",
+            LOOK_INTERVAL,
+        );
+        // The node goes on with the previous ones.
+        let mut job = job.delayed().steady().advisory(true);
+        work.background("tend the certificates", async move {
             loop {
-                tended.remind();
+                tended.remind(&clock);
                 tokio::select! {
-                    () = tokio::time::sleep(LOOK_INTERVAL) => {}
-                    _ = hangup.changed() => {}
-                    () = stop.cancelled() => return,
+                    _ = job.wait() => {}
+                    _ = hangup.changed() => job.run_next_in(Duration::ZERO),
                 }
-                let looked = tokio::task::spawn_blocking(move || {
-                    tended.look();
-                    tended
-                });
-                match looked.await {
-                    Ok(looked) => tended = looked,
-                    Err(_) => return,
-                }
+                let looked = runtime::blocking(move || (tended.look(), tended));
+                let Ok((outcome, looked)) = looked.await else {
+                    return;
+                };
+                tended = looked;
+                job.run(std::future::ready(outcome)).await;
             }
-        }));
+        });
     }
 }
 
@@ -121,8 +127,8 @@ struct Tended {
 
 impl Tended {
     /// Uses what the files hold now. Whoever replaces them does so one after the other: only what does not fit at the next
-    /// look either is worth a line.
-    fn look(&mut self) {
+    /// look either is an error.
+    fn look(&mut self) -> Result<(), String> {
         match self.keeper.look() {
             Ok(is_new) => {
                 self.failed_looks = 0;
@@ -130,18 +136,19 @@ impl Tended {
             }
             Err(error) => {
                 self.failed_looks = self.failed_looks.saturating_add(1);
-                if self.failed_looks == 2 {
-                    tracing::warn!(%error, "failed to reload the secret or certificates; keeping the previous ones");
+                if self.failed_looks >= 2 {
+                    return Err(format!("{error}; keeping the previous ones"));
                 }
             }
         }
+        Ok(())
     }
 
-    fn remind(&mut self) {
-        let is_told = |told: Instant| told.elapsed() < REMINDER_INTERVAL;
-        let left = left(&self.keeper.live.get()).filter(|left| *left < SOON);
+    fn remind(&mut self, clock: &Clock) {
+        let is_told = |told: Instant| told.age() < REMINDER_INTERVAL;
+        let left = left(&self.keeper.live.get(), clock).filter(|left| *left < SOON);
         if let Some(left) = left.filter(|_| !self.reminded.is_some_and(is_told)) {
-            self.reminded = Some(Instant::now());
+            self.reminded = Some(runtime::now());
             tracing::warn!(
                 days = left.as_secs() / 86_400,
                 "the certificate of this node expires soon and peers will then reject it; replace the files at \
@@ -192,17 +199,17 @@ mod tests {
         let mut tended = tended(vec![(variable, path.display().to_string())], first.clone());
         let keeper = tended.keeper.clone();
         let used = || keeper.credentials().get().secret.clone();
-        tended.look();
+        tended.look().unwrap();
         assert_eq!(*keeper.credentials().get(), first, "nothing changed");
         assert!(keeper.replace_secret(&new, &new).is_err());
         assert_eq!(used(), Some(old.clone()));
         keeper.replace_secret(&both, &both).expect("replaced");
         assert_eq!(used(), Some(both.clone()));
         std::fs::write(&path, new.to_text()).expect("written");
-        tended.look();
+        tended.look().unwrap();
         assert_eq!(used(), Some(new));
         std::fs::remove_file(&path).expect("removed");
-        tended.look();
+        tended.look().unwrap();
         assert_eq!(tended.failed_looks, 1);
         let own = Credentials {
             secret: None,
@@ -244,10 +251,10 @@ mod tests {
             (&new, &new, 0),
         ] {
             write(directory.path(), written);
-            tended.look();
+            assert_eq!(tended.look().is_err(), failed_looks >= 2);
             assert_eq!(*tended.keeper.live.get(), *used);
             assert_eq!(tended.failed_looks, failed_looks);
         }
-        assert_eq!(left(&new), None, "made from a secret");
+        assert_eq!(left(&new, &Clock::default()), None, "made from a secret");
     }
 }

@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use metadata::ids::NodeId;
 use proto::admin::{LocalUsage, NodeUsage};
 use registry::Registry;
-use storage::blob::{BlobStore as _, DirectoryBlobs, Room};
+use storage::blob::{BlobStore, Room};
 use storage::error::BlobError;
 
 /// Below this share of room, `health` warns. `ArgosyDiskSpaceLow` has the same threshold.
@@ -39,7 +39,7 @@ fn warning(node: NodeId, room: &Room) -> Option<String> {
 
 #[derive(Clone)]
 pub(crate) struct Disks {
-    pub(crate) blobs: Arc<DirectoryBlobs>,
+    pub(crate) blobs: Arc<dyn BlobStore>,
     pub(crate) registry: Arc<Registry>,
     /// It may be a mount of its own.
     pub(crate) raft_directory: PathBuf,

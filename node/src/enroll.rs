@@ -16,9 +16,10 @@ use storage::layout::assigned;
 use tokio::sync::watch;
 use trust::{Bearer, ClusterSecret, Credentials, Invitation, LiveCredentials};
 
-use crate::assemble::{StartupError, listen};
+use crate::assemble::StartupError;
 use crate::config::Config;
 use crate::grpc::lobby::{self, Lobby};
+use crate::host::{Host, HttpServer, System};
 use crate::local_socket::LocalSocket;
 use crate::{credentials, fronts, seeds};
 
@@ -49,8 +50,13 @@ pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
 
 /// [`identify`], after enrolling if necessary. That waits for a cluster with a quorum, however long it takes.
 pub async fn run(config: &mut Config) -> Result<(), StartupError> {
+    run_on(config, &System).await
+}
+
+/// [`run`] on any machine.
+pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
-    crate::fenced::wait(config).await?;
+    crate::fenced::wait(config, host).await?;
     if config.raw.cluster.enroll {
         assigned::finish_discarding(&root)?;
     }
@@ -60,13 +66,13 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
         }
         assigned::require_empty(&root)?;
     }
-    let work = Shutdown::new();
+    let work = Shutdown::with_clock(host.clock());
     let waits = "this node waits to join its cluster; see its log\n";
-    serve_probes(config, &work, waits.to_owned()).await?;
+    serve_probes(config, host, &work, waits.to_owned()).await?;
     let reason = watch::Sender::new("starting".to_owned());
     let secret = await_secret(config, &reason).await?;
     let own = LiveCredentials::new(Credentials::issue(&secret, Bearer::Node(NO_ID))?)?;
-    let listener = listen("grpc.listen", &config.raw.grpc.listen).await?;
+    let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
     let server = work.spawn(
         "serve the lobby",
         lobby::serve(
@@ -84,7 +90,7 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
     while assigned::is_removed(&root) || assigned::owner(&root)?.is_none() {
         let asked = match seeds::missing_volume(config) {
             Some(why) => Err(why),
-            None => ask(config, &secret, &endpoints).await,
+            None => ask(config, host, &secret, &endpoints).await,
         };
         match asked {
             Ok((node, false)) if assigned::is_removed(&root) => {
@@ -101,24 +107,27 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
         }
     }
     close(&work, server).await;
-    crate::fenced::wait(config).await?;
+    crate::fenced::wait(config, host).await?;
     Ok(identify(config).map(drop)?)
 }
 
 /// Responds to everything but `/healthz` with 503 and `reason`, in plain HTTP.
 pub(crate) async fn serve_probes(
     config: &Config,
+    host: &dyn Host,
     work: &Shutdown,
     reason: String,
 ) -> Result<(), StartupError> {
     let probes = Router::new()
         .route("/healthz", get(async || "ok\n"))
         .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, reason.clone())));
-    let listener = listen("http.listen", &config.raw.http.listen).await?;
+    let listener = host
+        .listen_http("http.listen", &config.raw.http.listen)
+        .await?;
     let options = fronts::serve_options(config);
     drop(work.spawn(
         "serve probes",
-        crate::http::serve(listener, probes, options, work.token()),
+        listener.serve(HttpServer::plain(probes, options, work.token())),
     ));
     Ok(())
 }
@@ -202,11 +211,12 @@ pub(crate) async fn redeem(token: &str) -> Result<ClusterSecret, RedeemError> {
 /// only if every peer is empty too.
 async fn ask(
     config: &Config,
+    host: &dyn Host,
     secret: &ClusterSecret,
     endpoints: &watch::Sender<Vec<String>>,
 ) -> Result<(NodeId, bool), String> {
     let preferred = (!config.raw.cluster.members.is_empty()).then_some(config.raw.node.id);
-    let dialer = &seeds::dialer(secret).map_err(|error| error.to_string())?;
+    let dialer = &seeds::dialer(secret, host.network()).map_err(|error| error.to_string())?;
     let call = async |address: String| {
         let request = AssignIdRequest {
             grpc_address: config.grpc_advertise.clone(),

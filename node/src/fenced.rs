@@ -6,9 +6,10 @@ use metadata::ids::LogIndex;
 use runtime::Shutdown;
 use storage::layout::fence;
 
-use crate::assemble::{StartupError, listen};
+use crate::assemble::StartupError;
 use crate::config::Config;
 use crate::grpc::lobby::{self, Lobby};
+use crate::host::Host;
 use crate::local_socket::LocalSocket;
 use crate::{credentials, enroll, remedy, seeds};
 
@@ -22,7 +23,7 @@ pub(crate) fn diverged(index: LogIndex) -> String {
 }
 
 /// Returns once the fence is gone: an operator has lifted it, or has moved the data away.
-pub(crate) async fn wait(config: &Config) -> Result<(), StartupError> {
+pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
     let Some(reason) = fence::reason(&root)? else {
         return Ok(());
@@ -38,9 +39,9 @@ pub(crate) async fn wait(config: &Config) -> Result<(), StartupError> {
         Shutdown::new(),
         format!("fenced: {}. {REMEDY}", input::printable(&reason)),
     );
-    enroll::serve_probes(config, &work, format!("{said}\n")).await?;
+    enroll::serve_probes(config, host, &work, format!("{said}\n")).await?;
     let credentials = credentials::of(&own, "").await?;
-    let listener = listen("grpc.listen", &config.raw.grpc.listen).await?;
+    let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
     let lobby = Lobby::Fenced(said);
     let server = work.spawn(
         "serve the lobby",

@@ -14,7 +14,7 @@ use replication::peers::BlobPeers;
 use replication::server::{BlobServer, ServerOptions, UploadHandler};
 use replication::{Replication, ReplicationOptions};
 use runtime::{Clients, Shutdown};
-use storage::blob::{BlobStore, DirectoryBlobs};
+use storage::blob::BlobStore;
 use trust::Dialer;
 
 use crate::assemble::StartupError;
@@ -38,13 +38,13 @@ pub(crate) struct Upper {
 pub(crate) fn start(
     config: &Config,
     raft: &Arc<RaftNode>,
-    blobs: &Arc<DirectoryBlobs>,
+    blobs: &Arc<dyn BlobStore>,
     dialer: &Dialer,
     clients: &Clients,
     work: &Shutdown,
 ) -> Result<Upper, StartupError> {
     let log: Arc<dyn MetadataLog> = raft.clone();
-    let blobs: Arc<dyn BlobStore> = blobs.clone();
+    let blobs = blobs.clone();
     let node = NodeId(config.raw.node.id);
     // As consensus has it: what is configured here wins over what the nodes told the cluster.
     let configured = config.raw.cluster.members.iter();

@@ -14,8 +14,7 @@ use metadata::log::MetadataLog as _;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
 use runtime::{Clients, Shutdown};
-use storage::blob::DirectoryBlobs;
-use tokio::net::TcpListener;
+use storage::blob::BlobStore;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
@@ -29,7 +28,8 @@ use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
 };
 use crate::http::{
-    self, Front, FrontOptions, Https, Locations, Probes, ServeOptions, Site, WebServices,
+    self, Front, FrontOptions, HttpListener, HttpServer, Https, Locations, Probes, ServeOptions,
+    Site, WebServices,
 };
 use crate::metrics::Collector;
 use crate::security::Security;
@@ -38,8 +38,8 @@ use crate::security::Security;
 const SCRAPERS_MAX: usize = 64;
 
 pub(crate) struct Listeners {
-    pub(crate) main: TcpListener,
-    pub(crate) metrics: Option<TcpListener>,
+    pub(crate) main: Box<dyn HttpListener>,
+    pub(crate) metrics: Option<Box<dyn HttpListener>>,
 }
 
 /// What the services stand on.
@@ -47,7 +47,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) config: &'a Config,
     pub(crate) raft: &'a Arc<RaftNode>,
     pub(crate) registry: &'a Arc<Registry>,
-    pub(crate) blobs: &'a Arc<DirectoryBlobs>,
+    pub(crate) blobs: &'a Arc<dyn BlobStore>,
     pub(crate) security: &'a Security,
     pub(crate) membership: &'a crate::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
@@ -212,21 +212,19 @@ pub(crate) fn serve_http(
             read_buffers_bytes: 0,
             ..options
         };
-        http::serve(
-            listener,
+        listener.serve(HttpServer::plain(
             front.clone().metrics_router(),
             options,
             stop.clone(),
-        )
+        ))
     });
-    let main = http::serve_behind(
-        parts.proxies.clone(),
-        listeners.main,
-        http::Routes::of(front, site),
+    let main = listeners.main.serve(HttpServer {
+        routes: http::Routes::of(front, site),
+        proxies: parts.proxies.clone(),
         https,
         options,
         stop,
-    );
+    });
     async move {
         tokio::join!(main, OptionFuture::from(metrics));
     }

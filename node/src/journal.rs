@@ -4,7 +4,7 @@ pub(crate) mod restore;
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bucket::Replica;
 use bytes::Bytes;
@@ -23,6 +23,6 @@ impl Replica for RaftReplica {
     }
 
     async fn export_state(&self) -> io::Result<(LogIndex, BoxStream<'static, io::Result<Bytes>>)> {
-        self.0.export_state(Instant::now() + BARRIER_TIMEOUT).await
+        self.0.export_state(runtime::now() + BARRIER_TIMEOUT).await
     }
 }

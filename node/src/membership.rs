@@ -1,7 +1,7 @@
 //! A running node's part in autopilot: it asks to be admitted, records its peers, and hands over before a scale-down.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use autopilot::{Autopilot, AutopilotError, Platform};
 use consensus::{Member, RaftNode};
@@ -12,6 +12,7 @@ use metadata::query;
 use proto::admin::heal_client::HealClient;
 use proto::admin::{AdmitRequest, RebalanceRequest};
 use registry::Registry;
+use runtime::Age as _;
 use runtime::{Job, Shutdown};
 use storage::error::StorageError;
 use storage::layout::assigned;
@@ -130,10 +131,12 @@ impl Membership {
         }
         let path = &self.config.raw.cluster.peers_file;
         if is_member && !path.as_os_str().is_empty() && recorded.as_ref() != Some(&peers) {
-            tokio::task::block_in_place(|| {
-                seeds::write(path, &peers, &self.config.raw.node.data_dir)
-            })
-            .map_err(|error| format!("{}: {error}", path.display()))?;
+            let (file, data) = (path.clone(), self.config.raw.node.data_dir.clone());
+            let addresses = peers.clone();
+            let written = runtime::blocking(move || seeds::write(&file, &addresses, &data)).await;
+            written
+                .unwrap_or_else(|error| Err(error.into()))
+                .map_err(|error| format!("{}: {error}", path.display()))?;
             *recorded = Some(peers);
         }
         Ok(())
@@ -156,7 +159,8 @@ impl Membership {
         };
         let (mut addresses, mut failures) = (seeds::read(&self.config)?, Vec::new());
         addresses.extend(peers);
-        let dialer = seeds::dialer(&secret).map_err(|error| error.to_string())?;
+        let dialer = seeds::dialer(&secret, self.credentials.network())
+            .map_err(|error| error.to_string())?;
         for address in addresses {
             match async {
                 Ok::<_, String>(
@@ -190,7 +194,7 @@ impl Membership {
         let Some(set) = &self.stateful_set else {
             return;
         };
-        let (mut is_leaving, started) = (false, Instant::now());
+        let (mut is_leaving, started) = (false, runtime::now());
         loop {
             match set.replicas().await {
                 Ok(replicas) if !set.is_surplus(&self.config.grpc_advertise, replicas) => return,
@@ -199,7 +203,7 @@ impl Membership {
                     is_leaving = true;
                 }
                 Err(error)
-                    if error.is_final() || (!is_leaving && started.elapsed() > SCALE_TIMEOUT) =>
+                    if error.is_final() || (!is_leaving && started.age() > SCALE_TIMEOUT) =>
                 {
                     return tracing::warn!(%error, "failed to check for a scale-down");
                 }

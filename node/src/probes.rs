@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use runtime::Shutdown;
+use runtime::{Job, Shutdown};
 
 use crate::fronts::Parts;
 use crate::http::{Probes, Readiness};
@@ -69,15 +69,18 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
         .map_or(&**address, |(host, _)| host)
         .trim_matches(['[', ']'])
         .to_owned();
+    let mut job = Job::new(work, "offer-downloads", "offer downloads", OFFER_INTERVAL);
     work.background("offer downloads", async move {
         loop {
-            let is_pending = pending.borrow().is_some();
-            registry.offer_downloads(proto::blob::Downloads {
-                url: url.clone(),
-                is_ready: !is_pending && ready().await.is_ok(),
-                lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
-            });
-            tokio::time::sleep(OFFER_INTERVAL).await;
+            let offer = async {
+                let is_pending = pending.borrow().is_some();
+                registry.offer_downloads(proto::blob::Downloads {
+                    url: url.clone(),
+                    is_ready: !is_pending && ready().await.is_ok(),
+                    lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
+                });
+            };
+            job.observe(offer).await;
         }
     });
 }
@@ -107,8 +110,8 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose)
                 return Err("stopping".to_owned());
             }
             let reason = match purpose {
-                Purpose::All => match readiness::reason(&raft, &blobs).await {
-                    None => readiness::full_disk(&registry, &blobs).await,
+                Purpose::All => match readiness::reason_with(&raft, &*blobs).await {
+                    None => readiness::full_disk(&registry, &*blobs).await,
                     reason => reason,
                 },
                 Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),

@@ -5,7 +5,7 @@ use metadata::log::{self, Behind, MetadataLog as _};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use registry::Registry;
-use storage::blob::{BlobHealth, BlobStore as _, DirectoryBlobs};
+use storage::blob::{BlobHealth, BlobStore, DirectoryBlobs};
 
 const AWAITS_VOTE: &str = "the former node at this address still has its vote";
 
@@ -13,6 +13,11 @@ const AWAITS_VOTE: &str = "the former node at this address still has its vote";
 ///
 /// A node whose blob directory takes no writes still answers reads, but pushes should go to the others.
 pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
+    reason_with(raft, blobs).await
+}
+
+/// [`reason`] for any blob store.
+pub(crate) async fn reason_with(raft: &RaftNode, blobs: &dyn BlobStore) -> Option<String> {
     match of_raft(raft).or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned())) {
         None => blobs.trouble().await,
         reason => reason,
@@ -20,7 +25,7 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
 }
 
 /// Why a load balancer should send pushes elsewhere. A cache makes room when a push needs it.
-pub(crate) async fn full_disk(registry: &Registry, blobs: &DirectoryBlobs) -> Option<String> {
+pub(crate) async fn full_disk(registry: &Registry, blobs: &dyn BlobStore) -> Option<String> {
     let is_full = matches!(blobs.health().await, Ok(BlobHealth::Full))
         && registry.cache_status().is_none_or(|cache| cache.blobs == 0);
     is_full.then(|| "this node takes no pushes: its disk is full".to_owned())

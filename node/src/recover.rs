@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus::{Formation, MembershipError, RaftNode};
 use metadata::ids::{LogIndex, NodeId};
@@ -12,7 +12,6 @@ use metadata::record::BlobGroupRecord;
 use metadata::resource;
 use metadata::view::ViewError;
 use mirror::sync::{Progress, Rules};
-use storage::state::StateStore as _;
 use trust::Dialer;
 
 use crate::assemble::{self, StartupError};
@@ -59,33 +58,41 @@ pub struct Recovered {
 /// # Errors
 /// [`RecoverError`].
 pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, RecoverError> {
-    let stores = assemble::open_stores(config)?;
+    let disk = assemble::open_disk(config, &crate::host::System)?;
     let me = NodeId(config.raw.node.id);
-    let disk_id = stores.directory.disk_id();
+    let disk_id = disk.directory.disk_id();
     let credentials = credentials::of(config, &disk_id).await?;
-    let mut options =
-        assemble::raft_options(config, &stores.directory, &Dialer::live(&credentials));
+    let mut options = assemble::raft_options(config, &disk.directory, &Dialer::live(&credentials));
     // It asks nobody.
     options.members = Vec::new();
     options.formation = Formation::Manual;
     // Later entries of its log may never have been committed.
-    let fork = stores.state.applied().map_err(StartupError::from)?.index;
+    let fork = disk
+        .stores
+        .state
+        .applied()
+        .map_err(StartupError::from)?
+        .index;
     let address = (me, options.grpc_address.as_str());
-    consensus::take_over(stores.log.clone(), stores.state.clone(), address, lost)
-        .await
-        .map_err(StartupError::from)?;
-    let log = Arc::clone(&stores.log);
-    let raft = RaftNode::open(options, log, stores.state.clone())
+    consensus::take_over(
+        disk.stores.log.clone(),
+        disk.stores.state.clone(),
+        address,
+        lost,
+    )
+    .await
+    .map_err(StartupError::from)?;
+    let log = Arc::clone(&disk.stores.log);
+    let raft = RaftNode::open(options, log, disk.stores.state.clone())
         .await
         .map_err(StartupError::from)?;
     raft.join().await.map_err(StartupError::from)?;
     let paused_rules = pause_sync_rules(&raft).await?;
     let cluster_id = raft
-        .succeed_cluster(fork, Instant::now() + RECOVERY_TIME)
+        .succeed_cluster(fork, runtime::now() + RECOVERY_TIME)
         .await?;
     // At once: a node whose directory has the old name does not start.
-    stores
-        .directory
+    disk.directory
         .rebind_cluster(&cluster_id)
         .map_err(StartupError::from)?;
     // The operator has chosen this history.
@@ -94,7 +101,7 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
         Ok((query::blobs_elsewhere(view, me)?, query::nodes(view)?))
     })?;
     let applied = raft.status().applied;
-    raft.shutdown(Instant::now() + RECOVERY_TIME)
+    raft.shutdown(runtime::now() + RECOVERY_TIME)
         .await
         .map_err(StartupError::from)?;
     let nodes = nodes.into_iter().map(|node| node.node);
@@ -109,7 +116,7 @@ pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, 
 
 /// This node may have missed pushes of which a rule's destination has the only copy, and a run would overwrite them.
 async fn pause_sync_rules(raft: &RaftNode) -> Result<Vec<String>, RecoverError> {
-    let deadline = Instant::now() + RECOVERY_TIME;
+    let deadline = runtime::now() + RECOVERY_TIME;
     raft.barrier(deadline).await?;
     let rules = log::read(raft, |view| {
         resource::list::<Rules>(view, "", None, usize::MAX)

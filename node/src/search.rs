@@ -13,7 +13,7 @@ use metadata::log::{self, MetadataLog as _};
 use metadata::query;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{IdentifyRequest, Identity};
-use runtime::Shutdown;
+use runtime::{Job, Shutdown};
 use tokio::sync::watch;
 use trust::{ANY_NODE, Dialer, LiveCredentials};
 
@@ -129,7 +129,10 @@ fn find_recovery(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<
 
 async fn identify(dialer: &Dialer, address: &str) -> Answer {
     let call = async {
-        let channel = match dialer.endpoint(address, ANY_NODE).ok()?.connect().await {
+        let channel = match dialer
+            .connect(dialer.endpoint(address, ANY_NODE).ok()?)
+            .await
+        {
             Ok(channel) => channel,
             Err(error) => return trust::refused_certificate(&error).map(|_| Answer::OtherSecret),
         };
@@ -164,22 +167,23 @@ pub(crate) fn start(
         credentials: credentials.clone(),
     };
     let (finding, receiver) = watch::channel(None);
+    let mut job = Job::new(work, "peer-search", "search for peers", IDLE_INTERVAL);
     work.background("search for peers", async move {
         loop {
-            let found = if search.is_due() {
-                search.round().await
-            } else {
-                None
+            let look = async {
+                let found = if search.is_due() {
+                    search.round().await
+                } else {
+                    None
+                };
+                if finding.send_replace(found.clone()) != found {
+                    found.iter().for_each(|found| search.report(found));
+                }
             };
-            if finding.send_replace(found.clone()) != found {
-                found.iter().for_each(|found| search.report(found));
+            job.observe(look).await;
+            if search.is_due() {
+                job.run_next_in(INTERVAL);
             }
-            tokio::time::sleep(if search.is_due() {
-                INTERVAL
-            } else {
-                IDLE_INTERVAL
-            })
-            .await;
         }
     });
     receiver
@@ -211,7 +215,7 @@ impl Search {
     async fn round(&self) -> Option<Finding> {
         let own = log::read(&*self.raft, lineage::of).ok()??;
         let dialer = match &self.credentials.get().secret {
-            Some(secret) => seeds::dialer(secret).ok()?,
+            Some(secret) => seeds::dialer(secret, self.credentials.network()).ok()?,
             None => Dialer::live(&self.credentials),
         };
         // A member that has moved is known at its registered address only once it has responded there.

@@ -11,7 +11,6 @@ use admin::Admin;
 use consensus::RaftNode;
 use runtime::{Job, Shutdown};
 use tls::Tls;
-use tokio::task::spawn_blocking;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
 use webhook::Dispatcher;
 
@@ -166,14 +165,14 @@ impl Watched {
             loop {
                 let poll = async {
                     let (paths, reload) = (self.paths.clone(), reload.clone());
-                    let now = spawn_blocking(move || stamps(&paths))
+                    let now = runtime::blocking(move || stamps(&paths))
                         .await
                         .map_err(|error| error.to_string())?;
                     let is_asked = hangup.borrow_and_update().has_changed();
                     if is_asked || (now == seen && now != self.loaded) {
                         self.loaded.clone_from(&now);
                         let reloading =
-                            spawn_blocking(move || reload().map_err(|error| error.to_string()));
+                            runtime::blocking(move || reload().map_err(|error| error.to_string()));
                         outcome = reloading
                             .await
                             .map_err(|error| error.to_string())?

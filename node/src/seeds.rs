@@ -1,20 +1,21 @@
 //! The peers that a node asks to let it in: those in `cluster.members` and in `cluster.peers_file`.
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use input::peers::parse;
 use proto::admin::enrollment_client::EnrollmentClient;
 use tonic::transport::Channel;
+use trust::link::Network;
 use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
 
 use crate::config::Config;
 use crate::volume;
 
-const FILE_MAX_BYTES: u64 = 64 << 10;
-const PEERS_MAX: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -22,12 +23,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 const VOLUME: &str = "# volume: ";
 
 fn load(config: &Config) -> Result<Vec<u8>, String> {
-    let (path, mut bytes) = (&config.raw.cluster.peers_file, Vec::new());
-    match File::open(path).and_then(|file| file.take(FILE_MAX_BYTES).read_to_end(&mut bytes)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(format!("{}: {error}", path.display()))
-        }
-        _ => Ok(bytes),
+    let path = &config.raw.cluster.peers_file;
+    match input::peers::load(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        loaded => loaded.map_err(|error| format!("{}: {error}", path.display())),
     }
 }
 
@@ -59,19 +58,6 @@ pub(crate) fn missing_volume(config: &Config) -> Option<String> {
     })
 }
 
-fn parse(bytes: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
-    let lines = text
-        .split(['\r', '\n'])
-        .filter_map(|line| line.split('#').next());
-    let words = lines.flat_map(|line| line.split(|c: char| !c.is_ascii_graphic() || c == ','));
-    words
-        .filter(|word| !word.is_empty())
-        .take(PEERS_MAX)
-        .map(str::to_owned)
-        .collect()
-}
-
 pub(crate) fn text(addresses: &[String]) -> String {
     format!(
         "# Members to ask after a loss of the data directory. The node rewrites this file.\n{}\n",
@@ -96,8 +82,11 @@ pub(crate) fn write(path: &Path, addresses: &[String], data: &Path) -> io::Resul
 }
 
 /// As an operator: peers refuse the certificate of a removed node.
-pub(crate) fn dialer(secret: &ClusterSecret) -> Result<Dialer, trust::TrustError> {
-    Ok(Dialer::new(&Credentials::issue(secret, Bearer::Operator)?))
+pub(crate) fn dialer(
+    secret: &ClusterSecret,
+    network: Arc<dyn Network>,
+) -> Result<Dialer, trust::TrustError> {
+    Ok(Dialer::new(&Credentials::issue(secret, Bearer::Operator)?).over(network))
 }
 
 pub(crate) async fn connect(
@@ -106,13 +95,11 @@ pub(crate) async fn connect(
 ) -> Result<EnrollmentClient<Channel>, String> {
     let failed = |error: tonic::transport::Error| trust::no_connection(&error);
     let endpoint = dialer.endpoint(address, ANY_NODE).map_err(failed)?;
+    let endpoint = endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(CALL_TIMEOUT);
     Ok(EnrollmentClient::new(
-        endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(CALL_TIMEOUT)
-            .connect()
-            .await
-            .map_err(failed)?,
+        dialer.connect(endpoint).await.map_err(failed)?,
     ))
 }
 

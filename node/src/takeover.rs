@@ -47,6 +47,7 @@ impl Takeover<'_> {
         // Its first push must not go to the disk alone.
         let is_alone = self.config.raw.cluster.members.len() <= 1;
         let lacks_bucket = self.bucket.is_none();
+        let jobs = work.clone();
         let prepare = async move {
             if let Some(bucket) = bucket {
                 await_bucket(&bucket, import.is_some() || is_alone, &pending).await;
@@ -67,7 +68,13 @@ impl Takeover<'_> {
             }
             pending.send_replace(None);
             if lacks_bucket {
-                await_misconfiguration(&raft, &pending).await;
+                let job = runtime::Job::new(
+                    &jobs,
+                    "bucket-setting",
+                    "check for a bucket",
+                    4 * BUCKET_INTERVAL,
+                );
+                await_misconfiguration(&raft, &pending, job.delayed()).await;
             }
         };
         drop(work.spawn(
@@ -98,7 +105,11 @@ impl Takeover<'_> {
 }
 
 /// A node without `[bucket]` would promise blobs that it cannot read.
-async fn await_misconfiguration(raft: &RaftNode, pending: &watch::Sender<Option<String>>) {
+async fn await_misconfiguration(
+    raft: &RaftNode,
+    pending: &watch::Sender<Option<String>>,
+    mut job: runtime::Job,
+) {
     let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
     // It ends when the cluster leaves the bucket, which a node that catches up may not have applied yet.
     loop {
@@ -110,7 +121,7 @@ async fn await_misconfiguration(raft: &RaftNode, pending: &watch::Sender<Option<
         {
             tracing::error!("{reason}");
         }
-        tokio::time::sleep(4 * BUCKET_INTERVAL).await;
+        job.observe(async {}).await;
     }
 }
 

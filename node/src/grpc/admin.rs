@@ -1,7 +1,7 @@
 //! Administration: status, checking the state, forming the cluster, adding and removing members, giving and taking votes, moving the
 //! leader.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consensus::{GivenUp, Member, MembershipError, RemoveOptions};
 use metadata::ids::NodeId;
@@ -59,7 +59,7 @@ impl Admin for AdminFront {
         // An operator expects to see the last command's change, whichever node made it. Status needs no quorum, though.
         let raft = &self.parts.raft;
         let is_operator = matches!(request.extensions().get(), Some(Bearer::Operator));
-        let deadline = Instant::now() + STATUS_BARRIER_TIME;
+        let deadline = runtime::now() + STATUS_BARRIER_TIME;
         let lags = is_operator
             && raft.can_serve()
             && matches!(raft.barrier(deadline).await, Err(LogError::Lagging));
@@ -102,7 +102,7 @@ impl Admin for AdminFront {
             node: NodeId(wanted.id),
             grpc_address: wanted.grpc_address.clone(),
         };
-        let deadline = Instant::now() + ADD_TIME;
+        let deadline = runtime::now() + ADD_TIME;
         let raft = &self.parts.raft;
         let added = match wanted.learner {
             // A voter keeps its vote: so one is told where it is now.
@@ -149,7 +149,7 @@ impl Admin for AdminFront {
             NodeId(wanted.node_id),
             Duration::from_millis(wanted.valid_ms),
         );
-        let barrier = self.parts.raft.barrier(Instant::now() + DECISION_TIME);
+        let barrier = self.parts.raft.barrier(runtime::now() + DECISION_TIME);
         barrier
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -176,7 +176,7 @@ impl Admin for AdminFront {
             admin.reseal_secrets().await.map_err(status::of_admin)?;
         }
         // Goes on to its end when the operator leaves.
-        let replacing = tokio::task::spawn_blocking(move || keeper.replace_secret(&wanted, &known));
+        let replacing = runtime::blocking(move || keeper.replace_secret(&wanted, &known));
         let replaced = replacing
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -198,7 +198,7 @@ impl Admin for AdminFront {
         let wanted = request.into_inner();
         let node = NodeId(wanted.node_id);
         let raft = &self.parts.raft;
-        let deadline = Instant::now() + VOTE_TIME;
+        let deadline = runtime::now() + VOTE_TIME;
         let changed = match wanted.vote {
             true => raft.promote(node, deadline).await,
             false => raft.demote(node, wanted.allow_few, deadline).await,
@@ -233,7 +233,7 @@ impl Admin for AdminFront {
         let drained = self
             .parts
             .raft
-            .drain(node, wanted.draining, Instant::now() + DECISION_TIME);
+            .drain(node, wanted.draining, runtime::now() + DECISION_TIME);
         match drained.await {
             Ok(status) => Ok(Response::new(wire::DrainReply {
                 state: state_name(status.state).to_owned(),
@@ -297,7 +297,7 @@ impl Admin for AdminFront {
         let time = Duration::from_millis(wanted.timeout_ms).min(LONGEST_TRANSFER);
         let raft = &self.parts.raft;
         let to = wanted.to.map(NodeId);
-        match raft.transfer_leadership(to, Instant::now() + time).await {
+        match raft.transfer_leadership(to, runtime::now() + time).await {
             Ok(leader) => {
                 auditor.record("leader.transfer", leader, "").await;
                 Ok(Response::new(wire::TransferLeaderReply {
@@ -335,7 +335,7 @@ impl AdminFront {
             } if !passed_on => leader,
             // Nothing else is in the way of losing its own vote: this node gives leadership away.
             MembershipError::Leads { .. } => raft
-                .transfer_leadership(None, Instant::now() + DECISION_TIME)
+                .transfer_leadership(None, runtime::now() + DECISION_TIME)
                 .await
                 .map_err(|error| status::of_membership(&error))?,
             error => return Err(status::of_membership(&error)),
@@ -361,7 +361,7 @@ impl AdminFront {
             allow_few: wanted.allow_few,
         };
         let removing = tokio::spawn(runtime::RequestScope::inherit(async move {
-            let deadline = Instant::now() + REMOVE_TIME;
+            let deadline = runtime::now() + REMOVE_TIME;
             raft.remove(node, options, deadline).await
         }));
         let failed = |error: tokio::task::JoinError| MembershipError::Fatal(error.to_string());

@@ -1,7 +1,7 @@
 //! The gRPC adapter for object storage.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::bucket::{BucketError, Load};
 use admin::{Admin, AdminError, Principal};
@@ -58,7 +58,7 @@ impl BucketService {
         };
         let fresh = self
             .raft
-            .barrier(Instant::now() + TIMEOUT)
+            .barrier(runtime::now() + TIMEOUT)
             .await
             .map_err(AdminError::from);
         reply(fresh.and_then(|_| {

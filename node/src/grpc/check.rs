@@ -20,7 +20,7 @@ pub(super) async fn run(
 ) -> Result<wire::CheckReply, Status> {
     let stop = stop.child_token();
     let _client_is_here = stop.clone().drop_guard();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = runtime::blocking(move || {
         log::read(raft.as_ref(), |view| {
             let view = &Stoppable {
                 view,

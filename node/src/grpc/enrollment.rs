@@ -1,6 +1,6 @@
 //! The gRPC adapter for nodes that enroll, and for the CA that their clients trust.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use autopilot::Admission;
 use consensus::Member;
@@ -101,7 +101,7 @@ impl Enrollment for EnrollmentService {
     ) -> Reply<wire::AuthorityReply> {
         self.0
             .raft
-            .barrier(Instant::now() + TIMEOUT)
+            .barrier(runtime::now() + TIMEOUT)
             .await
             .map_err(|error| of_log(&error, error.to_string()))?;
         let authority = tls::Authority(self.0.checks.access.vault().clone());

@@ -1,10 +1,9 @@
 //! Calls that another node makes on behalf of a request carry its id: what they log here belongs to it.
 
-use std::time::Instant;
-
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
+use runtime::Age as _;
 use runtime::trace::{Span, SpanKind, TraceContext};
 use runtime::{REQUEST_ID_HEADER, RequestScope};
 
@@ -24,7 +23,7 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
     if id.is_none() && parent.is_none() && operator.is_none() {
         return next.run(call).await;
     }
-    let started = Instant::now();
+    let started = runtime::now();
     let path = call.uri().path().to_owned();
     let mut span = Span::child(
         path.trim_start_matches('/').to_owned(),
@@ -34,7 +33,7 @@ pub(super) async fn follow(call: Request, next: Next) -> Response {
     span.set("rpc.system.name", || "grpc");
     let scope = RequestScope::traced(id, span.context()).by_operator(operator);
     let response = scoped::answer(scope.clone(), next.run(call)).await;
-    let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let elapsed_ms = u64::try_from(started.age().as_millis()).unwrap_or(u64::MAX);
     scope.enter(|| tracing::debug!(path, elapsed_ms, "peer request"));
     // A failure in the middle of a stream is in its trailers, and shows in the caller's span.
     if let Some(status) = tonic::Status::from_header_map(response.headers())

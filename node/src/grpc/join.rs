@@ -164,7 +164,7 @@ impl Join for Tokens {
             return Err(Status::invalid_argument("disk ID is missing or malformed"));
         }
         // Only who has a token makes the cluster work, and nothing is written for one that cannot be good any more.
-        let deadline = Instant::now() + ANSWER_TIME;
+        let deadline = runtime::now() + ANSWER_TIME;
         let caught_up = self.raft.barrier(deadline).await;
         caught_up.map_err(|error| Status::unavailable(error.to_string()))?;
         let now_ms = self.check_is_new(NodeId(token.node))?;

@@ -4,7 +4,6 @@ use axum::body::Body;
 use proto::admin as wire;
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
 use rpc::Reply;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::{InterceptorLayer, Routes};
@@ -12,7 +11,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use trust::LiveCredentials;
 
-use super::greeting::greeted;
+use super::server::{GrpcListener, GrpcServer};
 
 /// With the reason.
 #[derive(Clone)]
@@ -39,7 +38,7 @@ impl Lobby {
 }
 
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: Box<dyn GrpcListener>,
     credentials: LiveCredentials,
     lobby: Lobby,
     stop: CancellationToken,
@@ -52,16 +51,13 @@ pub(crate) async fn serve(
             "this node has not joined the cluster yet",
         )),
     };
-    let server = Server::builder()
-        .layer(InterceptorLayer::new(authenticate))
-        .add_routes(router.into());
-    if let Err(error) = server
-        .serve_with_incoming_shutdown(
-            greeted(listener.into(), credentials),
-            stop.cancelled_owned(),
-        )
-        .await
-    {
+    let server = GrpcServer {
+        server: Server::builder(),
+        router: router.layer(InterceptorLayer::new(authenticate)),
+        credentials,
+        stop,
+    };
+    if let Err(error) = listener.serve(server).await {
         tracing::warn!(%error, "failed to serve gRPC while enrolling");
     }
 }

@@ -16,6 +16,7 @@ mod mirror;
 mod nodes;
 mod overview;
 mod relay;
+pub(crate) mod server;
 mod stripes;
 
 use std::sync::Arc;
@@ -23,12 +24,10 @@ use std::sync::Arc;
 use consensus::RaftNode;
 use registry::Registry;
 use replication::server::{BlobServer, tune};
-use storage::blob::DirectoryBlobs;
+use storage::blob::BlobStore;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use trust::{Dialer, LiveCredentials};
 
 pub use self::admin::AdminFront;
@@ -36,6 +35,7 @@ pub(crate) use self::mirror::MirrorPeers;
 pub use join::Tokens;
 pub use rpc::{BackupFront, GcFront, HealFront, PlacementFront};
 
+use self::server::{GrpcListener as _, GrpcServer};
 use crate::certificates::Keeper;
 
 /// Everything the front serves.
@@ -80,7 +80,7 @@ pub struct AdminParts {
     /// Consensus.
     pub raft: Arc<RaftNode>,
     /// For the disk's size.
-    pub blobs: Arc<DirectoryBlobs>,
+    pub blobs: Arc<dyn BlobStore>,
     /// For the copies that are being made.
     pub registry: Arc<Registry>,
     /// Lets new nodes in.
@@ -110,14 +110,14 @@ pub fn serve(
     services: Services,
     stop: CancellationToken,
 ) -> impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static {
-    // Accepted connections inherit it.
-    let timeout_ms = u32::try_from(trust::link::UNACKNOWLEDGED_TIMEOUT.as_millis()).unwrap_or(0);
-    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&listener, timeout_ms) {
-        tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT");
-    }
-    // The builder's own setting is for listeners that it makes itself. Without this an answer's last frame waits for
-    // the delayed acknowledgement of the one before it, 40 ms.
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+    Box::new(listener).serve(server(credentials, services, stop))
+}
+
+pub(crate) fn server(
+    credentials: LiveCredentials,
+    services: Services,
+    stop: CancellationToken,
+) -> GrpcServer {
     let guard = guard::Guard::new(services.raft.clone(), credentials.clone());
     let administration = services.administration;
     let bucket = bucket::service(
@@ -164,10 +164,10 @@ pub fn serve(
         .layer(axum::middleware::from_fn(follow::follow))
         .layer(axum::middleware::from_fn_with_state(relay, relay::relay))
         .layer(axum::middleware::from_fn_with_state(guard, guard::admit));
-    tune(Server::builder())
-        .add_routes(Routes::from(router))
-        .serve_with_incoming_shutdown(
-            greeting::greeted(incoming, credentials),
-            stop.cancelled_owned(),
-        )
+    GrpcServer {
+        server: tune(Server::builder()),
+        router,
+        credentials,
+        stop,
+    }
 }

@@ -12,6 +12,7 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderValue, Method, Request, StatusCode};
 use proto::admin::RecentRequest;
 use responses::HttpError;
+use runtime::Age as _;
 use runtime::{RequestScope, Visit};
 
 use super::access::Gate;
@@ -82,7 +83,7 @@ impl Exchange {
             head: Head::new(parts, front.options.request_deadline),
             front,
             scope: RequestScope::current(),
-            started: Instant::now(),
+            started: runtime::now(),
             received,
             sent_bytes: 0,
             outcome: Outcome::default(),
@@ -207,7 +208,7 @@ impl Exchange {
     }
 
     fn record(&self, gate: &Gate) {
-        let (parts, duration) = (&self.head.parts, self.started.elapsed());
+        let (parts, duration) = (&self.head.parts, self.started.age());
         let kind = self.kind(duration);
         let is_logged = self.is_logged(gate, kind);
         if !is_logged && kind.is_none() {

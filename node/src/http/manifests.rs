@@ -1,7 +1,5 @@
 //! Manifests and tags: pull, push, delete (spec end-3, end-7, end-9), and conditional writes.
 
-use std::time::Instant;
-
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -170,7 +168,7 @@ impl Front {
         }
         let bytes = self.collect_manifest(head, body).await?;
         // The client's time to send it is not the cluster's to store it.
-        head.caller.deadline = Instant::now() + self.options.request_deadline;
+        head.caller.deadline = runtime::now() + self.options.request_deadline;
         if !self.admit_again(head, repository).await? {
             precondition = Precondition::CreateOnly(Box::new(precondition));
         }
@@ -226,7 +224,7 @@ impl Front {
         }
         let mut data = Bytes::new();
         loop {
-            let deadline = Instant::now() + self.options.request_deadline;
+            let deadline = runtime::now() + self.options.request_deadline;
             let memory = self.registry.memory();
             memory
                 .grow(&mut reservation, size_bytes, most_bytes, deadline)

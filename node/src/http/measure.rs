@@ -8,6 +8,7 @@ use axum::response::Response;
 use http::{Method, Request, StatusCode};
 use prometheus::IntGauge;
 use responses::Failure;
+use runtime::Age as _;
 use runtime::metrics::{self, Counter, Latency};
 use runtime::trace::{Span, SpanKind, TraceContext};
 
@@ -82,7 +83,7 @@ impl Measurement {
         METRICS.in_flight.iter().for_each(IntGauge::inc);
         Measurement {
             operation,
-            started: Instant::now(),
+            started: runtime::now(),
             status: None,
             span,
         }
@@ -116,7 +117,7 @@ impl Drop for Measurement {
         METRICS.requests.add([self.operation, status], 1);
         METRICS
             .duration
-            .observe([self.operation], self.started.elapsed());
+            .observe([self.operation], self.started.age());
         METRICS.in_flight.iter().for_each(IntGauge::dec);
     }
 }

@@ -10,6 +10,7 @@ mod challenge;
 mod cors;
 mod exchange;
 mod headers;
+mod listener;
 mod lists;
 mod location;
 mod manifests;
@@ -52,11 +53,11 @@ use runtime::Clients;
 use tokio::sync::Semaphore;
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
+pub use self::listener::{HttpHandler, HttpListener, HttpServer};
 pub use ::web::WebServices;
 pub use location::Locations;
 pub(crate) use proxy_protocol::Proxies;
 pub(crate) use routes::Routes;
-pub(crate) use serve::serve_behind;
 pub use serve::{Https, ServeOptions, serve, serve_either};
 
 use self::access::Need;

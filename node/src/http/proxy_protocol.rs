@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use ppp::{v1, v2};
+use runtime::Age as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -48,7 +49,7 @@ impl Proxies {
             return Ok(());
         }
         let is_new = self.warning().is_none();
-        self.refused.send_replace(Some((peer, Instant::now())));
+        self.refused.send_replace(Some((peer, runtime::now())));
         if let Some(warning) = self.warning().filter(|_| is_new) {
             tracing::warn!("this node {warning}");
         }
@@ -58,7 +59,7 @@ impl Proxies {
     /// It follows the node's name.
     pub(crate) fn warning(&self) -> Option<String> {
         let (peer, at) = (*self.refused.borrow())?;
-        (at.elapsed() < REPORT_TIME).then(|| {
+        (at.age() < REPORT_TIME).then(|| {
             format!(
                 "refuses the PROXY protocol from {peer}; if that is your load balancer, add it to http.trusted_proxies and \
                  set http.proxy_protocol = true"

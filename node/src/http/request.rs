@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use access::{Role, Session};
 use axum::body::Body;
@@ -57,7 +57,7 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn new(parts: Parts, deadline: Duration) -> Head {
-        let caller = Caller::until(Instant::now() + deadline);
+        let caller = Caller::until(runtime::now() + deadline);
         Head {
             parts,
             caller,

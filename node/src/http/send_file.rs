@@ -252,7 +252,7 @@ mod tests {
             OPTIONS,
             stop.clone(),
         ));
-        let answers = tokio::task::spawn_blocking(move || {
+        let answers = runtime::blocking(move || {
             let mut stream = std::net::TcpStream::connect(address).unwrap();
             // Two pipelined requests: the queue must stay in step across answers.
             let request = "GET / HTTP/1.1\r\nHost: x\r\n\r\n";

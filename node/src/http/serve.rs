@@ -309,7 +309,7 @@ mod tests {
         let stop = CancellationToken::new();
         let server = tokio::spawn(serve(listener, Router::new(), options, stop.clone()));
         for begun in ["", "P"] {
-            let read = tokio::task::spawn_blocking(move || {
+            let read = runtime::blocking(move || {
                 let mut stream = std::net::TcpStream::connect(address).unwrap();
                 let patience = Some(Duration::from_secs(60));
                 stream.set_read_timeout(patience).unwrap();

@@ -270,7 +270,7 @@ async fn the_deadline_of_a_manifest_begins_when_it_has_arrived() {
         tokio::time::sleep(arrival).await;
         Ok::<_, std::io::Error>(EMPTY_INDEX)
     });
-    let begun = Instant::now();
+    let begun = runtime::now();
     let request = Request::put("/v2/team/app/manifests/v1").body(Body::from_stream(body));
     let answer = fixture.router.clone().oneshot(request.expect("a request"));
     assert_eq!(answer.await.expect("served").status(), StatusCode::CREATED);

@@ -1,13 +1,13 @@
 //! Request ids, one span for each request, one line when it is answered.
 
 use std::pin::pin;
-use std::time::Instant;
 
 use axum::body::Body;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::Request;
 use responses::HttpError;
+use runtime::Age as _;
 use runtime::RequestScope;
 
 use super::headers::{self, REQUEST_ID, value};
@@ -34,7 +34,7 @@ pub(super) async fn around<F: Future<Output = Response>>(
     let is_logged = tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG;
     let logged = is_logged.then(|| {
         (
-            Instant::now(),
+            runtime::now(),
             request.method().clone(),
             loggable(request.uri().path()),
         )
@@ -48,7 +48,7 @@ pub(super) async fn around<F: Future<Output = Response>>(
     let mut response = scoped::answer(scope.clone(), pin!(handler(request))).await;
     if let Some((started, method, path)) = logged {
         let status = response.status().as_u16();
-        let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = u64::try_from(started.age().as_millis()).unwrap_or(u64::MAX);
         scope.enter(|| tracing::debug!(%method, path, status, elapsed_ms, "request"));
     }
     response.headers_mut().insert(REQUEST_ID, value(scope.id()));

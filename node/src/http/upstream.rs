@@ -1,7 +1,5 @@
 //! Pulls that an upstream serves.
 
-use std::time::Instant;
-
 use axum::body::Body;
 use axum::response::Response;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
@@ -252,7 +250,7 @@ impl Front {
 impl Head {
     /// The time spent waiting for an upstream is not the cluster's.
     fn renewed(&mut self, front: &Front) -> &Head {
-        self.caller.deadline = Instant::now() + front.options.request_deadline;
+        self.caller.deadline = runtime::now() + front.options.request_deadline;
         self
     }
 }

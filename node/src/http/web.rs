@@ -1,7 +1,7 @@
 //! Admits the requests of the REST API, the web UI and `clusterctl login`: origin, login, body and concurrency limits.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use access::{AccessError, Credentials};
 use axum::body::Body;
@@ -191,7 +191,7 @@ impl Server for Front {
             (false, true) => (QUORUM_WAIT, Freshness::SinceStart),
             (false, false) => (QUORUM_WAIT, Freshness::Current),
         };
-        let caller = Caller::until(Instant::now() + wait);
+        let caller = Caller::until(runtime::now() + wait);
         Ok(self.registry.refresh(&caller, freshness).await?)
     }
 

@@ -19,7 +19,6 @@ use storage::error::StorageError;
 use storage::rocks::{RocksState, StorageOptions};
 use storage::state::StateStore as _;
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
 use tokio_util::io::StreamReader;
 
 use crate::config::Config;
@@ -70,7 +69,7 @@ impl Loader for Scratch {
                 })?;
             std::fs::remove_file(file).map(|()| Arc::new(state))
         };
-        self.state = Some(spawn_blocking(install).await??);
+        self.state = Some(runtime::blocking(install).await??);
         Ok(())
     }
 
@@ -79,8 +78,10 @@ impl Loader for Scratch {
             self.raft.clone(),
             self.state.clone().ok_or(io::ErrorKind::NotFound)?,
         );
-        spawn_blocking(move || raft.replay(&*state, LogIndex(segment.first_index), segment.entries))
-            .await?
+        runtime::blocking(move || {
+            raft.replay(&*state, LogIndex(segment.first_index), segment.entries)
+        })
+        .await?
     }
 }
 

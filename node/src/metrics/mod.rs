@@ -16,7 +16,6 @@ use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use runtime::{JobStatus, Shutdown};
-use storage::blob::BlobStore as _;
 use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
@@ -47,7 +46,12 @@ impl Collector {
             version,
         );
         consensus(&mut page, &self.raft);
-        expiries(&mut page, &self.credentials.get(), self.tls.as_deref());
+        expiries(
+            &mut page,
+            &self.credentials.get(),
+            self.tls.as_deref(),
+            self.work.clock(),
+        );
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
@@ -148,9 +152,14 @@ fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     Ok(())
 }
 
-fn expiries(page: &mut Page, credentials: &Credentials, tls: Option<&tls::Tls>) {
+fn expiries(
+    page: &mut Page,
+    credentials: &Credentials,
+    tls: Option<&tls::Tls>,
+    clock: &runtime::Clock,
+) {
     if let Some((left, not_after_ms)) =
-        certificates::left(credentials).zip(credentials.not_after_ms())
+        certificates::left(credentials, clock).zip(credentials.not_after_ms())
     {
         let help =
             "Milliseconds until this node's certificate expires; absent if it does not expire.";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{AsyncInstrument, Meter};
 use prometheus::proto::{MetricFamily, MetricType};
-use runtime::Shutdown;
+use runtime::{Job, Shutdown};
 
 use crate::metrics::Collector;
 
@@ -23,10 +23,21 @@ pub(crate) fn export_metrics(collector: Collector, work: &Shutdown) {
     };
     let interval_ms = super::variable("OTEL_METRIC_EXPORT_INTERVAL").and_then(|ms| ms.parse().ok());
     let interval = Duration::from_millis(interval_ms.unwrap_or(REFRESH_MS).clamp(100, REFRESH_MS));
+    let mut job = Job::new(
+        work,
+        "metrics-export",
+        "collect metrics for export",
+        interval,
+    )
+    .steady();
     let refresh = async move {
         let (latest, mut known) = (Latest::default(), HashSet::new());
         loop {
-            let families = collector.gather().await.unwrap_or_default();
+            let families = job
+                .run(collector.gather())
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_default();
             for family in &families {
                 if known.insert(family.name().to_owned()) {
                     observe(meter, family, latest.clone());
@@ -36,7 +47,6 @@ pub(crate) fn export_metrics(collector: Collector, work: &Shutdown) {
                 .into_iter()
                 .map(|family| (family.name().to_owned(), family));
             *latest.write().unwrap_or_else(PoisonError::into_inner) = by_name.collect();
-            tokio::time::sleep(interval).await;
         }
     };
     drop(work.spawn(

@@ -1,7 +1,7 @@
 //! Writes the first entries of a new cluster's log, so that it is secured before it first listens.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use admin::Principal;
 use autopilot::Autopilot;
@@ -25,18 +25,17 @@ pub(super) async fn cluster(
     config: &Config,
     password: String,
 ) -> Result<(String, Option<String>), SetupError> {
-    let stores = assemble::open_stores(config)?;
-    let credentials = credentials::of(config, &stores.directory.disk_id()).await?;
-    let mut options =
-        assemble::raft_options(config, &stores.directory, &Dialer::live(&credentials));
+    let disk = assemble::open_disk(config, &crate::host::System)?;
+    let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
+    let mut options = assemble::raft_options(config, &disk.directory, &Dialer::live(&credentials));
     options.formation = Formation::Static;
-    let raft = RaftNode::open(options, stores.log.clone(), stores.state.clone())
+    let raft = RaftNode::open(options, disk.stores.log.clone(), disk.stores.state.clone())
         .await
         .map_err(failed)?;
     let work = Shutdown::new();
     let outcome = secure(config, &raft, &credentials, &work, password).await;
     work.close_and_wait(TIMEOUT).await.map_err(failed)?;
-    raft.shutdown(Instant::now() + TIMEOUT)
+    raft.shutdown(runtime::now() + TIMEOUT)
         .await
         .map_err(failed)?;
     outcome
@@ -50,7 +49,7 @@ async fn secure(
     password: String,
 ) -> Result<(String, Option<String>), SetupError> {
     raft.join().await.map_err(failed)?;
-    raft.require_level(FEATURE_LEVEL, Instant::now() + TIMEOUT)
+    raft.require_level(FEATURE_LEVEL, runtime::now() + TIMEOUT)
         .await
         .map_err(failed)?;
     // An ACME order has to wait until a port is open.

@@ -413,7 +413,7 @@ mod tests {
             installation
                 .begin(&trust::ClusterSecret::generate().to_text(), &[])
                 .unwrap();
-            drop(crate::assemble::open_stores(&installation.config).unwrap());
+            drop(crate::assemble::open_disk(&installation.config, &crate::host::System).unwrap());
             drop(installation);
             assert_eq!(
                 (

@@ -1,6 +1,6 @@
 //! Tokens for any number of nodes. Nothing is stored for them, so only a secret rotation revokes one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::command::{Command, RecordEvent};
 use metadata::feature_level::GUARDS_LEVEL;
@@ -23,7 +23,7 @@ fn failed(error: LogError) -> Status {
 impl Tokens {
     async fn log_time_ms(&self) -> Result<u64, Status> {
         self.raft
-            .barrier(Instant::now() + ANSWER_TIME)
+            .barrier(runtime::now() + ANSWER_TIME)
             .await
             .map_err(failed)?;
         Ok(log::read(&*self.raft, query::time)
@@ -35,7 +35,7 @@ impl Tokens {
     pub(crate) async fn invite(&self, valid: Duration, settings: String) -> Result<String, Status> {
         let (valid_ms, now_ms) = (lifetime_ms(valid)?, self.log_time_ms().await?);
         self.raft
-            .require_level(GUARDS_LEVEL, Instant::now() + ANSWER_TIME)
+            .require_level(GUARDS_LEVEL, runtime::now() + ANSWER_TIME)
             .await
             .map_err(failed)?;
         let mut members = self.raft.status().members;
@@ -78,7 +78,7 @@ impl Tokens {
             .propose(
                 Command::RecordEvent(event),
                 "",
-                Instant::now() + ANSWER_TIME,
+                runtime::now() + ANSWER_TIME,
             )
             .await
             .map(drop)
