@@ -118,9 +118,13 @@ pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(
             ),
         ]
     };
+    let mut jobs = verdict.jobs;
+    if format != Format::Json {
+        jobs.sort_by_key(|job| (!job.is_failing, job.failures == 0));
+    }
     output::list(
         format,
-        &verdict.jobs,
+        &jobs,
         [
             "JOB",
             "NODE",
