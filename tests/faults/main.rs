@@ -14,7 +14,6 @@ mod nemesis;
 mod outside;
 mod proxy;
 mod report;
-mod rng;
 mod run;
 mod secure;
 mod soak;

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks on their way in one direction of one connection: at most 4 MiB.

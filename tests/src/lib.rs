@@ -1,3 +1,4 @@
 //! What several test targets share.
 
 pub mod linearizability;
+pub mod rng;

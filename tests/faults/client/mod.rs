@@ -18,7 +18,7 @@ use crate::collection::Collection;
 use crate::history::{Action, Content, History, Outcome};
 use crate::http::{self, Answer, Failure, Request};
 use crate::report::{Check, Report};
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 use push::{Image, Stage};
 
 /// Answers after a disk was in trouble that are still explained by it.

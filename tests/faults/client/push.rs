@@ -10,7 +10,7 @@ use super::{Client, World, digest_of};
 use crate::history::{Action, Content, Outcome};
 use crate::http::{self, Answer, Failure, Request};
 use crate::report::Check;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// Layers that many images share.
 pub(crate) const POOL: usize = 50;

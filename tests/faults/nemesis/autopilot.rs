@@ -7,7 +7,7 @@ use proto::admin::Member;
 
 use super::Stage;
 use crate::cluster::Cluster;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// Longer than the other faults last.
 const REPLACE_AFTER: &str = "25s";

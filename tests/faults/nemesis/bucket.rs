@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use super::Stage;
 use crate::proxy::Weather;
 use crate::report::Check;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// Several times the check's interval and timeout.
 const NOTICE_TIME: Duration = Duration::from_secs(90);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::Stage;
 use crate::cluster::node::Node;
 use crate::http;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// The last jump, and how far ahead the node must then be seen. It is one forward: a node tells its time with each answer
 /// (`Date`), but tells the same one again after a jump back.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Stage;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// About as long as a short round takes; a long one is hit early.
 const ROUND_MS: u64 = 60;

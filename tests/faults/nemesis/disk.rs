@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::Stage;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 pub(super) fn fill(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
     let (name, victims) = stage.victims(rng);

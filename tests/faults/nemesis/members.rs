@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::Stage;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// Whatever is broken beside it heals within this time, and then it goes on.
 const CHANGE_TIME: Duration = Duration::from_secs(600);

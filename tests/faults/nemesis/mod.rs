@@ -22,8 +22,8 @@ use crate::client::World;
 use crate::cluster::Cluster;
 use crate::outside::Outside;
 use crate::report::{Check, Report};
-use crate::rng::Rng;
 use crate::wide::damage;
+use ::tests::rng::Rng;
 use turns::Turns;
 
 /// A node that was killed replays its log; the machine may be busy.

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::Stage;
 use crate::proxy::Weather;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 const CUT: Weather = Weather {
     is_cut: true,

@@ -12,7 +12,7 @@ use super::Stage;
 use crate::checks::fsck;
 use crate::cluster::disk::Disk;
 use crate::cluster::node;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 /// How long a node on a crash image is watched after it answers.
 const WATCHED: Duration = Duration::from_secs(2);

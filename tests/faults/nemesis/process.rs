@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{ELECTION, Stage};
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 pub(super) fn kill(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
     let (name, victims) = stage.victims(rng);

@@ -12,7 +12,7 @@ use crate::client::digest_of;
 use crate::nemesis::Stage;
 use crate::outside::Outside;
 use crate::report::Check;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 
 const OWNER: &str = "argosy/owner";
 const METADATA: &str = "argosy/metadata";

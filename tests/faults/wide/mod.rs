@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, node};
 use crate::nemesis::Stage;
 use crate::outside::{Outside, Process};
 use crate::report::Check;
-use crate::rng::Rng;
+use ::tests::rng::Rng;
 use images::{Image, Registry};
 
 const ROUND_PAUSE: Duration = Duration::from_secs(4);
