@@ -241,6 +241,16 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("container-tests", &ALL)
     },
     room("fuzz-tests", &ALL),
+    room(ENTROPY, &[]),
+    Room {
+        grpc: true,
+        ..room(
+            "simulation",
+            &[
+                "oci", "proto", "runtime", "trust", "metadata", "storage", "node", "tests", ENTROPY,
+            ],
+        )
+    },
     room(
         FIXTURE,
         &[
@@ -310,13 +320,18 @@ const ALL: [&str; 20] = [
 ];
 
 /// Packages that are nothing but tests: any library may be used there, and unfinished work is no product.
-pub(crate) const TEST_PACKAGES: [&str; 5] = [
+pub(crate) const TEST_PACKAGES: [&str; 7] = [
     "tests",
+    "simulation",
+    ENTROPY,
     "container-tests",
     "fuzz-tests",
     "model-tests",
     FIXTURE,
 ];
+
+/// The only package with `unsafe`. It makes keys predictable, so only the simulator may import it.
+pub(crate) const ENTROPY: &str = "entropy";
 
 /// Any package may import it, but only for its tests.
 pub(crate) const FIXTURE: &str = "fixture";

@@ -66,9 +66,9 @@ fn crates_import_only_downwards() {
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
     let packages = Workspace::read().packages;
-    let without = packages
-        .iter()
-        .filter(|package| !imports::has_workspace_lints(&package.manifest));
+    let without = packages.iter().filter(|package| {
+        package.name != layers::ENTROPY && !imports::has_workspace_lints(&package.manifest)
+    });
     require_none(
         "workspace lints",
         without

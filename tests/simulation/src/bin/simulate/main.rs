@@ -1,0 +1,90 @@
+//! `tests/simulate`: searches for faults, shrinks them, and replays them.
+
+mod child;
+mod search;
+mod shrink;
+mod stored;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{ArgGroup, Parser};
+use simulation::generate;
+
+use crate::search::Search;
+use crate::stored::Stored;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs whole clusters on virtual time, under faults that a seed chooses. Exits with 1 on a finding that is not known, and
+/// with 2 if it could not run.
+#[derive(Parser)]
+#[command(name = "tests/simulate", group(ArgGroup::new("mode").required(true)))]
+struct Arguments {
+    /// Run these seeds
+    #[arg(long, group = "mode", value_delimiter = ',', value_name = "N")]
+    seed: Vec<u64>,
+    /// Run new seeds for this long, on every core
+    #[arg(long, group = "mode", value_name = "M")]
+    minutes: Option<u32>,
+    /// Run stored plans. One that names a symptom must show it in one of three runs
+    #[arg(long, group = "mode", num_args = 1.., value_name = "FILE")]
+    replay: Vec<PathBuf>,
+    /// Print a failure's steps as they are, without shrinking them
+    #[arg(long)]
+    no_shrink: bool,
+    /// Also fail on the faults in tests/simulation/known
+    #[arg(long)]
+    no_known: bool,
+    /// Print the nodes' logs, with a filter such as "info" or "warn,autopilot=debug"
+    #[arg(long, value_name = "FILTER")]
+    log: Option<String>,
+    /// Run the plan on standard input
+    #[arg(long, group = "mode", hide = true)]
+    child: bool,
+}
+
+fn main() -> ExitCode {
+    match execute(Arguments::parse()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("simulate: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Whether everything passed.
+fn execute(arguments: Arguments) -> anyhow::Result<bool> {
+    if arguments.child {
+        return child::serve().map(|()| true);
+    }
+    let search = Search {
+        known: if arguments.no_known {
+            Vec::new()
+        } else {
+            Stored::known()?
+        },
+        shrinks: !arguments.no_shrink,
+        log: arguments.log,
+    };
+    if let Some(minutes) = arguments.minutes {
+        let first = std::time::UNIX_EPOCH.elapsed()?.as_secs() * 1000;
+        search.run(
+            (first..).map(generate::plan),
+            Some(Duration::from_secs(60) * minutes),
+        )
+    } else if arguments.replay.is_empty() {
+        search.run(arguments.seed.into_iter().map(generate::plan), None)
+    } else {
+        let stored: Vec<Stored> = arguments
+            .replay
+            .iter()
+            .map(|path| Stored::read(path))
+            .collect::<Result<_, _>>()?;
+        search.replay(stored)
+    }
+}

@@ -1,0 +1,202 @@
+//! Runs many plans, and reports each kind of failure once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use simulation::plan::Plan;
+use simulation::report::{Finding, Symptom};
+
+use crate::child::{self, Outcome};
+use crate::shrink::shrink;
+use crate::stored::{self, Stored};
+
+/// A stored fault may hide in some runs, because any change to the nodes changes their timing.
+const ATTEMPTS: u64 = 3;
+/// Each takes minutes to shrink.
+const FAILURES_PRINTED: usize = 6;
+
+pub(crate) struct Search {
+    pub(crate) known: Vec<Stored>,
+    pub(crate) shrinks: bool,
+    pub(crate) log: Option<String>,
+}
+
+impl Search {
+    fn tolerated(&self) -> Vec<Symptom> {
+        self.known
+            .iter()
+            .filter_map(|known| known.symptom.clone())
+            .collect()
+    }
+
+    /// Begins no run after `limit`. Returns whether all passed.
+    pub(crate) fn run(
+        &self,
+        plans: impl Iterator<Item = Plan> + Send,
+        limit: Option<Duration>,
+    ) -> anyhow::Result<bool> {
+        let (started, tolerated) = (Instant::now(), self.tolerated());
+        let plans = plans.take_while(|_| limit.is_none_or(|limit| started.elapsed() < limit));
+        let runs = child::on_all_cores(plans, |plan| {
+            let outcome = child::run(&plan, &tolerated, self.log.as_deref())?;
+            println!("seed {}: {}", plan.seed, summary(&plan, &outcome));
+            Ok((plan, outcome))
+        })?;
+        self.print_totals(&runs);
+        let failed = runs
+            .iter()
+            .filter_map(|(plan, outcome)| Some((plan, outcome.report.failure.as_ref()?)));
+        let mut failures = Vec::from_iter(failed);
+        // The simplest first, since its symptom may cover others.
+        failures.sort_by_key(|(_, finding)| (finding.symptom.during.len(), finding.seconds));
+        let mut printed = Vec::<Symptom>::new();
+        for (plan, finding) in &failures {
+            if printed.len() < FAILURES_PRINTED
+                && !printed
+                    .iter()
+                    .any(|symptom| symptom.covers(&finding.symptom))
+            {
+                printed.push(self.print_failure(plan, finding)?);
+            }
+        }
+        Ok(failures.is_empty())
+    }
+
+    fn print_totals(&self, runs: &[(Plan, Outcome)]) {
+        let reports = || runs.iter().map(|(_, outcome)| &outcome.report);
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for (what, count) in reports().flat_map(|report| &report.counts) {
+            *counts.entry(what).or_default() += count;
+        }
+        println!(
+            "\n{}",
+            Vec::from_iter(counts.iter().map(|(what, count)| format!("{what} {count}"))).join(", ")
+        );
+        for known in &self.known {
+            let is_it = |finding: &Finding| {
+                known
+                    .symptom
+                    .as_ref()
+                    .is_some_and(|symptom| symptom.covers(&finding.symptom))
+            };
+            let seen = reports()
+                .filter(|report| report.tolerated.iter().any(is_it))
+                .count();
+            if seen > 0 {
+                println!(
+                    "known: the symptom of {} (issue {}) in {seen} of the runs",
+                    known.name,
+                    known.issue.unwrap_or(0)
+                );
+            }
+        }
+        let cpu_seconds: f64 = runs.iter().map(|(_, outcome)| outcome.cpu_seconds).sum();
+        let steps: usize = reports().map(|report| report.steps).sum();
+        let seconds: u64 = reports().map(|report| report.seconds).sum();
+        println!(
+            "{} of {} runs failed; {steps} steps and {} simulated minutes in {cpu_seconds:.0} CPU seconds: {:.0} times real time, {:.0} steps for each CPU hour",
+            reports().filter(|report| report.failure.is_some()).count(),
+            runs.len(),
+            seconds / 60,
+            seconds as f64 / cpu_seconds,
+            steps as f64 * 3600.0 / cpu_seconds,
+        );
+    }
+
+    fn print_failure(&self, plan: &Plan, finding: &Finding) -> anyhow::Result<Symptom> {
+        println!(
+            "\nFAILED: seed {}, step {}: {}\n{}",
+            plan.seed, finding.steps, finding.symptom, finding.detail
+        );
+        let (mut plan, mut finding) = (plan.clone(), finding.clone());
+        plan.steps.truncate(finding.steps);
+        if self.shrinks {
+            println!("shrinking {} steps", plan.steps.len());
+            let (rule, tolerated) = (finding.symptom.rule, self.tolerated());
+            let fails = |plan: &Plan| {
+                let failure = child::run(plan, &tolerated, None)?.report.failure;
+                Ok(failure.filter(|failure| failure.symptom.rule == rule))
+            };
+            (plan, finding) = shrink(plan, finding, fails)?;
+            println!(
+                "after step {}: {}\n{}",
+                finding.steps, finding.symptom, finding.detail
+            );
+        }
+        println!(
+            "Save this for --replay:\n{}",
+            stored::text(&finding.symptom, &plan)?
+        );
+        Ok(finding.symptom)
+    }
+
+    /// Returns whether each plan ended as its file says.
+    pub(crate) fn replay(&self, all: Vec<Stored>) -> anyhow::Result<bool> {
+        let (expecting, passing): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|stored| stored.symptom.is_some());
+        let shown = child::on_all_cores(expecting.iter(), |stored| self.show(stored))?;
+        let have_passed =
+            passing.is_empty() || self.run(passing.into_iter().map(|stored| stored.plan), None)?;
+        Ok(have_passed && shown.into_iter().all(|is_shown| is_shown))
+    }
+
+    /// Whether the stored symptom appears.
+    fn show(&self, stored: &Stored) -> anyhow::Result<bool> {
+        let Some(symptom) = &stored.symptom else {
+            return Ok(false);
+        };
+        let tolerated = [self.tolerated(), vec![symptom.clone()]].concat();
+        for attempt in 0..ATTEMPTS {
+            let plan = Plan {
+                seed: stored.plan.seed.wrapping_add(attempt),
+                ..stored.plan.clone()
+            };
+            let outcome = child::run(&plan, &tolerated, self.log.as_deref())?;
+            if let Some(finding) = outcome
+                .report
+                .tolerated
+                .iter()
+                .find(|finding| symptom.covers(&finding.symptom))
+            {
+                println!(
+                    "{}: shows {symptom} ({:.1} CPU s): {}",
+                    stored.name, outcome.cpu_seconds, finding.detail
+                );
+                return Ok(true);
+            }
+            println!("{}: {}", stored.name, summary(&plan, &outcome));
+        }
+        println!(
+            "FAILED: {} did not show {symptom} in {ATTEMPTS} runs. {}\nIf that is mended, move the file to tests/simulation/mended, without its symptom and issue.",
+            stored.name, stored.about
+        );
+        Ok(false)
+    }
+}
+
+fn summary(plan: &Plan, outcome: &Outcome) -> String {
+    let report = &outcome.report;
+    let verdict = report.failure.as_ref().map_or_else(
+        || "passed".to_owned(),
+        |finding| {
+            format!(
+                "step {}, {}: {:.200}",
+                finding.steps, finding.symptom, finding.detail
+            )
+        },
+    );
+    let known = BTreeSet::from_iter(
+        report
+            .tolerated
+            .iter()
+            .map(|finding| format!("\n    known: step {}, {}", finding.steps, finding.symptom)),
+    );
+    format!(
+        "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{}",
+        plan.machines.len(),
+        report.steps,
+        report.seconds,
+        outcome.cpu_seconds,
+        String::from_iter(known)
+    )
+}

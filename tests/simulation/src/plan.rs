@@ -1,0 +1,262 @@
+//! Everything that decides a run. Any step is valid in any state, so that a plan can be shrunk by leaving steps out.
+
+use std::fmt::Write as _;
+
+use serde::{Deserialize, Serialize};
+
+/// Regions are indices into this.
+pub const REGIONS: [&str; 4] = ["eu", "us", "asia", "africa"];
+
+/// A cluster, and what happens to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Plan {
+    /// Decides the load, the latencies, and every random number in the nodes.
+    pub seed: u64,
+    /// The first one founds the cluster.
+    pub machines: Vec<Spec>,
+    /// The placement rules at the start.
+    pub rules: Vec<Rule>,
+    /// Limits repair to 16 KiB/s, so that a few images stand for the backlog of a large registry.
+    pub slow_repair: bool,
+    /// A fault outside the failure model, which an oracle must notice.
+    pub planted: Option<Planted>,
+    /// In order.
+    pub steps: Vec<Step>,
+}
+
+/// A machine. Steps name it by its index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Spec {
+    /// An index into [`REGIONS`].
+    pub region: usize,
+    /// Its storage role.
+    pub role: Role,
+    /// It does not exist before its [`Action::Join`].
+    pub joins_later: bool,
+}
+
+/// What a node does with blobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Stores copies.
+    #[default]
+    Holder,
+    /// Only votes.
+    Witness,
+    /// Only caches.
+    Edge,
+}
+
+/// A placement rule for the repositories of one team.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rule {
+    /// The first part of the repositories' names.
+    pub team: String,
+    /// Where copies may be.
+    pub regions: Vec<usize>,
+    /// A push waits for a copy in each of them.
+    pub per_region: bool,
+}
+
+/// Seconds to wait, and what to do then.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step(pub u64, pub Action);
+
+/// One end of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Side {
+    /// One machine.
+    Machine(usize),
+    /// The machines of a region.
+    Region(usize),
+    /// Every machine that is not on the first side.
+    Rest,
+}
+
+/// What is wrong with a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LinkFault {
+    /// Nothing passes.
+    Cut,
+    /// Nothing passes on connections that the first side opens, as behind a firewall.
+    OneWay,
+    /// 2 Mbit/s for each connection, and 150 ms each way.
+    Slow,
+    /// Only what fits into one small packet passes, as in a tunnel with a wrong MTU.
+    SmallOnly,
+}
+
+/// A fault, its end, an operator's command, or a check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    /// SIGKILL: the state loses what was not flushed.
+    Kill(usize),
+    /// The log also loses what was not synced, and the machine falls silent.
+    PowerOff(usize),
+    /// SIGTERM.
+    Stop(usize),
+    /// Starts a machine that is off.
+    Start(usize),
+    /// Restarts it with an empty disk, if the failure model allows a loss now.
+    Wipe(usize),
+    /// Its blob disk has no room left.
+    FillDisk(usize),
+    /// It has room again.
+    FreeDisk(usize),
+    /// Sets its wall clock so many seconds ahead of the true time.
+    Skew(usize, i64),
+    /// Powers off every machine of a region.
+    LoseRegion(usize),
+    /// Starts them.
+    ReturnRegion(usize),
+    /// Damages the links between two sides.
+    Link(Side, Side, LinkFault),
+    /// Mends every link.
+    MendLinks,
+    /// Adds a machine that [joins later](Spec::joins_later).
+    Join(usize),
+    /// `member drain`, if enough holders remain.
+    Drain(usize),
+    /// `member remove` for a drained node, whose machine then goes.
+    Remove(usize),
+    /// Restarts a machine in another region, if enough holders remain in the old one.
+    Relabel(usize, usize),
+    /// `placement set`.
+    SetRules(Vec<Rule>),
+    /// Pushes so many images with large layers at once.
+    Burst(usize),
+    /// Checks truth and availability, once the last fault is a minute old.
+    Judge,
+    /// Ends every fault, and checks convergence.
+    Heal,
+}
+
+/// Faults that prove that the oracles can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Planted {
+    /// Disks lose their blobs with their power.
+    LyingDisks,
+    /// The second machine's state drops every tenth change.
+    ForgetfulState,
+    /// Every node claims to be in the first region.
+    WrongLabels,
+    /// The oracles are not told of damaged links.
+    HiddenLinkFaults,
+    /// The same, and `/readyz` always passes.
+    AlwaysReady,
+    /// Every upload fails before it reaches a node.
+    LostUploads,
+    /// Garbage collection is off.
+    NoCollection,
+}
+
+impl Plan {
+    /// JSON with one machine or step on each line.
+    ///
+    /// # Errors
+    /// None that a plan can cause.
+    pub fn to_text(&self) -> anyhow::Result<String> {
+        let mut text = format!("{{\n  \"seed\": {},\n", self.seed);
+        writeln!(text, "  \"machines\": {},", lines(&self.machines)?)?;
+        writeln!(text, "  \"rules\": {},", lines(&self.rules)?)?;
+        writeln!(text, "  \"slow_repair\": {},", self.slow_repair)?;
+        if let Some(planted) = &self.planted {
+            writeln!(text, "  \"planted\": {},", serde_json::to_string(planted)?)?;
+        }
+        write!(text, "  \"steps\": {}\n}}", lines(&self.steps)?)?;
+        Ok(text)
+    }
+
+    /// Refuses indices that name nothing.
+    ///
+    /// # Errors
+    /// Names the first.
+    pub fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            (1..=MACHINES_MAX).contains(&self.machines.len()),
+            "a plan has 1 to {MACHINES_MAX} machines"
+        );
+        let founder = self.machines[0];
+        anyhow::ensure!(
+            founder.role == Role::Holder && !founder.joins_later,
+            "machine 0 founds the cluster, as a holder"
+        );
+        let mut sides = Vec::from_iter(self.machines.iter().map(|spec| Side::Region(spec.region)));
+        sides.extend(regions_of(&self.rules));
+        for Step(pause, action) in &self.steps {
+            anyhow::ensure!(
+                *pause <= PAUSE_MAX_SECONDS,
+                "a step waits at most {PAUSE_MAX_SECONDS} s"
+            );
+            sides.extend(action.sides());
+        }
+        for side in sides {
+            match side {
+                Side::Machine(index) => {
+                    anyhow::ensure!(index < self.machines.len(), "there is no machine {index}")
+                }
+                Side::Region(index) => {
+                    anyhow::ensure!(index < REGIONS.len(), "there is no region {index}")
+                }
+                Side::Rest => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The availability oracle looks at every subset of them.
+const MACHINES_MAX: usize = 12;
+const PAUSE_MAX_SECONDS: u64 = 7 * 86_400;
+
+fn regions_of(rules: &[Rule]) -> Vec<Side> {
+    rules
+        .iter()
+        .flat_map(|rule| &rule.regions)
+        .copied()
+        .map(Side::Region)
+        .collect()
+}
+
+impl Action {
+    /// The machines and regions that it names.
+    fn sides(&self) -> Vec<Side> {
+        match *self {
+            Action::Kill(machine)
+            | Action::PowerOff(machine)
+            | Action::Stop(machine)
+            | Action::Start(machine)
+            | Action::Wipe(machine)
+            | Action::FillDisk(machine)
+            | Action::FreeDisk(machine)
+            | Action::Skew(machine, _)
+            | Action::Join(machine)
+            | Action::Drain(machine)
+            | Action::Remove(machine) => vec![Side::Machine(machine)],
+            Action::LoseRegion(region) | Action::ReturnRegion(region) => vec![Side::Region(region)],
+            Action::Link(one, other, _) => vec![one, other],
+            Action::Relabel(machine, region) => vec![Side::Machine(machine), Side::Region(region)],
+            Action::SetRules(ref rules) => regions_of(rules),
+            Action::MendLinks | Action::Burst(_) | Action::Judge | Action::Heal => Vec::new(),
+        }
+    }
+}
+
+fn lines<T: Serialize>(items: &[T]) -> serde_json::Result<String> {
+    if items.is_empty() {
+        return Ok("[]".to_owned());
+    }
+    let lines: Vec<String> = items
+        .iter()
+        .map(serde_json::to_string)
+        .collect::<Result<_, _>>()?;
+    Ok(format!("[\n    {}\n  ]", lines.join(",\n    ")))
+}

@@ -1,0 +1,288 @@
+//! Carries out faults and operators' commands. A step that does not fit the present state does nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metadata::ids::NodeId;
+use metadata::query;
+use tokio::time::Instant;
+
+use crate::cluster::{Cluster, until};
+use crate::facts::Facts;
+use crate::plan::{Action, LinkFault, Role, Rule, Side};
+use crate::{load, lock};
+
+const COMMAND_TIME: Duration = Duration::from_secs(10);
+
+/// What the steps so far have left behind.
+pub(crate) struct History {
+    pub(crate) last_fault: Instant,
+    /// The cluster was fully redundant after its last loss, and has had spare copies ever since.
+    may_lose_disk: bool,
+    /// Every set of rules that was sent, since a command that failed may still have been applied.
+    pub(crate) rules: Vec<Vec<Rule>>,
+    /// The node IDs that the operator has drained, by machine.
+    pub(crate) drained: BTreeMap<usize, u64>,
+    /// The same for `member remove`.
+    removed: BTreeMap<usize, u64>,
+    joined: BTreeSet<usize>,
+}
+
+impl History {
+    pub(crate) fn new() -> History {
+        History {
+            last_fault: Instant::now(),
+            may_lose_disk: false,
+            rules: Vec::new(),
+            drained: BTreeMap::new(),
+            removed: BTreeMap::new(),
+            joined: BTreeSet::new(),
+        }
+    }
+}
+
+impl Cluster {
+    /// Carries out a fault or a command. [`Action::Judge`] and [`Action::Heal`] belong to generated runs.
+    ///
+    /// # Errors
+    /// The simulator itself failed.
+    pub async fn act(&self, action: &Action) -> anyhow::Result<()> {
+        self.take_stock().await?;
+        let machines = &self.machines;
+        match *action {
+            Action::Kill(machine) => machines[machine].crash(true)?,
+            Action::PowerOff(machine) => machines[machine].crash(false)?,
+            Action::Stop(machine) => machines[machine].stop().await,
+            Action::Start(machine) => machines[machine].start()?,
+            Action::Wipe(machine) => self.wipe(machine)?,
+            Action::FillDisk(machine) => machines[machine].set_full(true),
+            Action::FreeDisk(machine) => machines[machine].set_full(false),
+            Action::Skew(machine, seconds) => machines[machine].set_skew(seconds),
+            Action::LoseRegion(region) => self
+                .of(Side::Region(region))
+                .into_iter()
+                .try_for_each(|one| machines[one].crash(false))?,
+            Action::ReturnRegion(region) => self
+                .of(Side::Region(region))
+                .into_iter()
+                .try_for_each(|one| machines[one].start())?,
+            Action::Link(one, other, fault) => self.damage(one, other, fault),
+            Action::MendLinks => self.site.net.mend(),
+            Action::Join(machine) => {
+                if !machines[machine].parts().exists && lock(&self.history).joined.insert(machine) {
+                    self.join(machine)?;
+                }
+            }
+            Action::Drain(machine) => self.drain(machine).await,
+            Action::Remove(machine) => self.remove(machine).await?,
+            Action::Relabel(machine, region) => self.relabel(machine, region).await?,
+            Action::SetRules(ref rules) => {
+                if self.has_holders_for(rules, None) && self.set_rules(rules).await.is_ok() {
+                    self.count("changes of rules");
+                }
+            }
+            Action::Burst(images) => load::burst(self, images).await,
+            Action::Judge | Action::Heal => anyhow::bail!("{action:?} needs a generated run"),
+        }
+        if !matches!(action, Action::Burst(_)) {
+            lock(&self.history).last_fault = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Notes whether a disk may be lost, and switches off the machines whose removal has gone through.
+    pub(crate) async fn take_stock(&self) -> anyhow::Result<()> {
+        let Some(facts) = Facts::gather(self).await else {
+            return Ok(());
+        };
+        let mut history = lock(&self.history);
+        history.may_lose_disk =
+            facts.has_spare_copies() && (history.may_lose_disk || facts.is_redundant(self));
+        for (machine, id) in &history.removed {
+            let machine = &self.machines[*machine];
+            if machine.parts().exists
+                && facts
+                    .state
+                    .look(|view| query::is_removed(view, NodeId(*id)))?
+            {
+                machine.wipe()?;
+                machine.parts().exists = false;
+                self.count("removals");
+            }
+        }
+        Ok(())
+    }
+
+    fn of(&self, side: Side) -> Vec<usize> {
+        let is_on_side = |machine: &usize| match side {
+            Side::Machine(index) => *machine == index,
+            Side::Region(region) => self.region(*machine) == region,
+            Side::Rest => true,
+        };
+        (0..self.machines.len()).filter(is_on_side).collect()
+    }
+
+    fn damage(&self, one: Side, other: Side, fault: LinkFault) {
+        let first = self.of(one);
+        for to in self.of(other).into_iter().filter(|to| !first.contains(to)) {
+            first
+                .iter()
+                .for_each(|from| self.site.net.damage(*from, to, fault));
+        }
+    }
+
+    fn wipe(&self, machine: usize) -> anyhow::Result<()> {
+        let machine = &self.machines[machine];
+        // An edge has nothing that counts.
+        if machine.parts().exists
+            && (machine.role == Role::Edge
+                || std::mem::take(&mut lock(&self.history).may_lose_disk))
+        {
+            self.count("wipes");
+            machine.wipe()?;
+            machine.start()?;
+        }
+        Ok(())
+    }
+
+    /// Whether every rule keeps two holders, and one in each region that it waits for, if `leaving` goes.
+    fn has_holders_for(&self, rules: &[Rule], leaving: Option<usize>) -> bool {
+        let staying = self.staying_holders(leaving);
+        let holders_in = |region: &usize| {
+            staying
+                .iter()
+                .filter(|machine| self.region(**machine) == *region)
+                .count()
+        };
+        rules.iter().all(|rule| {
+            rule.regions.iter().map(holders_in).sum::<usize>() >= 2
+                && rule.regions.iter().all(|region| holders_in(region) > 0)
+        })
+    }
+
+    fn staying_holders(&self, leaving: Option<usize>) -> Vec<usize> {
+        let history = lock(&self.history);
+        let stays = |machine: &usize| {
+            self.machines[*machine].parts().exists
+                && Some(*machine) != leaving
+                && !history.drained.contains_key(machine)
+        };
+        (0..self.machines.len())
+            .filter(|machine| self.is_holder(*machine))
+            .filter(stays)
+            .collect()
+    }
+
+    /// A careful operator checks this before a node leaves its region.
+    fn can_spare(&self, machine: usize) -> bool {
+        let rules = lock(&self.history).rules.concat();
+        self.machines[machine].parts().exists && self.has_holders_for(&rules, Some(machine))
+    }
+
+    /// Repeats a command through any running node.
+    pub(crate) async fn command<F>(
+        &self,
+        call: impl Fn(crate::operator::Operator) -> F,
+    ) -> anyhow::Result<()>
+    where
+        F: Future<Output = Result<(), tonic::Status>>,
+    {
+        let attempt = || async {
+            let running = self.running();
+            let machine = running
+                .get(self.fork_rng().index(running.len()))
+                .copied()
+                .unwrap_or(0);
+            call(self.operator(machine)).await
+        };
+        until(COMMAND_TIME, attempt).await
+    }
+
+    pub(crate) async fn set_rules(&self, rules: &[Rule]) -> anyhow::Result<()> {
+        lock(&self.history).rules.push(rules.to_vec());
+        self.command(|operator| async move { operator.set_rules(rules).await })
+            .await
+    }
+
+    async fn drain(&self, machine: usize) {
+        let Some(id) = self.node_id(machine) else {
+            return;
+        };
+        if self.can_spare(machine) && self.staying_holders(Some(machine)).len() >= 3 {
+            lock(&self.history).drained.insert(machine, id);
+            if self
+                .command(|operator| async move { operator.drain(id, true).await })
+                .await
+                .is_ok()
+            {
+                self.count("drains");
+            }
+        }
+    }
+
+    async fn remove(&self, machine: usize) -> anyhow::Result<()> {
+        let drained = lock(&self.history).drained.get(&machine).copied();
+        if let Some(id) = drained.filter(|id| self.node_id(machine) == Some(*id)) {
+            lock(&self.history).removed.insert(machine, id);
+            // The node refuses while it is still needed.
+            drop(
+                self.command(|operator| async move { operator.remove(id).await })
+                    .await,
+            );
+        }
+        self.take_stock().await
+    }
+
+    async fn relabel(&self, index: usize, region: usize) -> anyhow::Result<()> {
+        let machine = &self.machines[index];
+        if self.can_spare(index) && machine.is_running() {
+            machine.stop().await;
+            {
+                let mut parts = machine.parts();
+                let former = std::mem::replace(&mut parts.region, region);
+                parts.former_regions.insert(former);
+            }
+            self.count("relabellings");
+            machine.start()?;
+        }
+        Ok(())
+    }
+
+    /// The kinds of fault that are in force.
+    pub(crate) async fn circumstances(&self) -> BTreeSet<String> {
+        let mut kinds = BTreeSet::new();
+        let exists = |machine: usize| self.machines[machine].parts().exists;
+        let running = self.running();
+        let is_bridged = |one, other| {
+            running
+                .iter()
+                .any(|third| self.are_linked(one, *third) && self.are_linked(*third, other))
+        };
+        for ((from, to), fault) in self.site.net.faults() {
+            if exists(from) && exists(to) {
+                kinds.insert(match fault {
+                    LinkFault::Cut if is_bridged(from, to) => "partial-cut",
+                    LinkFault::Cut => "cut",
+                    LinkFault::OneWay => "one-way",
+                    LinkFault::Slow => "slow",
+                    LinkFault::SmallOnly => "small-only",
+                });
+            }
+        }
+        for machine in self.machines.iter().filter(|machine| exists(machine.index)) {
+            kinds.extend((!machine.is_running()).then_some("node-off"));
+            let parts = machine.parts();
+            kinds.extend(parts.is_full.then_some("full-disk"));
+            kinds.extend(parts.is_skewed.then_some("skew"));
+        }
+        if let Some(facts) = Facts::gather(self).await {
+            kinds.extend((facts.missing_copies > 0).then_some("missing-copies"));
+            for member in &facts.members {
+                kinds.extend(member.is_down.then_some("marked-down"));
+                kinds.extend(member.is_draining.then_some("draining"));
+                kinds.extend(member.machine.is_none().then_some("wiped"));
+            }
+        }
+        kinds.into_iter().map(str::to_owned).collect()
+    }
+}
