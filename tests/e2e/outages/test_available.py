@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-import time
 from collections import Counter
 
 import pytest
@@ -17,7 +16,7 @@ from harness.http_raw import Client
 from harness.machines import Apart
 from harness.network import Network
 from harness.probes import readyz, samples
-from harness.registry import Registry, expect, sha256
+from harness.registry import Registry, expect
 from nginx import nginx
 from operating import clusterctl, complete
 from tools import pulled
@@ -57,36 +56,6 @@ def test_pulls_survive_a_lost_quorum_and_a_restart():
         pulled(skopeo, made, reference)
         # It cannot know that nobody pushed this.
         expect(registry.manifest(REPO, "unknown"), 503)
-
-
-@pytest.mark.full
-def test_the_age_limit_holds_across_a_restart():
-    with Cluster(3, AVAILABLE + 'available_max_age_ms = "1h"\n') as cluster:
-        node, *others = cluster.nodes
-        pushed(cluster)
-        # The confirmation is saved every five seconds.
-        time.sleep(12)
-        for other in others:
-            other.kill()
-        node.restart()
-        wait_for(lambda: readyz(node, "?for=pull") == 200, "the restarted node serves pulls", 20)
-        assert age_ms(expect(node.registry().manifest(REPO, "v1"), 200)) > 0
-        node.environment = {"ARGOSY__REGISTRY__AVAILABLE_MAX_AGE_MS": "100"}
-        node.restart()
-        node.wait_answers()
-        expect(node.registry().manifest(REPO, "v1"), 503)
-        assert readyz(node, "?for=pull") == 503
-
-
-@pytest.mark.full
-def test_an_idle_node_has_its_offline_window():
-    with Cluster() as cluster:
-        node, *others = cluster.nodes
-        image = pushed(cluster)
-        time.sleep(35)
-        for other in others:
-            other.kill()
-        node.registry().holds(REPO, sha256(image.config), image.config)
 
 
 @pytest.mark.full

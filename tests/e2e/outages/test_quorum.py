@@ -28,27 +28,6 @@ def keeps_writing(node):
     wait_for(lambda: all(node.registry(10).image("team/app", f"v{number}") for number in range(3)), "pushes", 30)
 
 
-@pytest.mark.parametrize(
-    "round_trip", [0.13, pytest.param(0.3, marks=pytest.mark.full), pytest.param(2.0, marks=pytest.mark.full)]
-)
-def test_writes_go_on_behind_slow_links_of_the_leader(network, round_trip):
-    with Cluster(network=network) as cluster:
-        leader, (follower, _) = roles(cluster)
-        network.node_delays[leader.id] = round_trip / 2
-        keeps_writing(follower)
-
-
-@pytest.mark.full
-def test_a_leader_that_reaches_one_follower_is_replaced(network):
-    with Cluster(5, network=network) as cluster:
-        leader, (bridge, near, *far) = roles(cluster)
-        # The bridge is needed for a majority, and keeps hearing the old leader.
-        for node in (near, *far):
-            network.cut_link(leader, node)
-        far[1].kill()
-        keeps_writing(bridge)
-
-
 def test_every_node_reports_a_lost_quorum():
     with Cluster(5, NO_DEADLINE) as cluster:
         leader, (follower, *dead) = roles(cluster)

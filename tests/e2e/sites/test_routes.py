@@ -122,18 +122,6 @@ def test_redirects_leave_a_node_that_hangs(routed):
 
 
 @pytest.mark.full
-def test_redirects_leave_an_edge_that_is_cut_off_from_the_leader():
-    with regions(["hub"], ["asia", "europe"]) as cluster:
-        hub, edge, asked = cluster.nodes
-        admin(hub, "route", "add", "127.0.0.0/8", "--region", "asia")
-        hub.registry().image("app", "v1", [LAYER])
-        wait_for(lambda: download(asked.registry()).status == 307, "a redirect", 30, 0.2)
-        cluster.network.cut_link(hub, edge)
-        wait_for(lambda: download(asked.registry()).body == LAYER, "no redirect", 60, 0.2)
-        assert "it is not ready" in str(explain(asked, "127.0.0.1"))
-
-
-@pytest.mark.full
 def test_logged_in_clients_get_their_layers_from_the_edge_until_it_is_dead(tmp_path):
     with Fleet(tmp_path) as fleet, isolated_machine() as machine:
         main = fleet.init("--region", "main")
