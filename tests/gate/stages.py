@@ -34,6 +34,7 @@ def pytest(paths: str, marks: str, workers: int = 0, dist: str = "loadfile") -> 
 E2E = "tests/e2e tests/compat tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
+OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
 RELEASES = ("8d152b1", "f5bf4e7", "c304a02", "f708eef5")
 
 FIRST = (
@@ -54,6 +55,10 @@ BEHAVIOURS = Stage(
     "behaviours", "HTTP behaviours on one node and on three", pytest("tests/behaviours", "", 2, "loadgroup"), ("build",)
 )
 
+SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
+# Two short runs, since the gate's build is about seven times slower than that of tests/simulate.
+GATE_SEEDS = "122,124"
+
 QUICK = (
     *FIRST,
     RUST,
@@ -70,6 +75,12 @@ GATE = (
     *FIRST,
     RUST,
     CLIPPY,
+    Stage(
+        "simulation",
+        "planted faults and fixed seeds, on virtual time",
+        f"{SIMULATE} --replay tests/simulation/planted/*; {SIMULATE} --no-shrink --seed {GATE_SEEDS}",
+        ("build",),
+    ),
     BEHAVIOURS,
     Stage("image", "an image of the test binaries", 'tests/gate/image "$ARGOSY_BIN_DIR" argosy:test', ("build",)),
     Stage(
@@ -93,7 +104,7 @@ GATE = (
 def full(marks: str) -> tuple[Stage, ...]:
     """`marks` selects among the tests that the gate leaves out."""
     builds = ("release-image", "releases", "local", "optimised")
-    loaded = {**RELEASE_IMAGE, "ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
+    loaded = {**RELEASE_IMAGE, **OPTIMISED}
 
     def under_load(name: str, about: str, command: str, needs: tuple[str, ...] = builds) -> Stage:
         return Stage(name, about, command, needs, loaded)
@@ -135,6 +146,12 @@ def full(marks: str) -> tuple[Stage, ...]:
             'ARGOSY_QUICK_BUILD="" source deploy/build/prepare; build_for_tests optimised "${optimised[@]}"',
         ),
         under_load(
+            "simulation",
+            "every stored plan and fixed seeds, on virtual time",
+            f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEEDS},$(seq -s , 101 120)",
+            ("optimised",),
+        ),
+        under_load(
             "e2e", "features with real clients, packages and Kubernetes", pytest(E2E, f"{marks} and not faults", 4)
         ),
         under_load(
@@ -151,11 +168,17 @@ def full(marks: str) -> tuple[Stage, ...]:
 
 
 FUZZ = Stage("fuzz", "every fuzz target", "timeout --verbose --kill-after 60 40m tests/fuzz/run")
-TIERS = {"quick": QUICK, "gate": GATE, "full": full("not thorough"), "thorough": (*full("(full or not full)"), FUZZ)}
+SEARCH = Stage("search", "new simulated seeds", f"{SIMULATE} --minutes 30", ("optimised",), OPTIMISED)
+TIERS = {
+    "quick": QUICK,
+    "gate": GATE,
+    "full": full("not thorough"),
+    "thorough": (*full("(full or not full)"), FUZZ, SEARCH),
+}
 # What only later tiers run.
 LEFT_OUT = {
-    "quick": "behaviours on three nodes, containers, most scenarios, e2e tests (the gate)",
-    "gate": "tests marked full, the release build, large models, doctests, chaos, soak (--full)",
-    "full": "tests marked thorough, fuzzing (--thorough)",
+    "quick": "behaviours on three nodes, containers, simulation, most scenarios, e2e tests (the gate)",
+    "gate": "tests marked full, the release build, large models, doctests, chaos, soak, known faults (--full)",
+    "full": "tests marked thorough, fuzzing, new simulated seeds (--thorough)",
     "thorough": "benchmarks (tests/bench)",
 }
