@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -57,14 +57,14 @@ pub(super) struct Stuck(Mutex<BTreeSet<Digest>>);
 
 impl Stuck {
     fn add(&self, digest: Digest) {
-        let mut stuck = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stuck = self.lock();
         if stuck.len() < PAGE {
             stuck.insert(digest);
         }
     }
 
-    fn take(&self) -> BTreeSet<Digest> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -92,9 +92,11 @@ impl Registry {
         self.gc_barrier().await?;
         let mut progress = Progress::default();
         while self.follow_history(&mut progress).await? {}
+        // A file that an earlier run could not remove has no record any more, so the history does not find it.
+        let retried = self.retry_stuck().await;
         let far_future = self.shutdown.clock().wall() + Duration::from_secs(u32::MAX.into());
         while self.blobs.empty_trash(far_future, PAGE).await?.files == PAGE as u64 {}
-        Ok(())
+        retried
     }
 
     /// Everything that is due, and then the files that could not be removed before.
@@ -116,7 +118,8 @@ impl Registry {
 
     async fn retry_stuck(&self) -> Result<(), GcError> {
         let mut outcome = Ok(());
-        for digest in self.gc.stuck.take() {
+        let stuck = self.gc.stuck.lock().clone();
+        for digest in stuck {
             let retried = async {
                 self.sweep_blob(&digest).await?;
                 // A failed unlink leaves the file without its record. If the state knows the blob, the walk decides.
@@ -125,9 +128,10 @@ impl Registry {
                 {
                     self.blobs.discard_orphan(&digest).await?;
                 }
+                self.gc.stuck.lock().remove(&digest);
                 Ok(())
             };
-            outcome = outcome.and(retried.await.inspect_err(|_| self.gc.stuck.add(digest)));
+            outcome = outcome.and(retried.await);
         }
         outcome
     }

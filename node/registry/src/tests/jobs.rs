@@ -114,6 +114,8 @@ async fn the_sweep_fails_until_it_has_removed_the_file() {
     })
     .await;
     assert_eq!(cluster.blob_files(NodeId(1)).len(), 1);
+    let again = cluster.registry(1).free_space().await.unwrap_err();
+    assert!(again.to_string().contains("rename"), "{again}");
     std::fs::remove_file(&trash).unwrap();
     std::fs::rename(&aside, &trash).unwrap();
     let is_swept = || async {
