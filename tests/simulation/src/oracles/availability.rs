@@ -135,7 +135,11 @@ fn has_enough_holders(cluster: &Cluster, facts: &Facts, group: &[usize], team: &
         .filter(|member| present_regions.contains(&member.region))
         .count();
     let needed = facts.write_copies.min(outside_lost.max(2));
+    // A push waits for the copy of an only voter, since its spares do not count.
+    let is_only_voter = |member: &&&Member| facts.voter_sets.iter().any(|set| *set == [member.id]);
+    let is_usable = |member: &&Member| usable.iter().any(|one| one.id == member.id);
     usable.len() >= needed
+        && allowed.iter().filter(is_only_voter).all(is_usable)
         && usable_regions.len() >= present_regions.len().min(2)
         && rule.is_none_or(|rule| {
             !rule.per_region
