@@ -74,7 +74,7 @@ impl Takeover<'_> {
                     "check for a bucket",
                     4 * BUCKET_INTERVAL,
                 );
-                await_misconfiguration(&raft, &pending, job.delayed()).await;
+                await_misconfiguration(&raft, &pending, job.steady()).await;
             }
         };
         drop(work.spawn(
@@ -112,16 +112,16 @@ async fn await_misconfiguration(
 ) {
     let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
     // It ends when the cluster leaves the bucket, which a node that catches up may not have applied yet.
-    loop {
-        let is_in_use = matches!(log::read(raft, bucket::in_use), Ok(Some(_)));
-        if pending
-            .send_replace(is_in_use.then(|| reason.to_owned()))
-            .is_none()
-            && is_in_use
-        {
+    let check = async || {
+        let is_in_use = log::read(raft, bucket::in_use)?.is_some();
+        let previous = pending.send_replace(is_in_use.then(|| reason.to_owned()));
+        if is_in_use && previous.is_none() {
             tracing::error!("{reason}");
         }
-        job.observe(async {}).await;
+        Ok::<(), metadata::view::ViewError>(())
+    };
+    loop {
+        job.run(check()).await;
     }
 }
 

@@ -258,24 +258,26 @@ impl RaftNode {
         }
     }
 
-    async fn tick_forever(&self) {
+    async fn tick_forever(self: Arc<Self>) {
+        let node = self.clone();
         let mut job = Job::new(
             &self.tasks,
             "log-time",
             "advance log time",
             self.options.tick,
         )
-        .steady();
+        .steady()
+        .on_leader(move || node.is_leader() && node.has_quorum());
         let mut clock = TickClock::default();
         loop {
-            if let Some(Err(_)) = job.run(self.tick(&mut clock)).await {
+            if !matches!(job.run(self.tick(&mut clock)).await, Some(Ok(()))) {
                 clock = TickClock::default();
             }
         }
     }
 
     async fn tick(&self, clock: &mut TickClock) -> Result<(), Undone> {
-        if !self.is_leader() || !self.has_quorum() || facts::cluster(&*self.state)?.is_none() {
+        if facts::cluster(&*self.state)?.is_none() {
             *clock = TickClock::default();
             return Ok(());
         }

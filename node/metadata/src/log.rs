@@ -179,6 +179,12 @@ pub trait Archive: Send + Sync + 'static {
     async fn confirm(&self, index: LogIndex) -> Result<(), LogError>;
 }
 
+/// For `Job::needing_quorum`.
+pub fn quorum(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
+    let log = log.clone();
+    move || log.has_quorum()
+}
+
 /// The condition of jobs that only the leader runs.
 pub fn leading(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
     let log = log.clone();

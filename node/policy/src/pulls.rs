@@ -148,8 +148,9 @@ impl Policies {
 
     pub(crate) async fn record_pulls(self: Arc<Self>, work: Shutdown) {
         let interval = self.options.pull_interval;
-        let mut job =
-            Job::new(&work, "pull-times", "record pulls", interval).retrying(RETRY, RETRY);
+        let mut job = Job::new(&work, "pull-times", "record pulls", interval)
+            .retrying(RETRY, RETRY)
+            .needing_quorum(metadata::log::quorum(&self.local.log));
         loop {
             drop(tokio::time::timeout(interval, self.pulls.is_due.notified()).await);
             job.run_next_in(Duration::ZERO);
@@ -158,11 +159,9 @@ impl Policies {
     }
 
     async fn record_pending(&self) -> Result<()> {
-        // The pulls stay pending, and the lost quorum is reported elsewhere.
-        if !self.local.log.has_quorum()
-            || !self
-                .local
-                .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
+        if !self
+            .local
+            .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
         {
             return Ok(());
         }

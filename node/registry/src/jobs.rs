@@ -17,6 +17,7 @@ impl Registry {
         Job::new(&self.shutdown, name, action, interval)
             .delayed()
             .steady()
+            .needing_quorum(metadata::log::quorum(&self.log))
     }
 
     /// Runs `step` at the job's interval.

@@ -13,7 +13,7 @@ use runtime::Job;
 use crate::error::not_stored;
 use crate::failpoints::hit;
 use crate::sessions::{Session, ticket_of_name};
-use crate::{Registry, RegistryError, Result};
+use crate::{Registry, Result};
 
 /// Most tickets that one entry can renew.
 const RENEWED_PER_ENTRY: usize = 4096;
@@ -35,13 +35,9 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let interval = Duration::from_millis(registry.options.upload_ttl_ms / 3).max(SHORTEST_INTERVAL);
     // The first run clears what a restart left behind.
     let job = Job::new(&registry.shutdown, "uploads", "maintain uploads", interval)
-        .retrying(SHORTEST_INTERVAL, interval);
-    registry.repeat(job, |registry| async move {
-        match registry.tend_uploads().await {
-            Err(RegistryError::Unavailable(_)) if !registry.log.has_quorum() => Ok(()),
-            tended => tended,
-        }
-    });
+        .retrying(SHORTEST_INTERVAL, interval)
+        .needing_quorum(metadata::log::quorum(&registry.log));
+    registry.repeat(job, |registry| async move { registry.tend_uploads().await });
 }
 
 impl Registry {

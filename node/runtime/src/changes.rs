@@ -10,7 +10,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Holds whether it has ever announced.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Announcer(watch::Sender<bool>);
 
 impl Announcer {
@@ -18,28 +18,23 @@ impl Announcer {
         self.0.send_replace(true);
     }
 
+    /// For the changes from now on. The announcer must outlive them.
     pub(crate) fn subscribe(&self) -> Changes {
-        Changes(self.0.clone(), self.0.subscribe())
+        Changes(self.0.subscribe())
     }
 }
 
-/// It keeps a sender, so that the channel outlives the task group.
-pub(crate) struct Changes(watch::Sender<bool>, watch::Receiver<bool>);
+pub(crate) struct Changes(watch::Receiver<bool>);
 
 impl Changes {
-    /// For the changes from now on.
-    pub(crate) fn renewed(&self) -> Changes {
-        Changes(self.0.clone(), self.0.subscribe())
-    }
-
     /// Completes when it is worth looking again.
     pub(crate) async fn next(&mut self) {
-        let limit = if *self.1.borrow() {
+        let limit = if *self.0.borrow() {
             RECHECK_INTERVAL
         } else {
             POLL_INTERVAL
         };
-        drop(tokio::time::timeout(limit, self.1.changed()).await);
+        drop(tokio::time::timeout(limit, self.0.changed()).await);
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::changes::{Announcer, Changes};
+use crate::changes::Announcer;
 use crate::{Backoff, Clock, Shutdown};
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
@@ -59,8 +59,8 @@ impl Jobs {
         self.1.announce();
     }
 
-    pub(crate) fn changes(&self) -> Changes {
-        self.1.subscribe()
+    pub(crate) fn announcer(&self) -> Announcer {
+        self.1.clone()
     }
 
     /// By name, without those that wait for leadership.
@@ -127,17 +127,20 @@ impl JobProgress {
     }
 }
 
+type Condition = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// A job is listed until it is dropped. Call [`Job::run`] in a loop.
 pub struct Job {
     state: JobProgress,
     action: &'static str,
-    leads: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+    leads: Option<Condition>,
+    has_quorum: Option<Condition>,
     backoff: Backoff,
     tolerance: Duration,
     first_delay: Duration,
     due: Instant,
     signal: Arc<Notify>,
-    changes: Changes,
+    announcer: Announcer,
 }
 
 impl Job {
@@ -162,12 +165,13 @@ impl Job {
             state,
             action,
             leads: None,
+            has_quorum: None,
             backoff: Backoff::new(RETRY.0, RETRY.1),
             tolerance: TOLERANCE,
             first_delay: Duration::ZERO,
             due: Instant::now(),
             signal: Arc::default(),
-            changes: work.jobs().changes(),
+            announcer: work.jobs().announcer(),
         }
     }
 
@@ -177,6 +181,13 @@ impl Job {
         self.state().status.is_leader_only = true;
         self.state().is_standing_by = true;
         self.leads = Some(Box::new(leads));
+        self
+    }
+
+    /// A run that fails without a quorum counts neither as a failure nor as a success: `health` reports the quorum itself.
+    #[must_use]
+    pub fn needing_quorum(mut self, has_quorum: impl Fn() -> bool + Send + Sync + 'static) -> Job {
+        self.has_quorum = Some(Box::new(has_quorum));
         self
     }
 
@@ -293,8 +304,12 @@ impl Job {
     }
 
     fn stand_by(&self) {
+        self.state().is_standing_by = true;
+        self.forget_failures();
+    }
+
+    fn forget_failures(&self) {
         let mut state = self.state();
-        state.is_standing_by = true;
         state.tolerated_until = None;
         state.status.failures = 0;
     }
@@ -305,14 +320,22 @@ impl Job {
         }
         let pause = self.backoff.next_delay();
         self.run_next_in(pause);
-        self.state.record(self.action, self.tolerance, error);
+        if self
+            .has_quorum
+            .as_ref()
+            .is_some_and(|has_quorum| !has_quorum())
+        {
+            self.forget_failures();
+        } else {
+            self.state.record(self.action, self.tolerance, error);
+        }
     }
 
     async fn until_leading(&self, wanted: bool) {
         let Some(leads) = &self.leads else {
             return std::future::pending().await;
         };
-        let mut changes = self.changes.renewed();
+        let mut changes = self.announcer.subscribe();
         while leads() != wanted {
             changes.next().await;
         }
@@ -324,100 +347,4 @@ impl Job {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::future::{pending, ready};
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use tokio::time::timeout;
-
-    use super::*;
-
-    const HOUR: Duration = Duration::from_secs(3600);
-    const DONE: Result<(), &str> = Ok(());
-    const FAILED: Result<(), &str> = Err("503");
-
-    #[tokio::test(start_paused = true)]
-    async fn failures_back_off_and_count_once_they_last() {
-        let (work, started) = (Shutdown::new(), Instant::now());
-        let mut job = Job::new(&work, "sync:in", "sync", HOUR);
-        let status = || work.jobs().list().remove(0);
-        while started.elapsed() < TOLERANCE {
-            assert!(!status().is_failing);
-            job.run(ready(FAILED)).await;
-        }
-        assert!(
-            status().is_failing && (7..12).contains(&status().failures),
-            "{:?}",
-            status()
-        );
-        job.run(ready(DONE)).await;
-        assert_eq!(
-            (
-                status().is_failing,
-                status().failures,
-                status().last_error.unwrap().1.as_str()
-            ),
-            (false, 0, "503")
-        );
-        let succeeded = Instant::now();
-        job.run(ready(DONE)).await;
-        assert_eq!(succeeded.elapsed(), HOUR);
-        drop(job);
-        assert_eq!(work.jobs().list(), []);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn progress_resets_the_back_off() {
-        let mut job = Job::new(&Shutdown::new(), "sync:in", "sync", HOUR);
-        let progress = job.progress();
-        for _ in 0..12 {
-            job.run(ready(FAILED)).await;
-        }
-        let advance = async {
-            progress.succeeded();
-            FAILED
-        };
-        job.run(advance).await;
-        let failed = Instant::now();
-        job.run(ready(FAILED)).await;
-        assert!(failed.elapsed() <= RETRY.0, "{:?}", failed.elapsed());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_signal_ends_one_pause_even_if_it_came_during_a_run() {
-        let (signal, started) = (Arc::new(Notify::new()), Instant::now());
-        let mut job = Job::new(&Shutdown::new(), "scrub", "scrub", HOUR).woken_by(signal.clone());
-        job.observe(async { signal.notify_one() }).await;
-        job.observe(async {}).await;
-        assert_eq!(started.elapsed(), Duration::ZERO);
-        job.observe(async {}).await;
-        assert_eq!(started.elapsed(), HOUR);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_leaders_job_waits_for_leadership_and_ends_with_it() {
-        let (work, leads) = (Shutdown::new(), Arc::new(AtomicBool::new(false)));
-        let read = leads.clone();
-        let mut job = Job::new(&work, "retention", "retain", HOUR)
-            .on_leader(move || read.load(Ordering::SeqCst))
-            .delayed()
-            .critical();
-        assert!(timeout(2 * HOUR, job.run(ready(DONE))).await.is_err());
-        assert_eq!(work.jobs().list(), []);
-        leads.store(true, Ordering::SeqCst);
-        let elected = Instant::now();
-        job.run(ready(FAILED)).await;
-        assert_eq!(
-            (elected.elapsed(), work.jobs().list()[0].is_failing),
-            (HOUR, true)
-        );
-        let deposed = async {
-            leads.store(false, Ordering::SeqCst);
-            pending::<Result<(), &str>>().await
-        };
-        assert_eq!(
-            (job.run(deposed).await, work.jobs().list()),
-            (None, Vec::new())
-        );
-    }
-}
+mod tests;

@@ -32,6 +32,6 @@ pub use job::{Job, JobProgress, JobStatus, Jobs};
 pub use pacer::Pacer;
 pub use request_scope::{REQUEST_ID_HEADER, RequestScope};
 pub use shutdown::{Shutdown, StillInside};
-pub use supervise::supervise;
+pub use supervise::{supervise, try_supervise};
 pub use time::{Age, now};
 pub use turns::Turns;

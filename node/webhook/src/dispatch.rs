@@ -55,12 +55,7 @@ impl Dispatcher {
     pub fn start(self, work: &Shutdown) {
         let log = self.log.clone();
         // A changed webhook starts again, without its back-off.
-        let wanted = move || {
-            let listed = resource::while_leading::<Webhooks>(&*log);
-            listed
-                .inspect_err(|error| tracing::error!(%error, "failed to list webhooks"))
-                .unwrap_or_default()
-        };
+        let wanted = move || resource::while_leading::<Webhooks>(&*log);
         let tasks = work.clone();
         let run = move |webhook| {
             Worker {
@@ -71,7 +66,7 @@ impl Dispatcher {
             }
             .run(tasks.clone())
         };
-        runtime::supervise(work, "watch-webhooks", wanted, run);
+        runtime::try_supervise(work, "watch-webhooks", wanted, run);
     }
 }
 

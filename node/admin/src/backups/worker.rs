@@ -104,15 +104,15 @@ impl Admin {
                     resource::get::<Progress>(view, SINGLETON)?,
                 ))
             });
-            match read.unwrap_or_default() {
+            read.map(|read| match read {
                 (Some(stored), progress) => Vec::from_iter(
                     progress.map(|_| (stored.revision, (stored.revision, Some(stored.body)))),
                 ),
                 (None, None) if configured.is_none() => Vec::new(),
                 (None, _) => vec![(ABSENT, (ABSENT, configured.clone()))],
-            }
+            })
         };
-        runtime::supervise(
+        runtime::try_supervise(
             &self.work,
             "watch-backups",
             wanted,

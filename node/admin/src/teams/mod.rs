@@ -69,11 +69,7 @@ impl Principal {
 
     /// The patterns of an owner; empty for everybody else.
     pub fn teams(&self) -> Vec<String> {
-        self.authority()
-            .iter()
-            .flat_map(Authority::patterns)
-            .map(|owned| owned.as_str().to_owned())
-            .collect()
+        self.authority().iter().flat_map(Authority::teams).collect()
     }
 
     /// Whether they administer the registry or own a part of it.
@@ -112,12 +108,16 @@ impl Authority {
         } else if self.is_admin() {
             Ok(vec!["*".to_owned()])
         } else {
-            Ok(self
-                .patterns()
-                .iter()
-                .map(|owned| owned.as_str().to_owned())
-                .collect())
+            Ok(self.teams())
         }
+    }
+
+    fn teams(&self) -> Vec<String> {
+        Vec::from_iter(
+            self.patterns()
+                .iter()
+                .map(|owned| owned.as_str().to_owned()),
+        )
     }
 
     pub(crate) fn owns(&self, pattern: &str) -> bool {

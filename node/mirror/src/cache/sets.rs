@@ -71,16 +71,14 @@ pub(super) fn start(cache: &Arc<Cache>) {
             )?);
             Ok(BTreeSet::from_iter(names))
         };
-        let names = log.is_leader().then(|| {
-            log::read(&*log, names)
-                .inspect_err(|error| tracing::error!(%error, "failed to list image sets"))
-        });
-        names
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|name| (name.clone(), name))
-            .collect()
+        let names = log.is_leader().then(|| log::read(&*log, names)).transpose();
+        names.map(|names| {
+            names
+                .into_iter()
+                .flatten()
+                .map(|name| (name.clone(), name))
+                .collect()
+        })
     };
     let run = move |name: String| {
         let local = owner.local.acting_as(format!("imageset:{name}"));
@@ -93,7 +91,7 @@ pub(super) fn start(cache: &Arc<Cache>) {
         }
         .work()
     };
-    runtime::supervise(&cache.work, "watch-imagesets", wanted, run);
+    runtime::try_supervise(&cache.work, "watch-imagesets", wanted, run);
 }
 
 type Set = Arc<Stored<ImageSet>>;

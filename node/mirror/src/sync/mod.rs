@@ -151,11 +151,6 @@ pub fn start(
     };
     let tasks = work.clone();
     let run = move |rule| worker::Worker::new(&local, cache.clone(), rule).work(tasks.clone());
-    let wanted = move || {
-        let rules = resource::while_leading::<Rules>(&*log);
-        rules
-            .inspect_err(|error| tracing::error!(%error, "failed to list sync rules"))
-            .unwrap_or_default()
-    };
-    runtime::supervise(work, "watch-sync-rules", wanted, run);
+    let wanted = move || resource::while_leading::<Rules>(&*log);
+    runtime::try_supervise(work, "watch-sync-rules", wanted, run);
 }

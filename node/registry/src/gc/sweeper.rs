@@ -78,7 +78,9 @@ enum Walk {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let interval = registry.options.gc.interval;
-    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval).steady();
+    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval)
+        .steady()
+        .needing_quorum(metadata::log::quorum(&registry.log));
     let progress = Arc::new(tokio::sync::Mutex::new(Progress::default()));
     registry.repeat(job, move |registry| {
         let progress = progress.clone();
@@ -101,19 +103,13 @@ impl Registry {
 
     /// Everything that is due, and then the files that could not be removed before.
     async fn sweep(&self, progress: &mut Progress) -> Result<(), GcError> {
-        let swept = async {
-            let mut started = runtime::now();
-            while self.sweep_once(progress).await? {
-                // As long as it works it rests, so that requests have at least half of the disk.
-                tokio::time::sleep(started.age()).await;
-                started = runtime::now();
-            }
-            self.retry_stuck().await
-        };
-        match swept.await {
-            Err(GcError::Unavailable(_)) if !self.log.has_quorum() => Ok(()),
-            swept => swept,
+        let mut started = runtime::now();
+        while self.sweep_once(progress).await? {
+            // As long as it works it rests, so that requests have at least half of the disk.
+            tokio::time::sleep(started.age()).await;
+            started = runtime::now();
         }
+        self.retry_stuck().await
     }
 
     async fn retry_stuck(&self) -> Result<(), GcError> {

@@ -27,19 +27,11 @@ pub(super) fn first_at(options: &HealOptions, draw: f64) -> Duration {
 }
 
 impl Registry {
-    /// Compares when it is time and this node has applied what the others have: while it lags, what they dropped or
+    /// Compares once this node has applied what the others have: while it lags, what they dropped or
     /// deleted meanwhile would look lost, and every such copy would be looked at for nothing.
     /// Returns the pause before the next look.
-    pub(crate) async fn check_if_due(self: &Arc<Self>) -> Result<Duration> {
+    pub(crate) async fn check_if_current(self: &Arc<Self>) -> Result<Duration> {
         let options = &self.options.heal;
-        let early = self
-            .heal
-            .memory()
-            .next_check
-            .saturating_sub(self.heal_clock());
-        if !early.is_zero() {
-            return Ok(early);
-        }
         if let Err(error) = self.log.barrier(runtime::now() + CATCH_UP_TIME).await {
             tracing::debug!(%error, "check of local copies postponed until this node has caught up");
             return Ok(options.repair_interval.min(options.check_interval));

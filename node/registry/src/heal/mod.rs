@@ -139,6 +139,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     });
     let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
         .retrying(round, round)
+        .needing_quorum(metadata::log::quorum(&registry.log))
         .woken_by(heal.rebalance_requested.clone());
     registry.repeat_paced(rebalance, |registry| async move {
         registry.rebalance_if_wanted().await
@@ -160,7 +161,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
             .saturating_sub(registry.heal_clock()),
     );
     registry.repeat_paced(check, |registry| async move {
-        registry.check_if_due().await.map(Some)
+        registry.check_if_current().await.map(Some)
     });
     let scrub = job("scrub", "scrub").woken_by(heal.scrub_requested.clone());
     registry.repeat(

@@ -114,9 +114,8 @@ impl Registry {
     /// recovers soon after the cause has gone.
     fn review_failure(&self, missing: &[Missing]) {
         let mut memory = self.heal.memory();
-        let is_over = |failure: &mut Failure| {
-            !self.log.has_quorum() || missing.iter().all(|blob| blob.digest != failure.digest)
-        };
+        let is_over =
+            |failure: &mut Failure| missing.iter().all(|blob| blob.digest != failure.digest);
         memory.failed_repair.take_if(is_over);
         let is_due = |failure: &&mut Failure| {
             self.heal_clock().saturating_sub(failure.tried) >= RETRY_INTERVAL

@@ -98,9 +98,7 @@ impl Registry {
                     self.unlink(&digest).await;
                     self.heal.memory().counts.trimmed += 1;
                 }
-                Err(error @ RegistryError::Unavailable(_)) if self.log.has_quorum() => {
-                    return Err(error);
-                }
+                Err(error @ RegistryError::Unavailable(_)) => return Err(error),
                 Err(error) => tracing::debug!(%digest, error = %error, "failed to drop a copy"),
             }
             Ok(())
