@@ -39,3 +39,16 @@ def test_deleted_images_go_at_once_and_what_a_push_has_uploaded_stays(stable_lea
         admin(first, "check")
         second.kill()
         assert "node 2 does not respond" in refused(third, "gc", "run", "--now", "--yes")
+
+
+def test_it_fails_for_as_long_as_a_node_cannot_remove_a_file(stable_leader):
+    with Cluster() as cluster:
+        first, _, third = cluster.nodes
+        third.stop()
+        third.environment = {"FAILPOINTS": "unlink_before_trash=return"}
+        third.start()
+        third.wait_ready()
+        image = third.registry().image("app", "v1", [random.randbytes(600_000)])
+        expect(first.registry().manifest("app", image.digest, "DELETE"), 202)
+        for _ in range(2):
+            assert "node 3 failed to free its space" in refused(first, "gc", "run", "--now", "--yes")
