@@ -41,7 +41,7 @@ fn region_named(name: &str) -> usize {
 }
 
 impl Facts {
-    /// `None` while no member runs.
+    /// `None` while no member responds.
     pub(crate) async fn gather(cluster: &Cluster) -> Option<Facts> {
         let applied = |machine: &usize| {
             cluster.machines[*machine]
@@ -51,7 +51,17 @@ impl Facts {
                 .unwrap_or_default()
                 .index
         };
-        let newest = cluster.running().into_iter().max_by_key(applied)?;
+        let mut running = cluster.running();
+        running.sort_by_key(applied);
+        for machine in running.into_iter().rev() {
+            if let Some(facts) = Facts::of(cluster, machine).await {
+                return Some(facts);
+            }
+        }
+        None
+    }
+
+    async fn of(cluster: &Cluster, newest: usize) -> Option<Facts> {
         let status = cluster.operator(newest).status().await.ok()?;
         let state = cluster.machines[newest].parts().state.clone();
         let (nodes, rules) = state

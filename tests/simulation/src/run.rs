@@ -36,13 +36,15 @@ pub fn on_virtual_time<T: Send>(
     entropy::seed(seed);
     let simulate = || {
         runtime::block_inline();
+        entropy::set_clock(0);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()?;
         runtime.spawn(async {
-            loop {
+            for seconds in 1.. {
                 sleep(Duration::from_secs(1)).await;
+                entropy::set_clock(seconds);
                 SECONDS.fetch_add(1, Ordering::Relaxed);
             }
         });

@@ -35,7 +35,7 @@ pub(crate) async fn judge(cluster: &Cluster) {
     let quiet = lock(&cluster.history).last_fault + QUIET_TIME;
     tokio::time::sleep_until(quiet).await;
     let Some(before) = Facts::gather(cluster).await else {
-        return;
+        return cluster.count("not judged: no member responds");
     };
     let claims = truth::Claims::gather(cluster, &before).await;
     let running = before.running(cluster);
@@ -55,7 +55,7 @@ pub(crate) async fn judge(cluster: &Cluster) {
     let (probes, failed_pulls) =
         tokio::join!(probes, truth::pull_from_ready_nodes(cluster, &before));
     let Some(after) = Facts::gather(cluster).await else {
-        return;
+        return cluster.count("not judged: no member responds");
     };
     availability::check(cluster, &promised, &after, &probes);
     claims.check(cluster, &after, &probes, &failed_pulls).await;
