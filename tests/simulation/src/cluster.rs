@@ -23,7 +23,7 @@ use crate::report::{Findings, Rule};
 use crate::steps::History;
 
 /// 2027-01-01.
-const START_UNIX_MS: u64 = 1_798_761_600_000;
+pub(crate) const START_UNIX_SECONDS: u32 = 1_798_761_600;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const FORMING_TIME: Duration = Duration::from_secs(300);
 
@@ -56,7 +56,7 @@ impl Cluster {
             settings,
             planted: plan.planted,
             findings: Findings::default(),
-            clock: ManualClock::running(START_UNIX_MS).clock(),
+            clock: ManualClock::running(u64::from(START_UNIX_SECONDS) * 1000).clock(),
         });
         let interface = Interface {
             net: site.net.clone(),

@@ -1,5 +1,6 @@
 //! Clients that push, pull, delete and move a tag through every node, whatever else happens.
 
+use crate::plan::TEAMS;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +19,6 @@ use crate::lock;
 use crate::plan::REGIONS;
 use crate::report::Rule;
 
-/// Placement rules name a team. Layers are shared within a team only, so that each layer has one rule.
-pub(crate) const TEAMS: [&str; 3] = ["team", "home", "shop"];
 /// Its images are never deleted, because that would move the tag.
 const SHARED: &str = "tags/shared";
 const CLIENTS: usize = 3;

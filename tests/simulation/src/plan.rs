@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// Regions are indices into this.
 pub const REGIONS: [&str; 4] = ["eu", "us", "asia", "africa"];
 
+/// The clients push to the repositories of these teams. Layers are shared within a team only, so that each layer has one rule.
+pub const TEAMS: [&str; 3] = ["team", "home", "shop"];
+
 /// A cluster, and what happens to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -54,7 +57,7 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// The first part of the repositories' names.
+    /// The first part of the repositories' names: one of [`TEAMS`].
     pub team: String,
     /// Where copies may be.
     pub regions: Vec<usize>,
@@ -74,7 +77,7 @@ pub enum Side {
     Machine(usize),
     /// The machines of a region.
     Region(usize),
-    /// Every machine that is not on the first side.
+    /// Every machine that is not on the other side.
     Rest,
 }
 
@@ -175,7 +178,7 @@ impl Plan {
         Ok(text)
     }
 
-    /// Refuses indices that name nothing.
+    /// Refuses what names nothing, or exceeds a limit.
     ///
     /// # Errors
     /// Names the first.
@@ -191,11 +194,30 @@ impl Plan {
         );
         let mut sides = Vec::from_iter(self.machines.iter().map(|spec| Side::Region(spec.region)));
         sides.extend(regions_of(&self.rules));
+        self.rules.iter().try_for_each(Rule::check)?;
+        for region in self.rules.iter().flat_map(|rule| &rule.regions) {
+            let holder = Spec {
+                region: *region,
+                ..Spec::default()
+            };
+            anyhow::ensure!(
+                self.machines.contains(&holder),
+                "a rule names region {region}, which starts without a holder"
+            );
+        }
         for Step(pause, action) in &self.steps {
             anyhow::ensure!(
                 *pause <= PAUSE_MAX_SECONDS,
                 "a step waits at most {PAUSE_MAX_SECONDS} s"
             );
+            match action {
+                Action::SetRules(rules) => rules.iter().try_for_each(Rule::check)?,
+                Action::Burst(images) => anyhow::ensure!(
+                    *images <= BURST_MAX,
+                    "a burst has at most {BURST_MAX} images"
+                ),
+                _ => {}
+            }
             sides.extend(action.sides());
         }
         for side in sides {
@@ -216,6 +238,24 @@ impl Plan {
 /// The availability oracle looks at every subset of them.
 const MACHINES_MAX: usize = 12;
 const PAUSE_MAX_SECONDS: u64 = 7 * 86_400;
+/// Their layers are all in memory.
+const BURST_MAX: usize = 200;
+
+impl Rule {
+    fn check(&self) -> anyhow::Result<()> {
+        let team = self.team.as_str();
+        anyhow::ensure!(
+            TEAMS.contains(&team),
+            "no client pushes for {team:?}; the teams are {}",
+            TEAMS.join(", ")
+        );
+        anyhow::ensure!(
+            !self.regions.is_empty(),
+            "the rule of {team} names no region"
+        );
+        Ok(())
+    }
+}
 
 fn regions_of(rules: &[Rule]) -> Vec<Side> {
     rules

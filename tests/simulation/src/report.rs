@@ -68,13 +68,29 @@ impl fmt::Display for Rule {
     }
 }
 
+/// What can be in force when a rule breaks.
+pub const FAULT_KINDS: [&str; 12] = [
+    "cut",
+    "draining",
+    "full-disk",
+    "marked-down",
+    "missing-copies",
+    "node-off",
+    "one-way",
+    "partial-cut",
+    "skew",
+    "slow",
+    "small-only",
+    "wiped",
+];
+
 /// A broken rule, with the kinds of fault that were in force.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Symptom {
     /// The rule.
     pub rule: Rule,
-    /// Such as `node-off` and `one-way`.
+    /// Of [`FAULT_KINDS`].
     pub during: BTreeSet<String>,
 }
 

@@ -1,5 +1,6 @@
 //! Runs a plan: its steps, beside the load and under the oracles.
 
+use std::cell::Cell;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, START_UNIX_SECONDS};
 use crate::oracles::safety::Safety;
 use crate::oracles::{self, convergence};
 use crate::plan::{Action, Plan, Planted, Step};
@@ -17,11 +18,20 @@ use crate::{load, lock};
 /// Panics in the nodes' tasks, which would end a release binary.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
+thread_local! {
+    static STARTED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
 static SECONDS: AtomicU64 = AtomicU64::new(0);
 
 /// The simulated time of this process. It stands still while a task spins without waiting.
 pub fn simulated_seconds() -> u64 {
     SECONDS.load(Ordering::Relaxed)
+}
+
+/// The simulated time since this thread's run began.
+pub fn elapsed() -> Option<Duration> {
+    STARTED.get().map(|started| started.elapsed())
 }
 
 /// Runs `body` on a paused runtime without sockets, in a new thread whose random numbers all follow from `seed`. Only the
@@ -36,19 +46,22 @@ pub fn on_virtual_time<T: Send>(
     entropy::seed(seed);
     let simulate = || {
         runtime::block_inline();
-        entropy::set_clock(0);
+        entropy::set_clock(START_UNIX_SECONDS);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()?;
         runtime.spawn(async {
-            for seconds in 1.. {
+            for seconds in START_UNIX_SECONDS + 1.. {
                 sleep(Duration::from_secs(1)).await;
                 entropy::set_clock(seconds);
                 SECONDS.fetch_add(1, Ordering::Relaxed);
             }
         });
-        runtime.block_on(Box::pin(body()))
+        runtime.block_on(async {
+            STARTED.set(Some(Instant::now()));
+            Box::pin(body()).await
+        })
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
@@ -111,6 +124,10 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
         run.collect().await;
         run.report.seconds = run.started.elapsed().as_secs();
         run.report.counts = cluster.site.findings.counts();
+        run.report.counts.insert(
+            "bytes sent".to_owned(),
+            cluster.site.net.sent_bytes.load(Ordering::Relaxed),
+        );
         Ok(run.report)
     })
 }

@@ -1,4 +1,4 @@
-//! Carries out faults and operators' commands. A step that does not fit the present state does nothing.
+//! Carries out faults and operators' commands. A step that does not fit the present state is skipped, and counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,46 +48,90 @@ impl Cluster {
     /// The simulator itself failed.
     pub async fn act(&self, action: &Action) -> anyhow::Result<()> {
         self.take_stock().await?;
-        let machines = &self.machines;
-        match *action {
-            Action::Kill(machine) => machines[machine].crash(true)?,
-            Action::PowerOff(machine) => machines[machine].crash(false)?,
-            Action::Stop(machine) => machines[machine].stop().await,
-            Action::Start(machine) => machines[machine].start()?,
-            Action::Wipe(machine) => self.wipe(machine)?,
-            Action::FillDisk(machine) => machines[machine].set_full(true),
-            Action::FreeDisk(machine) => machines[machine].set_full(false),
-            Action::Skew(machine, seconds) => machines[machine].set_skew(seconds),
-            Action::LoseRegion(region) => self
-                .of(Side::Region(region))
-                .into_iter()
-                .try_for_each(|one| machines[one].crash(false))?,
-            Action::ReturnRegion(region) => self
-                .of(Side::Region(region))
-                .into_iter()
-                .try_for_each(|one| machines[one].start())?,
-            Action::Link(one, other, fault) => self.damage(one, other, fault),
-            Action::MendLinks => self.site.net.mend(),
-            Action::Join(machine) => {
-                if !machines[machine].parts().exists && lock(&self.history).joined.insert(machine) {
-                    self.join(machine)?;
-                }
-            }
-            Action::Drain(machine) => self.drain(machine).await,
-            Action::Remove(machine) => self.remove(machine).await?,
-            Action::Relabel(machine, region) => self.relabel(machine, region).await?,
-            Action::SetRules(ref rules) => {
-                if self.has_holders_for(rules, None) && self.set_rules(rules).await.is_ok() {
-                    self.count("changes of rules");
-                }
-            }
-            Action::Burst(images) => load::burst(self, images).await,
-            Action::Judge | Action::Heal => anyhow::bail!("{action:?} needs a generated run"),
+        if !self.carry_out(action).await? {
+            tracing::warn!(?action, "the step does not fit, and is skipped");
+            self.count("skipped steps");
         }
         if !matches!(action, Action::Burst(_)) {
             lock(&self.history).last_fault = Instant::now();
         }
         Ok(())
+    }
+
+    /// False if the action does not fit the present state.
+    async fn carry_out(&self, action: &Action) -> anyhow::Result<bool> {
+        let machines = &self.machines;
+        match *action {
+            Action::Kill(machine) => {
+                let was_running = machines[machine].is_running();
+                machines[machine].crash(true).map(|()| was_running)
+            }
+            Action::PowerOff(machine) => self.power(Side::Machine(machine), false),
+            Action::Stop(machine) => {
+                let was_running = machines[machine].is_running();
+                machines[machine].stop().await;
+                Ok(was_running)
+            }
+            Action::Start(machine) => self.power(Side::Machine(machine), true),
+            Action::Wipe(machine) => self.wipe(machine),
+            Action::FillDisk(machine) | Action::FreeDisk(machine) => {
+                let (was_full, is_full) = (
+                    machines[machine].parts().is_full,
+                    matches!(action, Action::FillDisk(_)),
+                );
+                machines[machine].set_full(is_full);
+                Ok(was_full != is_full)
+            }
+            Action::Skew(machine, seconds) => {
+                machines[machine].set_skew(seconds);
+                Ok(true)
+            }
+            Action::LoseRegion(region) => self.power(Side::Region(region), false),
+            Action::ReturnRegion(region) => self.power(Side::Region(region), true),
+            Action::Link(one, other, fault) => Ok(self.damage(one, other, fault)),
+            Action::MendLinks => {
+                let had_faults = !self.site.net.faults().is_empty();
+                self.site.net.mend();
+                Ok(had_faults)
+            }
+            Action::Join(machine) => {
+                let is_new =
+                    !machines[machine].parts().exists && lock(&self.history).joined.insert(machine);
+                if is_new {
+                    self.join(machine)?;
+                }
+                Ok(is_new)
+            }
+            Action::Drain(machine) => Ok(self.drain(machine).await),
+            Action::Remove(machine) => self.remove(machine).await,
+            Action::Relabel(machine, region) => self.relabel(machine, region).await,
+            Action::SetRules(ref rules) => {
+                let is_set =
+                    self.has_holders_for(rules, None) && self.set_rules(rules).await.is_ok();
+                if is_set {
+                    self.count("changes of rules");
+                }
+                Ok(is_set)
+            }
+            Action::Burst(images) => {
+                load::burst(self, images).await;
+                Ok(true)
+            }
+            Action::Judge | Action::Heal => anyhow::bail!("{action:?} needs a generated run"),
+        }
+    }
+
+    /// Whether any process has started or ended.
+    fn power(&self, side: Side, is_on: bool) -> anyhow::Result<bool> {
+        let before = self.running();
+        for machine in self.of(side).into_iter().map(|index| &self.machines[index]) {
+            if is_on {
+                machine.start()?
+            } else {
+                machine.crash(false)?
+            }
+        }
+        Ok(self.running() != before)
     }
 
     /// Notes whether a disk may be lost, and switches off the machines whose removal has gone through.
@@ -122,27 +166,34 @@ impl Cluster {
         (0..self.machines.len()).filter(is_on_side).collect()
     }
 
-    fn damage(&self, one: Side, other: Side, fault: LinkFault) {
-        let first = self.of(one);
-        for to in self.of(other).into_iter().filter(|to| !first.contains(to)) {
+    /// Whether there was any link between the sides.
+    fn damage(&self, one: Side, other: Side, fault: LinkFault) -> bool {
+        let (mut first, mut second) = (self.of(one), self.of(other));
+        if one == Side::Rest {
+            first.retain(|machine| !second.contains(machine));
+        } else {
+            second.retain(|machine| !first.contains(machine));
+        }
+        for to in &second {
             first
                 .iter()
-                .for_each(|from| self.site.net.damage(*from, to, fault));
+                .for_each(|from| self.site.net.damage(*from, *to, fault));
         }
+        !first.is_empty() && !second.is_empty()
     }
 
-    fn wipe(&self, machine: usize) -> anyhow::Result<()> {
+    fn wipe(&self, machine: usize) -> anyhow::Result<bool> {
         let machine = &self.machines[machine];
         // An edge has nothing that counts.
-        if machine.parts().exists
+        let may_go = machine.parts().exists
             && (machine.role == Role::Edge
-                || std::mem::take(&mut lock(&self.history).may_lose_disk))
-        {
+                || std::mem::take(&mut lock(&self.history).may_lose_disk));
+        if may_go {
             self.count("wipes");
             machine.wipe()?;
             machine.start()?;
         }
-        Ok(())
+        Ok(may_go)
     }
 
     /// Whether every rule keeps two holders, and one in each region that it waits for, if `leaving` goes.
@@ -204,38 +255,33 @@ impl Cluster {
             .await
     }
 
-    async fn drain(&self, machine: usize) {
-        let Some(id) = self.node_id(machine) else {
-            return;
+    async fn drain(&self, machine: usize) -> bool {
+        let can_drain = self.can_spare(machine) && self.staying_holders(Some(machine)).len() >= 3;
+        let Some(id) = self.node_id(machine).filter(|_| can_drain) else {
+            return false;
         };
-        if self.can_spare(machine) && self.staying_holders(Some(machine)).len() >= 3 {
-            lock(&self.history).drained.insert(machine, id);
-            if self
-                .command(|operator| async move { operator.drain(id, true).await })
-                .await
-                .is_ok()
-            {
-                self.count("drains");
-            }
-        }
+        lock(&self.history).drained.insert(machine, id);
+        let drained = self.command(|operator| async move { operator.drain(id, true).await });
+        drained.await.inspect(|()| self.count("drains")).is_ok()
     }
 
-    async fn remove(&self, machine: usize) -> anyhow::Result<()> {
+    async fn remove(&self, machine: usize) -> anyhow::Result<bool> {
         let drained = lock(&self.history).drained.get(&machine).copied();
-        if let Some(id) = drained.filter(|id| self.node_id(machine) == Some(*id)) {
-            lock(&self.history).removed.insert(machine, id);
-            // The node refuses while it is still needed.
-            drop(
-                self.command(|operator| async move { operator.remove(id).await })
-                    .await,
-            );
-        }
-        self.take_stock().await
+        let Some(id) = drained.filter(|id| self.node_id(machine) == Some(*id)) else {
+            return Ok(false);
+        };
+        lock(&self.history).removed.insert(machine, id);
+        // The node refuses while it is still needed.
+        let removed = self
+            .command(|operator| async move { operator.remove(id).await })
+            .await;
+        self.take_stock().await.map(|()| removed.is_ok())
     }
 
-    async fn relabel(&self, index: usize, region: usize) -> anyhow::Result<()> {
+    async fn relabel(&self, index: usize, region: usize) -> anyhow::Result<bool> {
         let machine = &self.machines[index];
-        if self.can_spare(index) && machine.is_running() {
+        let can_move = self.can_spare(index) && machine.is_running();
+        if can_move {
             machine.stop().await;
             {
                 let mut parts = machine.parts();
@@ -245,7 +291,7 @@ impl Cluster {
             self.count("relabellings");
             machine.start()?;
         }
-        Ok(())
+        Ok(can_move)
     }
 
     /// The kinds of fault that are in force.

@@ -1,8 +1,9 @@
-//! Replaces the C library's `getrandom` with a seeded generator, and its monotonic clock with a given one, in the program that
+//! Replaces the C library's `getrandom` with a seeded generator, and its clocks with a given one, in the program that
 //! links this crate.
 //!
 //! `rand`, the order of a `HashMap`, tokio's `select!` and openraft's election timeouts all draw their seeds there. Keys
-//! do too, so only the simulator may link it. h2 reads the clock without tokio, to forget streams that were reset.
+//! do too, so only the simulator may link it. h2 reads a clock to forget streams that were reset, and hyper for the
+//! `date` header, whose compressed size depends on it.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
@@ -11,15 +12,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 static STATE: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    static MONOTONIC_SECONDS: Cell<Option<u32>> = const { Cell::new(None) };
+    static SECONDS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Lets callers subtract from the present.
-const UPTIME_SECONDS: libc::time_t = 1_000_000;
-
-/// Holds this thread's monotonic clock at `seconds`.
+/// Holds this thread's wall clock and its monotonic clock at this Unix time.
 pub fn set_clock(seconds: u32) {
-    MONOTONIC_SECONDS.set(Some(seconds));
+    SECONDS.set(Some(seconds));
 }
 
 /// Restarts the generator. Threads that start later draw the same numbers for the same seed.
@@ -59,9 +57,9 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c
 /// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    match MONOTONIC_SECONDS.get() {
-        Some(seconds) if clock == libc::CLOCK_MONOTONIC => {
-            let tv_sec = UPTIME_SECONDS + libc::time_t::from(seconds);
+    match SECONDS.get() {
+        Some(seconds) if matches!(clock, libc::CLOCK_MONOTONIC | libc::CLOCK_REALTIME) => {
+            let tv_sec = libc::time_t::from(seconds);
             // SAFETY: the caller's promise.
             unsafe { time.write(libc::timespec { tv_sec, tv_nsec: 0 }) };
             0

@@ -4,6 +4,7 @@ mod pipe;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -68,6 +69,8 @@ struct Links {
 pub(crate) struct Net {
     links: Mutex<Links>,
     pipes: Mutex<Vec<Weak<Pipe>>>,
+    /// Two runs that differ in anything rarely agree on this.
+    pub(crate) sent_bytes: AtomicU64,
 }
 
 impl Net {
@@ -84,6 +87,7 @@ impl Net {
         let net = Arc::new(Net {
             links: Mutex::new(links),
             pipes: Mutex::default(),
+            sent_bytes: AtomicU64::default(),
         });
         let retransmitting = net.clone();
         tokio::spawn(async move {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -241,6 +242,10 @@ impl AsyncWrite for End {
         let size_bytes = bytes.len();
         if size_bytes > 0 {
             own.unread_bytes += size_bytes;
+            self.pipe
+                .net
+                .sent_bytes
+                .fetch_add(size_bytes as u64, Ordering::Relaxed);
             own.held.push_back(Segment::Data(bytes.into()));
             self.pipe.transmit(&mut sockets, self.side);
         }

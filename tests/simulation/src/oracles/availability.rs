@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Probe;
 use crate::cluster::Cluster;
 use crate::facts::{Facts, Member};
-use crate::load::TEAMS;
+use crate::plan::TEAMS;
 use crate::report::Rule;
 
 /// The machines and teams whose pushes must work.

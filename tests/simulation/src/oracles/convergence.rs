@@ -1,5 +1,6 @@
 //! Once the faults end, the cluster heals without an operator, and garbage goes.
 
+use crate::plan::TEAMS;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -117,8 +118,13 @@ async fn is_collected(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every image is pulled from one node, in turn.
+/// Every team pushes an image, and every image is pulled from one node, in turn.
 async fn serves_all(cluster: &Cluster) -> anyhow::Result<()> {
+    for (team, machine) in TEAMS.into_iter().zip(cluster.running().into_iter().cycle()) {
+        if let Some((_, detail)) = super::probe(cluster.client(machine), team).await.failure {
+            anyhow::bail!(detail);
+        }
+    }
     for (image, machine) in cluster
         .ledger
         .with(Fate::Live)

@@ -13,8 +13,8 @@ use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
 use crate::images::Image;
 use crate::ledger::Fate;
-use crate::load::TEAMS;
 use crate::lock;
+use crate::plan::TEAMS;
 use crate::report::Rule;
 
 /// The cluster has this long to adapt to a fault.
@@ -40,6 +40,9 @@ pub(crate) async fn judge(cluster: &Cluster) {
     let claims = truth::Claims::gather(cluster, &before).await;
     let running = before.running(cluster);
     let promised = availability::promised(cluster, &before);
+    if promised.is_empty() {
+        cluster.count("not judged: no push is promised");
+    }
     // Pushes that nobody has promised would only take time.
     let mut wanted = Vec::from_iter(
         running

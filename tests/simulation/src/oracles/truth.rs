@@ -10,8 +10,9 @@ use super::{BOUND, Probe, QUIET_TIME, probe};
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
 use crate::images::Image;
-use crate::load::{self, TEAMS};
+use crate::load;
 use crate::lock;
+use crate::plan::TEAMS;
 use crate::report::Rule;
 
 /// What `health` said on one node.

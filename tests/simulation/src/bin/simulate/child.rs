@@ -15,6 +15,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
+/// Makes the program run the plan on its standard input.
+pub(crate) const FLAG: &str = "--child";
 /// A simulated second that takes this much CPU time will never end.
 const SPIN_CPU_SECONDS: f64 = 20.0;
 
@@ -46,7 +48,7 @@ pub(crate) fn run(
     // Unlike its path, this stays the same program while cargo builds another.
     let mut command = Command::new("/proc/self/exe");
     let mut child = command
-        .arg("--child")
+        .arg(FLAG)
         .env_clear()
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -99,7 +101,7 @@ pub(crate) fn serve() -> anyhow::Result<()> {
             .with_env_filter(EnvFilter::try_new(filter)?)
             .with_writer(std::io::stderr)
             .with_ansi(false)
-            .with_timer(VirtualTime::default())
+            .with_timer(VirtualTime)
             .init();
     }
     let (plan, (sender, ended)) = (order.plan.clone(), mpsc::channel());
@@ -132,19 +134,15 @@ pub(crate) fn serve() -> anyhow::Result<()> {
     Ok(serde_json::to_writer(std::io::stdout(), &outcome)?)
 }
 
-/// Simulated seconds since the first line.
-#[derive(Default)]
-struct VirtualTime(std::sync::OnceLock<tokio::time::Instant>);
+/// Simulated seconds since the run began.
+struct VirtualTime;
 
 impl FormatTime for VirtualTime {
     fn format_time(&self, writer: &mut Writer<'_>) -> std::fmt::Result {
         write!(
             writer,
             "{:9.3}",
-            self.0
-                .get_or_init(tokio::time::Instant::now)
-                .elapsed()
-                .as_secs_f64()
+            simulation::run::elapsed().unwrap_or_default().as_secs_f64()
         )
     }
 }

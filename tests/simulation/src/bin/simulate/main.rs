@@ -5,6 +5,7 @@ mod search;
 mod shrink;
 mod stored;
 
+use anyhow::Context as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,9 +28,9 @@ struct Arguments {
     #[arg(long, group = "mode", value_delimiter = ',', value_name = "N")]
     seed: Vec<u64>,
     /// Run new seeds for this long, on every core
-    #[arg(long, group = "mode", value_name = "M")]
+    #[arg(long, group = "mode", value_name = "M", value_parser = clap::value_parser!(u32).range(1..))]
     minutes: Option<u32>,
-    /// Run stored plans. One that names a symptom must show it in one of three runs
+    /// Run stored plans. One that names a symptom must show it in one of three runs, and any other must have no finding
     #[arg(long, group = "mode", num_args = 1.., value_name = "FILE")]
     replay: Vec<PathBuf>,
     /// Print a failure's steps as they are, without shrinking them
@@ -41,13 +42,18 @@ struct Arguments {
     /// Print the nodes' logs, with a filter such as "info" or "warn,autopilot=debug"
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
-    /// Run the plan on standard input
-    #[arg(long, group = "mode", hide = true)]
-    child: bool,
 }
 
 fn main() -> ExitCode {
-    match execute(Arguments::parse()) {
+    let outcome = if std::env::args_os()
+        .nth(1)
+        .is_some_and(|first| first == child::FLAG)
+    {
+        child::serve().map(|()| true)
+    } else {
+        execute(Arguments::parse())
+    };
+    match outcome {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -59,8 +65,8 @@ fn main() -> ExitCode {
 
 /// Whether everything passed.
 fn execute(arguments: Arguments) -> anyhow::Result<bool> {
-    if arguments.child {
-        return child::serve().map(|()| true);
+    if let Some(filter) = &arguments.log {
+        tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
     }
     let search = Search {
         known: if arguments.no_known {
@@ -71,14 +77,15 @@ fn execute(arguments: Arguments) -> anyhow::Result<bool> {
         shrinks: !arguments.no_shrink,
         log: arguments.log,
     };
+    let generated = |seed| (format!("seed {seed}"), generate::plan(seed));
     if let Some(minutes) = arguments.minutes {
         let first = std::time::UNIX_EPOCH.elapsed()?.as_secs() * 1000;
         search.run(
-            (first..).map(generate::plan),
+            (first..).map(generated),
             Some(Duration::from_secs(60) * minutes),
         )
     } else if arguments.replay.is_empty() {
-        search.run(arguments.seed.into_iter().map(generate::plan), None)
+        search.run(arguments.seed.into_iter().map(generated), None)
     } else {
         let stored: Vec<Stored> = arguments
             .replay

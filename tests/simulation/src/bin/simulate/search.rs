@@ -21,6 +21,12 @@ pub(crate) struct Search {
     pub(crate) log: Option<String>,
 }
 
+struct Run {
+    name: String,
+    plan: Plan,
+    outcome: Outcome,
+}
+
 impl Search {
     fn tolerated(&self) -> Vec<Symptom> {
         self.known
@@ -32,38 +38,42 @@ impl Search {
     /// Begins no run after `limit`. Returns whether all passed.
     pub(crate) fn run(
         &self,
-        plans: impl Iterator<Item = Plan> + Send,
+        plans: impl Iterator<Item = (String, Plan)> + Send,
         limit: Option<Duration>,
     ) -> anyhow::Result<bool> {
         let (started, tolerated) = (Instant::now(), self.tolerated());
         let plans = plans.take_while(|_| limit.is_none_or(|limit| started.elapsed() < limit));
-        let runs = child::on_all_cores(plans, |plan| {
+        let runs = child::on_all_cores(plans, |(name, plan)| {
             let outcome = child::run(&plan, &tolerated, self.log.as_deref())?;
-            println!("seed {}: {}", plan.seed, summary(&plan, &outcome));
-            Ok((plan, outcome))
+            println!("{name}: {}", summary(&plan, &outcome));
+            Ok(Run {
+                name,
+                plan,
+                outcome,
+            })
         })?;
         self.print_totals(&runs);
         let failed = runs
             .iter()
-            .filter_map(|(plan, outcome)| Some((plan, outcome.report.failure.as_ref()?)));
+            .filter_map(|run| Some((run, run.outcome.report.failure.as_ref()?)));
         let mut failures = Vec::from_iter(failed);
         // The simplest first, since its symptom may cover others.
         failures.sort_by_key(|(_, finding)| (finding.symptom.during.len(), finding.seconds));
         let mut printed = Vec::<Symptom>::new();
-        for (plan, finding) in &failures {
+        for (run, finding) in &failures {
             if printed.len() < FAILURES_PRINTED
                 && !printed
                     .iter()
                     .any(|symptom| symptom.covers(&finding.symptom))
             {
-                printed.push(self.print_failure(plan, finding)?);
+                printed.push(self.print_failure(run, finding)?);
             }
         }
         Ok(failures.is_empty())
     }
 
-    fn print_totals(&self, runs: &[(Plan, Outcome)]) {
-        let reports = || runs.iter().map(|(_, outcome)| &outcome.report);
+    fn print_totals(&self, runs: &[Run]) {
+        let reports = || runs.iter().map(|run| &run.outcome.report);
         let mut counts = BTreeMap::<&str, u64>::new();
         for (what, count) in reports().flat_map(|report| &report.counts) {
             *counts.entry(what).or_default() += count;
@@ -90,7 +100,7 @@ impl Search {
                 );
             }
         }
-        let cpu_seconds: f64 = runs.iter().map(|(_, outcome)| outcome.cpu_seconds).sum();
+        let cpu_seconds: f64 = runs.iter().map(|run| run.outcome.cpu_seconds).sum();
         let steps: usize = reports().map(|report| report.steps).sum();
         let seconds: u64 = reports().map(|report| report.seconds).sum();
         println!(
@@ -103,17 +113,20 @@ impl Search {
         );
     }
 
-    fn print_failure(&self, plan: &Plan, finding: &Finding) -> anyhow::Result<Symptom> {
+    fn print_failure(&self, run: &Run, finding: &Finding) -> anyhow::Result<Symptom> {
         println!(
-            "\nFAILED: seed {}, step {}: {}\n{}",
-            plan.seed, finding.steps, finding.symptom, finding.detail
+            "\nFAILED: {}, step {}: {}\n{}",
+            run.name, finding.steps, finding.symptom, finding.detail
         );
-        let (mut plan, mut finding) = (plan.clone(), finding.clone());
+        let (mut plan, mut finding) = (run.plan.clone(), finding.clone());
         plan.steps.truncate(finding.steps);
         if self.shrinks {
             println!("shrinking {} steps", plan.steps.len());
             let (rule, tolerated) = (finding.symptom.rule, self.tolerated());
             let fails = |plan: &Plan| {
+                if plan.check().is_err() {
+                    return Ok(None);
+                }
                 let failure = child::run(plan, &tolerated, None)?.report.failure;
                 Ok(failure.filter(|failure| failure.symptom.rule == rule))
             };
@@ -135,17 +148,27 @@ impl Search {
         let (expecting, passing): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|stored| stored.symptom.is_some());
         let shown = child::on_all_cores(expecting.iter(), |stored| self.show(stored))?;
-        let have_passed =
-            passing.is_empty() || self.run(passing.into_iter().map(|stored| stored.plan), None)?;
+        // A mended fault that returns must not pass for a known one.
+        let strict = Search {
+            known: Vec::new(),
+            shrinks: self.shrinks,
+            log: self.log.clone(),
+        };
+        let have_passed = passing.is_empty()
+            || strict.run(
+                passing.into_iter().map(|stored| (stored.name, stored.plan)),
+                None,
+            )?;
         Ok(have_passed && shown.into_iter().all(|is_shown| is_shown))
     }
 
-    /// Whether the stored symptom appears.
+    /// Whether the stored symptom appears, and no unknown one beside it.
     fn show(&self, stored: &Stored) -> anyhow::Result<bool> {
         let Some(symptom) = &stored.symptom else {
             return Ok(false);
         };
         let tolerated = [self.tolerated(), vec![symptom.clone()]].concat();
+        let mut has_passed = true;
         for attempt in 0..ATTEMPTS {
             let plan = Plan {
                 seed: stored.plan.seed.wrapping_add(attempt),
@@ -162,14 +185,28 @@ impl Search {
                     "{}: shows {symptom} ({:.1} CPU s): {}",
                     stored.name, outcome.cpu_seconds, finding.detail
                 );
-                return Ok(true);
+                let other = outcome.report.failure.as_ref();
+                if let Some(other) = other {
+                    println!(
+                        "{}: also shows {}: {:.200}",
+                        stored.name, other.symptom, other.detail
+                    );
+                }
+                // A planted fault may break any number of rules.
+                return Ok(other.is_none() || plan.planted.is_some());
             }
+            has_passed &= outcome.report.failure.is_none();
             println!("{}: {}", stored.name, summary(&plan, &outcome));
         }
         println!(
-            "FAILED: {} did not show {symptom} in {ATTEMPTS} runs. {}\nIf that is mended, move the file to tests/simulation/mended, without its symptom and issue.",
+            "FAILED: {} did not show {symptom} in {ATTEMPTS} runs. {}",
             stored.name, stored.about
         );
+        if has_passed && stored.issue.is_some() {
+            println!(
+                "If that is mended, move the file to tests/simulation/mended, without its symptom and issue."
+            );
+        }
         Ok(false)
     }
 }
@@ -191,8 +228,13 @@ fn summary(plan: &Plan, outcome: &Outcome) -> String {
             .iter()
             .map(|finding| format!("\n    known: step {}, {}", finding.steps, finding.symptom)),
     );
+    let gaps = report
+        .counts
+        .iter()
+        .filter(|(what, _)| what.starts_with("not judged") || *what == "skipped steps");
+    let gaps = String::from_iter(gaps.map(|(what, count)| format!("; {what} {count}")));
     format!(
-        "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{}",
+        "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{gaps}{}",
         plan.machines.len(),
         report.steps,
         report.seconds,
