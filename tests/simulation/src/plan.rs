@@ -194,7 +194,7 @@ impl Plan {
         );
         let mut sides = Vec::from_iter(self.machines.iter().map(|spec| Side::Region(spec.region)));
         sides.extend(regions_of(&self.rules));
-        self.rules.iter().try_for_each(Rule::check)?;
+        check_rules(&self.rules)?;
         for region in self.rules.iter().flat_map(|rule| &rule.regions) {
             let holder = Spec {
                 region: *region,
@@ -211,7 +211,7 @@ impl Plan {
                 "a step waits at most {PAUSE_MAX_SECONDS} s"
             );
             match action {
-                Action::SetRules(rules) => rules.iter().try_for_each(Rule::check)?,
+                Action::SetRules(rules) => check_rules(rules)?,
                 Action::Burst(images) => anyhow::ensure!(
                     *images <= BURST_MAX,
                     "a burst has at most {BURST_MAX} images"
@@ -241,20 +241,20 @@ const PAUSE_MAX_SECONDS: u64 = 7 * 86_400;
 /// Their layers are all in memory.
 const BURST_MAX: usize = 200;
 
-impl Rule {
-    fn check(&self) -> anyhow::Result<()> {
-        let team = self.team.as_str();
+fn check_rules(rules: &[Rule]) -> anyhow::Result<()> {
+    for (position, Rule { team, regions, .. }) in rules.iter().enumerate() {
         anyhow::ensure!(
-            TEAMS.contains(&team),
+            TEAMS.contains(&team.as_str()),
             "no client pushes for {team:?}; the teams are {}",
             TEAMS.join(", ")
         );
+        anyhow::ensure!(!regions.is_empty(), "the rule of {team} names no region");
         anyhow::ensure!(
-            !self.regions.is_empty(),
-            "the rule of {team} names no region"
+            rules[..position].iter().all(|other| other.team != *team),
+            "{team} has two rules"
         );
-        Ok(())
     }
+    Ok(())
 }
 
 fn regions_of(rules: &[Rule]) -> Vec<Side> {

@@ -121,6 +121,13 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
             Ok(()) => run.steps(&plan.steps).await?,
             Err(error) => cluster.found(Rule::Healing, format!("{error:#}")),
         }
+        if !plan
+            .steps
+            .iter()
+            .any(|Step(_, action)| matches!(action, Action::Judge | Action::Heal))
+        {
+            cluster.count("not judged: the plan checks only safety");
+        }
         run.collect().await;
         run.report.seconds = run.started.elapsed().as_secs();
         run.report.counts = cluster.site.findings.counts();

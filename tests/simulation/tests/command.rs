@@ -39,7 +39,11 @@ fn two_runs_of_a_plan_send_the_same_number_of_bytes() -> Result<()> {
         })
     };
     let first = counts()?;
-    assert!(first.is_some());
+    assert!(
+        first
+            .as_ref()
+            .is_some_and(|counts| counts.contains("checks only safety"))
+    );
     assert_eq!(first, counts()?);
     Ok(())
 }
@@ -92,6 +96,14 @@ fn bad_input_is_no_finding() -> Result<()> {
             ruled("payments", "0"),
             &[][..],
             "the teams are team, home, shop",
+        ),
+        (
+            ruled(
+                "home",
+                r#"0], "per_region": true}, {"team": "home", "regions": [0"#,
+            ),
+            &[],
+            "home has two rules",
         ),
         (ruled("home", ""), &[], "names no region"),
         (ruled("home", "1"), &[], "without a holder"),

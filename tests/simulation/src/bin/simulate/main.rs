@@ -5,7 +5,6 @@ mod search;
 mod shrink;
 mod stored;
 
-use anyhow::Context as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -66,7 +65,8 @@ fn main() -> ExitCode {
 /// Whether everything passed.
 fn execute(arguments: Arguments) -> anyhow::Result<bool> {
     if let Some(filter) = &arguments.log {
-        tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
+        tracing_subscriber::EnvFilter::try_new(filter)
+            .map_err(|error| anyhow::anyhow!("--log: {error}"))?;
     }
     let search = Search {
         known: if arguments.no_known {

@@ -14,6 +14,8 @@ use crate::stored::{self, Stored};
 const ATTEMPTS: u64 = 3;
 /// Each takes minutes to shrink.
 const FAILURES_PRINTED: usize = 6;
+/// Begins the counts of checks that could not be made.
+const NOT_JUDGED: &str = "not judged";
 
 pub(crate) struct Search {
     pub(crate) known: Vec<Stored>,
@@ -195,7 +197,12 @@ impl Search {
                 // A planted fault may break any number of rules.
                 return Ok(other.is_none() || plan.planted.is_some());
             }
-            has_passed &= outcome.report.failure.is_none();
+            has_passed &= outcome.report.failure.is_none()
+                && !outcome
+                    .report
+                    .counts
+                    .keys()
+                    .any(|what| what.starts_with(NOT_JUDGED));
             println!("{}: {}", stored.name, summary(&plan, &outcome));
         }
         println!(
@@ -231,7 +238,7 @@ fn summary(plan: &Plan, outcome: &Outcome) -> String {
     let gaps = report
         .counts
         .iter()
-        .filter(|(what, _)| what.starts_with("not judged") || *what == "skipped steps");
+        .filter(|(what, _)| what.starts_with(NOT_JUDGED) || *what == "skipped steps");
     let gaps = String::from_iter(gaps.map(|(what, count)| format!("; {what} {count}")));
     format!(
         "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{gaps}{}",
