@@ -27,7 +27,7 @@ def test_a_follower_reports_the_leaders_jobs_and_a_killed_node(tmp_path, stable_
         wait_for(lambda: job().get("failures"), "a failure", 30)
         assert (job()["node_id"], "500" in job()["last_error"]) == (leader.id, True)
         assert "job sync:in is" in attempt(node, "health").stdout
-        assert attempt(node, "job", "list").stdout.splitlines()[1].startswith("sync:in")
+        assert attempt(node, "job", "list").stdout.splitlines()[1].split()[0] == "sync:in"
         assert samples(leader)['argosy_job_consecutive_failures{name="sync:in"}'] > 0
         source.before = None
         wait_for(lambda: job()["state"] == "ok", "the rule works again", 60)
