@@ -259,7 +259,7 @@ impl RaftNode {
     }
 
     async fn tick_forever(self: Arc<Self>) {
-        let node = self.clone();
+        let log: Arc<dyn MetadataLog> = self.clone();
         let mut job = Job::new(
             &self.tasks,
             "log-time",
@@ -267,7 +267,7 @@ impl RaftNode {
             self.options.tick,
         )
         .steady()
-        .on_leader(move || node.is_leader() && node.has_quorum());
+        .on_leader(metadata::log::leading(&log));
         let mut clock = TickClock::default();
         loop {
             if !matches!(job.run(self.tick(&mut clock)).await, Some(Ok(()))) {

@@ -8,11 +8,12 @@ use metadata::age::Stamp;
 use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::{self, RESOURCES_LEVEL};
 use metadata::ids::LogTime;
+use metadata::log::LogError;
 use metadata::policy::{Pulls, image_name};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
-use mirror::Result;
+use mirror::{MirrorError, Result};
 use oci::{Digest, RepositoryName};
 use proto::resource::LastPull;
 use runtime::{Job, Shutdown};
@@ -164,6 +165,9 @@ impl Policies {
             .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
         {
             return Ok(());
+        }
+        if !self.local.log.has_quorum() {
+            return Err(MirrorError::Unavailable(LogError::QuorumLost.to_string()));
         }
         let pulled = Vec::from_iter(std::mem::take(&mut *self.pulls.pending()));
         for (number, batch) in pulled.chunks(BATCH).enumerate() {

@@ -17,7 +17,6 @@ impl Registry {
         Job::new(&self.shutdown, name, action, interval)
             .delayed()
             .steady()
-            .needing_quorum(metadata::log::quorum(&self.log))
     }
 
     /// Runs `step` at the job's interval.
@@ -38,12 +37,14 @@ impl Registry {
     /// Runs `step`, which may return the pause before its next run.
     pub(crate) fn repeat_paced<F, E>(
         self: &Arc<Self>,
-        mut job: Job,
+        job: Job,
         step: impl Fn(Arc<Registry>) -> F + Send + Sync + 'static,
     ) where
         F: Future<Output = Result<Option<Duration>, E>> + Send + 'static,
         E: Display + Send + 'static,
     {
+        // They keep running without a quorum, because most of them have local work as well.
+        let mut job = job.needing_quorum(metadata::log::quorum(&self.log));
         let owner = Arc::downgrade(self);
         self.shutdown
             .background("run a job of the registry", async move {

@@ -35,8 +35,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let interval = Duration::from_millis(registry.options.upload_ttl_ms / 3).max(SHORTEST_INTERVAL);
     // The first run clears what a restart left behind.
     let job = Job::new(&registry.shutdown, "uploads", "maintain uploads", interval)
-        .retrying(SHORTEST_INTERVAL, interval)
-        .needing_quorum(metadata::log::quorum(&registry.log));
+        .retrying(SHORTEST_INTERVAL, interval);
     registry.repeat(job, |registry| async move { registry.tend_uploads().await });
 }
 

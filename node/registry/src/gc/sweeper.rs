@@ -78,9 +78,7 @@ enum Walk {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let interval = registry.options.gc.interval;
-    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval)
-        .steady()
-        .needing_quorum(metadata::log::quorum(&registry.log));
+    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval).steady();
     let progress = Arc::new(tokio::sync::Mutex::new(Progress::default()));
     registry.repeat(job, move |registry| {
         let progress = progress.clone();

@@ -139,7 +139,6 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     });
     let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
         .retrying(round, round)
-        .needing_quorum(metadata::log::quorum(&registry.log))
         .woken_by(heal.rebalance_requested.clone());
     registry.repeat_paced(rebalance, |registry| async move {
         registry.rebalance_if_wanted().await
