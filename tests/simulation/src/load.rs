@@ -1,6 +1,5 @@
 //! Clients that push, pull, delete and move a tag through every node, whatever else happens.
 
-use crate::plan::TEAMS;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use crate::images::{Content, Image, team_of};
 use crate::ledger::Fate;
 use crate::lock;
 use crate::plan::REGIONS;
+use crate::plan::TEAMS;
 use crate::report::Rule;
 
 /// Its images are never deleted, because that would move the tag.

@@ -61,28 +61,35 @@ pub enum Rule {
     Simulator,
 }
 
+fn name(of: &impl Serialize) -> Result<String, fmt::Error> {
+    let name = serde_json::to_value(of).map_err(|_| fmt::Error)?;
+    name.as_str().map(str::to_owned).ok_or(fmt::Error)
+}
+
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = serde_json::to_value(self).map_err(|_| fmt::Error)?;
-        f.write_str(name.as_str().ok_or(fmt::Error)?)
+        f.write_str(&name(self)?)
     }
 }
 
 /// What can be in force when a rule breaks.
-pub const FAULT_KINDS: [&str; 12] = [
-    "cut",
-    "draining",
-    "full-disk",
-    "marked-down",
-    "missing-copies",
-    "node-off",
-    "one-way",
-    "partial-cut",
-    "skew",
-    "slow",
-    "small-only",
-    "wiped",
-];
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[allow(missing_docs, reason = "simulation.md describes them")]
+pub enum FaultKind {
+    Cut,
+    Draining,
+    FullDisk,
+    MarkedDown,
+    MissingCopies,
+    NodeOff,
+    OneWay,
+    PartialCut,
+    Skew,
+    Slow,
+    SmallOnly,
+    Wiped,
+}
 
 /// A broken rule, with the kinds of fault that were in force.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,8 +97,8 @@ pub const FAULT_KINDS: [&str; 12] = [
 pub struct Symptom {
     /// The rule.
     pub rule: Rule,
-    /// Of [`FAULT_KINDS`].
-    pub during: BTreeSet<String>,
+    /// The faults.
+    pub during: BTreeSet<FaultKind>,
 }
 
 impl Symptom {
@@ -105,11 +112,8 @@ impl fmt::Display for Symptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.rule)?;
         if !self.during.is_empty() {
-            write!(
-                f,
-                " during {}",
-                Vec::from_iter(self.during.iter().map(String::as_str)).join(", ")
-            )?;
+            let names: Result<Vec<_>, _> = self.during.iter().map(name).collect();
+            write!(f, " during {}", names?.join(", "))?;
         }
         Ok(())
     }
@@ -141,6 +145,12 @@ pub struct Report {
     pub seconds: u64,
     /// How often each thing was done or checked, so that an idle oracle shows.
     pub counts: BTreeMap<String, u64>,
+    /// How often the oracles had nothing to judge, by the reason.
+    pub not_judged: BTreeMap<String, u64>,
+    /// Steps that did not fit the state.
+    pub skipped_steps: u64,
+    /// Commands that the cluster refused, or did not answer in time.
+    pub failed_commands: u64,
 }
 
 /// Collects from all tasks of a run. Clones share it.
@@ -150,7 +160,7 @@ pub(crate) struct Findings(Arc<Mutex<Collected>>);
 #[derive(Default)]
 struct Collected {
     broken: Vec<(Rule, String)>,
-    counts: BTreeMap<String, u64>,
+    totals: Report,
 }
 
 impl Findings {
@@ -164,10 +174,31 @@ impl Findings {
     }
 
     pub(crate) fn count(&self, what: &str) {
-        *lock(&self.0).counts.entry(what.to_owned()).or_default() += 1;
+        *lock(&self.0)
+            .totals
+            .counts
+            .entry(what.to_owned())
+            .or_default() += 1;
     }
 
-    pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
-        lock(&self.0).counts.clone()
+    pub(crate) fn not_judged(&self, reason: &str) {
+        *lock(&self.0)
+            .totals
+            .not_judged
+            .entry(reason.to_owned())
+            .or_default() += 1;
+    }
+
+    pub(crate) fn skip_step(&self) {
+        lock(&self.0).totals.skipped_steps += 1;
+    }
+
+    pub(crate) fn fail_command(&self) {
+        lock(&self.0).totals.failed_commands += 1;
+    }
+
+    /// A report that has only the counts.
+    pub(crate) fn totals(&self) -> Report {
+        lock(&self.0).totals.clone()
     }
 }

@@ -114,7 +114,6 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
             cluster: &cluster,
             tolerated,
             safety: Safety::default(),
-            started: Instant::now(),
             report: Report::default(),
         };
         match cluster.form(plan).await {
@@ -126,16 +125,22 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
             .iter()
             .any(|Step(_, action)| matches!(action, Action::Judge | Action::Heal))
         {
-            cluster.count("not judged: the plan checks only safety");
+            cluster
+                .site
+                .findings
+                .not_judged("the plan checks only safety");
         }
         run.collect().await;
-        run.report.seconds = run.started.elapsed().as_secs();
-        run.report.counts = cluster.site.findings.counts();
-        run.report.counts.insert(
-            "bytes sent".to_owned(),
-            cluster.site.net.sent_bytes.load(Ordering::Relaxed),
-        );
-        Ok(run.report)
+        let mut report = Report {
+            failure: run.report.failure,
+            tolerated: run.report.tolerated,
+            steps: run.report.steps,
+            seconds: elapsed().unwrap_or_default().as_secs(),
+            ..cluster.site.findings.totals()
+        };
+        let sent_bytes = cluster.site.net.sent_bytes.load(Ordering::Relaxed);
+        report.counts.insert("bytes sent".to_owned(), sent_bytes);
+        Ok(report)
     })
 }
 
@@ -143,7 +148,6 @@ struct Run<'a> {
     cluster: &'a Cluster,
     tolerated: &'a [Symptom],
     safety: Safety,
-    started: Instant,
     report: Report,
 }
 
@@ -211,7 +215,7 @@ impl Run<'_> {
                     during: during.clone(),
                 },
                 steps: self.report.steps,
-                seconds: self.started.elapsed().as_secs(),
+                seconds: elapsed().unwrap_or_default().as_secs(),
                 detail,
             };
             if self

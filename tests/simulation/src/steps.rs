@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
 use crate::plan::{Action, LinkFault, Role, Rule, Side};
+use crate::report::FaultKind;
 use crate::{load, lock};
 
 const COMMAND_TIME: Duration = Duration::from_secs(10);
@@ -50,7 +51,7 @@ impl Cluster {
         self.take_stock().await?;
         if !self.carry_out(action).await? {
             tracing::warn!(?action, "the step does not fit, and is skipped");
-            self.count("skipped steps");
+            self.site.findings.skip_step();
         }
         if !matches!(action, Action::Burst(_)) {
             lock(&self.history).last_fault = Instant::now();
@@ -106,12 +107,11 @@ impl Cluster {
             Action::Remove(machine) => self.remove(machine).await,
             Action::Relabel(machine, region) => self.relabel(machine, region).await,
             Action::SetRules(ref rules) => {
-                let is_set =
-                    self.has_holders_for(rules, None) && self.set_rules(rules).await.is_ok();
-                if is_set {
-                    self.count("changes of rules");
+                let fits = self.has_holders_for(rules, None);
+                if fits {
+                    self.note_command("changes of rules", self.set_rules(rules).await);
                 }
-                Ok(is_set)
+                Ok(fits)
             }
             Action::Burst(images) => {
                 load::burst(self, images).await;
@@ -249,6 +249,16 @@ impl Cluster {
         until(COMMAND_TIME, attempt).await
     }
 
+    fn note_command(&self, counted_as: &str, outcome: anyhow::Result<()>) {
+        match outcome {
+            Ok(()) => self.count(counted_as),
+            Err(error) => {
+                tracing::warn!(%error, "the command failed");
+                self.site.findings.fail_command();
+            }
+        }
+    }
+
     pub(crate) async fn set_rules(&self, rules: &[Rule]) -> anyhow::Result<()> {
         lock(&self.history).rules.push(rules.to_vec());
         self.command(|operator| async move { operator.set_rules(rules).await })
@@ -262,7 +272,8 @@ impl Cluster {
         };
         lock(&self.history).drained.insert(machine, id);
         let drained = self.command(|operator| async move { operator.drain(id, true).await });
-        drained.await.inspect(|()| self.count("drains")).is_ok()
+        self.note_command("drains", drained.await);
+        true
     }
 
     async fn remove(&self, machine: usize) -> anyhow::Result<bool> {
@@ -275,7 +286,8 @@ impl Cluster {
         let removed = self
             .command(|operator| async move { operator.remove(id).await })
             .await;
-        self.take_stock().await.map(|()| removed.is_ok())
+        self.note_command("accepted removals", removed);
+        self.take_stock().await.map(|()| true)
     }
 
     async fn relabel(&self, index: usize, region: usize) -> anyhow::Result<bool> {
@@ -295,7 +307,7 @@ impl Cluster {
     }
 
     /// The kinds of fault that are in force.
-    pub(crate) async fn circumstances(&self) -> BTreeSet<String> {
+    pub(crate) async fn circumstances(&self) -> BTreeSet<FaultKind> {
         let mut kinds = BTreeSet::new();
         let exists = |machine: usize| self.machines[machine].parts().exists;
         let running = self.running();
@@ -307,28 +319,28 @@ impl Cluster {
         for ((from, to), fault) in self.site.net.faults() {
             if exists(from) && exists(to) {
                 kinds.insert(match fault {
-                    LinkFault::Cut if is_bridged(from, to) => "partial-cut",
-                    LinkFault::Cut => "cut",
-                    LinkFault::OneWay => "one-way",
-                    LinkFault::Slow => "slow",
-                    LinkFault::SmallOnly => "small-only",
+                    LinkFault::Cut if is_bridged(from, to) => FaultKind::PartialCut,
+                    LinkFault::Cut => FaultKind::Cut,
+                    LinkFault::OneWay => FaultKind::OneWay,
+                    LinkFault::Slow => FaultKind::Slow,
+                    LinkFault::SmallOnly => FaultKind::SmallOnly,
                 });
             }
         }
         for machine in self.machines.iter().filter(|machine| exists(machine.index)) {
-            kinds.extend((!machine.is_running()).then_some("node-off"));
+            kinds.extend((!machine.is_running()).then_some(FaultKind::NodeOff));
             let parts = machine.parts();
-            kinds.extend(parts.is_full.then_some("full-disk"));
-            kinds.extend(parts.is_skewed.then_some("skew"));
+            kinds.extend(parts.is_full.then_some(FaultKind::FullDisk));
+            kinds.extend(parts.is_skewed.then_some(FaultKind::Skew));
         }
         if let Some(facts) = Facts::gather(self).await {
-            kinds.extend((facts.missing_copies > 0).then_some("missing-copies"));
+            kinds.extend((facts.missing_copies > 0).then_some(FaultKind::MissingCopies));
             for member in &facts.members {
-                kinds.extend(member.is_down.then_some("marked-down"));
-                kinds.extend(member.is_draining.then_some("draining"));
-                kinds.extend(member.machine.is_none().then_some("wiped"));
+                kinds.extend(member.is_down.then_some(FaultKind::MarkedDown));
+                kinds.extend(member.is_draining.then_some(FaultKind::Draining));
+                kinds.extend(member.machine.is_none().then_some(FaultKind::Wiped));
             }
         }
-        kinds.into_iter().map(str::to_owned).collect()
+        kinds
     }
 }

@@ -33,17 +33,14 @@ fn two_runs_of_a_plan_send_the_same_number_of_bytes() -> Result<()> {
     );
     let counts = || {
         replay(&stored, &[]).map(|(_, text)| {
+            assert!(text.contains("checks only safety"), "{text}");
             text.lines()
                 .find(|line| line.contains("bytes sent"))
                 .map(str::to_owned)
         })
     };
     let first = counts()?;
-    assert!(
-        first
-            .as_ref()
-            .is_some_and(|counts| counts.contains("checks only safety"))
-    );
+    assert!(first.is_some());
     assert_eq!(first, counts()?);
     Ok(())
 }
@@ -112,7 +109,7 @@ fn bad_input_is_no_finding() -> Result<()> {
             &[],
             "at most 200",
         ),
-        (misspelt.to_owned(), &[], "none of the faults"),
+        (misspelt.to_owned(), &[], "expected one of `cut`"),
         (ruled("home", "0"), &["--log", "a=b=c"], "--log"),
     ] {
         let (code, text) = replay(&stored, arguments)?;

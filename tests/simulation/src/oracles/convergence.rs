@@ -1,6 +1,5 @@
 //! Once the faults end, the cluster heals without an operator, and garbage goes.
 
-use crate::plan::TEAMS;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -10,6 +9,7 @@ use super::{BOUND, safety};
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
 use crate::ledger::Fate;
+use crate::plan::TEAMS;
 use crate::report::Rule;
 use crate::{load, lock};
 

@@ -35,13 +35,13 @@ pub(crate) async fn judge(cluster: &Cluster) {
     let quiet = lock(&cluster.history).last_fault + QUIET_TIME;
     tokio::time::sleep_until(quiet).await;
     let Some(before) = Facts::gather(cluster).await else {
-        return cluster.count("not judged: no member responds");
+        return cluster.site.findings.not_judged("no member responds");
     };
     let claims = truth::Claims::gather(cluster, &before).await;
     let running = before.running(cluster);
     let promised = availability::promised(cluster, &before);
     if promised.is_empty() {
-        cluster.count("not judged: no push is promised");
+        cluster.site.findings.not_judged("no push is promised");
     }
     // Pushes that nobody has promised would only take time.
     let mut wanted = Vec::from_iter(
@@ -58,7 +58,7 @@ pub(crate) async fn judge(cluster: &Cluster) {
     let (probes, failed_pulls) =
         tokio::join!(probes, truth::pull_from_ready_nodes(cluster, &before));
     let Some(after) = Facts::gather(cluster).await else {
-        return cluster.count("not judged: no member responds");
+        return cluster.site.findings.not_judged("no member responds");
     };
     availability::check(cluster, &promised, &after, &probes);
     claims.check(cluster, &after, &probes, &failed_pulls).await;

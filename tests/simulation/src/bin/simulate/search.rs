@@ -14,8 +14,6 @@ use crate::stored::{self, Stored};
 const ATTEMPTS: u64 = 3;
 /// Each takes minutes to shrink.
 const FAILURES_PRINTED: usize = 6;
-/// Begins the counts of checks that could not be made.
-const NOT_JUDGED: &str = "not judged";
 
 pub(crate) struct Search {
     pub(crate) known: Vec<Stored>,
@@ -197,12 +195,7 @@ impl Search {
                 // A planted fault may break any number of rules.
                 return Ok(other.is_none() || plan.planted.is_some());
             }
-            has_passed &= outcome.report.failure.is_none()
-                && !outcome
-                    .report
-                    .counts
-                    .keys()
-                    .any(|what| what.starts_with(NOT_JUDGED));
+            has_passed &= outcome.report.failure.is_none() && outcome.report.not_judged.is_empty();
             println!("{}: {}", stored.name, summary(&plan, &outcome));
         }
         println!(
@@ -235,10 +228,14 @@ fn summary(plan: &Plan, outcome: &Outcome) -> String {
             .iter()
             .map(|finding| format!("\n    known: step {}, {}", finding.steps, finding.symptom)),
     );
-    let gaps = report
-        .counts
-        .iter()
-        .filter(|(what, _)| what.starts_with(NOT_JUDGED) || *what == "skipped steps");
+    let not_judged = report.not_judged.iter();
+    let gaps = not_judged
+        .map(|(why, count)| (format!("not judged: {why}"), *count))
+        .chain([
+            ("skipped steps".to_owned(), report.skipped_steps),
+            ("failed commands".to_owned(), report.failed_commands),
+        ])
+        .filter(|(_, count)| *count > 0);
     let gaps = String::from_iter(gaps.map(|(what, count)| format!("; {what} {count}")));
     format!(
         "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{gaps}{}",

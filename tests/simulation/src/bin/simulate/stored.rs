@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use serde::Deserialize;
 use simulation::plan::Plan;
-use simulation::report::{FAULT_KINDS, Symptom};
+use simulation::report::Symptom;
 
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
@@ -35,13 +35,6 @@ impl Stored {
                 .read_to_string(&mut text)?;
             let mut stored: Stored = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
             stored.plan.check()?;
-            for kind in stored.symptom.iter().flat_map(|symptom| &symptom.during) {
-                anyhow::ensure!(
-                    FAULT_KINDS.contains(&kind.as_str()),
-                    "{kind:?} is none of the faults {}",
-                    FAULT_KINDS.join(", ")
-                );
-            }
             stored.name = path.file_stem().unwrap_or_default().display().to_string();
             anyhow::Ok(stored)
         };
