@@ -50,6 +50,9 @@ pub const SITES_LEVEL: u32 = 5;
 /// From this level on the event of a deleted manifest names the tags that went with it.
 pub(crate) const DELETED_TAGS_LEVEL: u32 = 6;
 
+/// From this level on a manifest needs a copy of each blob outside the lost regions.
+pub(crate) const PRESENT_COPY_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -10,6 +10,7 @@
 mod acknowledge;
 mod domain;
 mod goal;
+mod presence;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use oci::RepositoryName;
 
 use crate::codec::Record;
 use crate::command::NodeState;
-use crate::feature_level::SURVIVAL_LEVEL;
+use crate::feature_level::{PRESENT_COPY_LEVEL, SURVIVAL_LEVEL};
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
 use crate::profile::{BlobDuty, NodeProfile};
@@ -30,6 +31,7 @@ use crate::view::{MetadataView, ViewError};
 pub use domain::{Domain, REGIONS_FOR_QUORUM};
 pub(crate) use goal::Goals;
 pub use goal::{Goal, lost_regions, set_lost_regions};
+pub use presence::Presence;
 pub use rules::{
     Acknowledgement, MAX_PLACEMENT_RULES, MAX_REGIONS, PlacementRule, PlacementRules,
     PlacementTerms, Recount,
@@ -54,6 +56,9 @@ pub struct Topology {
     pub lost_regions: Vec<String>,
     /// From [`SURVIVAL_LEVEL`] on.
     pub caps_write_copies: bool,
+    /// From [`PRESENT_COPY_LEVEL`] on.
+    needs_present_copy: bool,
+    silent: Vec<NodeId>,
     default: PlacementTerms,
 }
 
@@ -141,6 +146,7 @@ impl Topology {
                 Ok(Some((node, Standing { state, profile })))
             },
         )?;
+        let level = cluster.map_or(0, |cluster| cluster.feature_level);
         let mut topology = Topology {
             copies,
             write_copies,
@@ -150,8 +156,9 @@ impl Topology {
             leaves_bucket: cluster.is_some_and(|cluster| cluster.leaves_bucket),
             goal: None,
             lost_regions: Vec::new(),
-            caps_write_copies: cluster
-                .is_some_and(|cluster| cluster.feature_level >= SURVIVAL_LEVEL),
+            caps_write_copies: level >= SURVIVAL_LEVEL,
+            needs_present_copy: level >= PRESENT_COPY_LEVEL,
+            silent: Vec::new(),
         };
         if topology.regions().len() > 1 {
             topology.goal = Goal::load(view)?;
@@ -310,11 +317,12 @@ impl Topology {
         unmet.unwrap_or_default()
     }
 
-    /// Copies on nodes that are not down, wherever they are: what a blob can still be read from.
+    /// Copies on nodes that are not down, wherever they are.
     pub fn live_copies(&self, holders: &[NodeId]) -> u32 {
-        let nodes = holders.iter().filter_map(|node| self.nodes.get(node));
-        let live = nodes.filter(|node| node.holds() && !node.state.is_down);
-        count(live.count() + usize::from(holders.contains(&NodeId::BUCKET)))
+        let holds = |node: &NodeId| {
+            *node == NodeId::BUCKET || self.nodes.get(node).is_some_and(Standing::holds)
+        };
+        count(self.live(holders).into_iter().filter(holds).count())
     }
 
     /// How many copies a rule asks for.

@@ -379,6 +379,8 @@ pub struct LinkedBlob {
     /// Since when no manifest of this repository names it; `None` while one does. Its grace counts from here. While
     /// only deleted manifests name it: when a client last used it, because its grace may count from there.
     pub unreferenced_since: Option<LogTime>,
+    /// A manifest of this repository names it, be it a deleted one.
+    pub is_in_use: bool,
 }
 
 /// The blob, if the repository may serve it.
@@ -405,6 +407,7 @@ pub fn linked_blob(
         size_bytes: blob.size_bytes,
         holders: blob.holders,
         unreferenced_since,
+        is_in_use: link.unreferenced_since.is_none(),
     });
     Ok(linked)
 }
@@ -417,20 +420,12 @@ pub fn blob(view: &dyn MetadataView, digest: &Digest) -> Result<Option<BlobRecor
     scan::load(view, &key::blob(digest))
 }
 
-/// Those of the holders of a blob that are not down: what it can still be read from.
+/// Those of the holders of a blob that are not down.
 ///
 /// # Errors
 /// [`ViewError`].
 pub fn live_holders(view: &dyn MetadataView, holders: &[NodeId]) -> Result<Vec<NodeId>, ViewError> {
-    let mut live = Vec::with_capacity(holders.len());
-    for holder in holders {
-        if *holder == NodeId::BUCKET
-            || node(view, *holder)?.is_some_and(|known| !known.state.is_down)
-        {
-            live.push(*holder);
-        }
-    }
-    Ok(live)
+    Ok(crate::placement::Topology::of_nodes(view, holders)?.live(holders))
 }
 
 /// What this view knows of a ticket.

@@ -46,8 +46,8 @@ impl Registry {
     /// Whether the repository has the blob, and its size (HEAD of end-2). A blob that nothing names gets a new
     /// grace when the old one is about to end, so that "exists" is worth something to the client.
     ///
-    /// Clients ask before they push, and send no bytes when the answer is yes. So it is no when all nodes with a copy are
-    /// down, or when the last copy is known to be damaged: then a push mends the blob. Who pulls does not ask, but reads.
+    /// Clients ask before they push, and send no bytes when the answer is yes. So it is no when no node with a copy is
+    /// present, or when the last copy is known to be damaged: then a push mends the blob. Who pulls does not ask, but reads.
     ///
     /// # Errors
     /// `BlobUnknown`, `Unavailable`.
@@ -63,7 +63,7 @@ impl Registry {
                     Ok(found) => found,
                     Err(error) => return Ok(Err(error)),
                 };
-                let live = live_holders(view, digest, &found.blob.holders)?;
+                let live = self.readable_from(view, digest, &found.blob.holders)?;
                 Ok(live.map(|live| (found, live)))
             })
             .await?;
@@ -222,7 +222,12 @@ impl Registry {
     /// `Unavailable`.
     pub async fn is_mountable(&self, caller: &Caller, mount: &MountBlob) -> Result<bool> {
         let found = self.find(caller, |view| {
-            mountable(view, mount.from.as_ref(), &mount.repository, &mount.digest)
+            let Some((blob, holders)) = mountable(view, mount)? else {
+                return Ok(Err(RegistryError::BlobUnknown(mount.digest)));
+            };
+            Ok(self
+                .readable_from(view, &mount.digest, &holders)?
+                .map(|live| (blob, live)))
         });
         match found.await {
             Ok(Seen {
@@ -249,6 +254,28 @@ impl Registry {
             size_bytes: blob.size_bytes,
         };
         Ok(blob.holders.is_empty() || self.is_last_copy_damaged(&info, &live).await)
+    }
+
+    /// The holders that this node can use now. Without a quorum it may be the one that is cut off, so it goes by the state alone.
+    pub(crate) fn present_holders(
+        &self,
+        view: &dyn MetadataView,
+        holders: &[NodeId],
+    ) -> std::result::Result<Vec<NodeId>, ViewError> {
+        let topology = Topology::of_nodes(view, holders)?;
+        let seen = topology.seen_by(|node| self.reaches(node) || !self.log.has_quorum());
+        Ok(seen.present(holders))
+    }
+
+    /// Without a present holder, a blob is as good as unknown to a client that could send it.
+    fn readable_from(
+        &self,
+        view: &dyn MetadataView,
+        digest: &Digest,
+        holders: &[NodeId],
+    ) -> std::result::Result<Result<Vec<NodeId>>, ViewError> {
+        let present = Some(self.present_holders(view, holders)?).filter(|nodes| !nodes.is_empty());
+        Ok(present.ok_or(RegistryError::BlobUnknown(*digest)))
     }
 
     /// Whether a blob can be read from one node only, and that knows its copy to be damaged. With more copies nobody is asked:
@@ -316,30 +343,20 @@ fn is_ending(grace_ms: u64, unreferenced_since: LogTime, now: LogTime) -> bool {
     unreferenced_since.plus_ms(grace_ms) < now.plus_ms(promised_ms)
 }
 
-/// The nodes that a blob can be read from. Without any it is as good as unknown to a client that could send it.
-fn live_holders(
-    view: &dyn MetadataView,
-    digest: &Digest,
-    holders: &[NodeId],
-) -> std::result::Result<Result<Vec<NodeId>>, ViewError> {
-    let live = query::live_holders(view, holders)?;
-    Ok(match live.is_empty() {
-        true => Err(RegistryError::BlobUnknown(*digest)),
-        false => Ok(live),
-    })
-}
-
-/// The blob and the nodes that it can be read from, when a mount has a chance, is allowed and is of use. The log decides.
+/// The blob and its holders, when a mount has a chance, is allowed and is of use. The log decides.
 ///
 /// - A mount does not carry a blob out of its regions: that takes somebody who has its bytes.
 /// - Where the rule of the target wants other copies than there are, a manifest would have to wait for them, and the client
 ///   makes them soonest by uploading the blob.
 fn mountable(
     view: &dyn MetadataView,
-    from: Option<&RepositoryName>,
-    repository: &RepositoryName,
-    digest: &Digest,
-) -> std::result::Result<Result<(BlobInfo, Vec<NodeId>)>, ViewError> {
+    mount: &MountBlob,
+) -> std::result::Result<Option<(BlobInfo, Vec<NodeId>)>, ViewError> {
+    let MountBlob {
+        from,
+        repository,
+        digest,
+    } = mount;
     let topology = Topology::load(view)?;
     let found = match from {
         Some(from) => query::linked_blob(view, from, digest)?
@@ -349,17 +366,16 @@ fn mountable(
             (blob.size_bytes, blob.holders, rules)
         }),
     };
-    let unknown = || Ok(Err(RegistryError::BlobUnknown(*digest)));
     let Some((size_bytes, holders, rules)) = found else {
-        return unknown();
+        return Ok(None);
     };
     let rule = topology.rule_of(repository);
     if !topology.covers(&rules, rule) || !topology.acknowledged(rule, &holders).is_met() {
-        return unknown();
+        return Ok(None);
     }
     let blob = BlobInfo {
         digest: *digest,
         size_bytes,
     };
-    Ok(live_holders(view, digest, &holders)?.map(|live| (blob, live)))
+    Ok(Some((blob, holders)))
 }

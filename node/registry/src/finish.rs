@@ -193,7 +193,7 @@ impl Registry {
                 && topology.acknowledged(rule, &blob.holders).is_met()
                 && (topology.is_complete(&[rule], &blob.holders) || blob.holders.contains(&me));
             match is_enough {
-                true => query::live_holders(view, &blob.holders),
+                true => self.present_holders(view, &blob.holders),
                 false => Ok(Vec::new()),
             }
         })?;

@@ -132,6 +132,11 @@ impl Registry {
         self.replication.connectivity()
     }
 
+    /// Whether a member is this node, or responds to it.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        node == self.log.node_id() || self.peers.is_heard(node)
+    }
+
     /// The nodes whose disks take no copies, as this node has heard.
     pub async fn unwritable(&self) -> Vec<NodeId> {
         let mut nodes = self.peers.reachable();

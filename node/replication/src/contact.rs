@@ -66,7 +66,7 @@ impl Contact {
         &self.report
     }
 
-    fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.since.is_some() && self.silence() < STEADY
     }
 

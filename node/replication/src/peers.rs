@@ -260,6 +260,19 @@ pub trait BlobPeers: Send + Sync + 'static {
     /// Nodes that answered lately (or were never tried), this one excluded.
     fn reachable(&self) -> Vec<NodeId>;
 
+    /// Whether [`BlobPeers::reachable`] has this member.
+    fn is_reachable(&self, node: NodeId) -> bool {
+        self.reachable().contains(&node)
+    }
+
+    /// The same, or its responses arrive late: a thin link is no loss.
+    fn is_heard(&self, node: NodeId) -> bool {
+        self.is_reachable(node)
+            || self
+                .contact(node)
+                .is_some_and(|contact| contact.is_current())
+    }
+
     /// Whether another node said lately that its disk has no room for uploads.
     fn is_full(&self, node: NodeId) -> bool {
         self.contact(node).is_some_and(|contact| contact.is_full())

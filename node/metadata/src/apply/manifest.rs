@@ -9,7 +9,7 @@ use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifes
 use crate::feature_level::{self, GUARDS_LEVEL};
 use crate::ids::RepositoryId;
 use crate::key::{self, Reader, Table};
-use crate::placement::{Tally, Topology};
+use crate::placement::Topology;
 use crate::record::{
     BlobRecord, DeleteReason, DeletedManifestRecord, LinkRecord, ManifestRecord, ReferencesRecord,
     Referrer, TagRecord,
@@ -70,14 +70,7 @@ fn check_references(
             continue;
         };
         wrong_size = wrong_size.or(size_mismatch(reference, blob.size_bytes));
-        let mut copies = topology.acknowledged(rule, &blob.holders);
-        // After a change of rules copies are on their way for long. Pushes that use again what the repository has do not wait.
-        if !copies.is_met() && link.unreferenced_since.is_none() {
-            copies = Tally {
-                reached: topology.live_copies(&blob.holders),
-                wanted: topology.least_copies(&[rule]),
-            };
-        }
+        let copies = topology.for_manifest(rule, &blob.holders, link.unreferenced_since.is_none());
         too_few = too_few.or(copies.check().err());
     }
     // Tagging a filtered index pushes it again.

@@ -14,6 +14,49 @@ impl Topology {
         self.tally(rule, holders, &self.lost_regions)
     }
 
+    /// The copies that a blob has and needs for a manifest under the rule.
+    ///
+    /// After a change of rules, copies move for a long time. So a blob that `is_in_use` in the repository already needs only
+    /// its write copies, wherever they are.
+    pub fn for_manifest(&self, rule: RuleId, holders: &[NodeId], is_in_use: bool) -> Tally {
+        let mut copies = self.acknowledged(rule, holders);
+        if is_in_use && !copies.is_met() {
+            copies = Tally {
+                reached: self.live_copies(holders),
+                wanted: self.least_copies(&[rule]),
+            };
+        }
+        // Nobody could pull the image.
+        if self.needs_present_copy && copies.is_met() && self.present(holders).is_empty() {
+            copies.wanted = copies.reached + 1;
+        }
+        copies
+    }
+
+    /// The nodes of `order` whose copies would satisfy [`Topology::for_manifest`]; `None` if all of them would not do. Of
+    /// those that help equally, it takes one that repair would also choose.
+    pub fn choose_for_manifest(
+        &self,
+        rule: RuleId,
+        holders: &[NodeId],
+        is_in_use: bool,
+        order: &[NodeId],
+    ) -> Option<Vec<NodeId>> {
+        let lack = |holders: &[NodeId]| {
+            let Tally { reached, wanted } = self.for_manifest(rule, holders, is_in_use);
+            (wanted.saturating_sub(reached), self.unmet(&[rule], holders))
+        };
+        let mut held = holders.to_vec();
+        while lack(&held).0 > 0 {
+            let candidates = order
+                .iter()
+                .filter(|node| !held.contains(node) && self.is_lasting(&[rule], **node));
+            let best = candidates.min_by_key(|node| lack(&[&held[..], &[**node]].concat()))?;
+            held.push(*best);
+        }
+        Some(held.split_off(holders.len()))
+    }
+
     /// [`Topology::acknowledged`] as if no region were lost: a loss permits no drop, drain or removal.
     pub fn durable(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
         self.tally(rule, holders, &[])
@@ -29,10 +72,11 @@ impl Topology {
                 wanted: 1,
             };
         }
-        let live: Vec<&Standing> = holders
+        let live: Vec<&Standing> = self
+            .live(holders)
             .iter()
             .filter_map(|node| self.nodes.get(node))
-            .filter(|node| node.serves(terms) && !node.state.is_down)
+            .filter(|node| node.serves(terms))
             .collect();
         let least = self.write_copies_of(terms) as usize;
         let (wanted, missing_regions) = match terms.acknowledgement {

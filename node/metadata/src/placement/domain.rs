@@ -65,23 +65,6 @@ impl Topology {
             .collect()
     }
 
-    fn live(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        let is_down = |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.state.is_down);
-        nodes
-            .iter()
-            .copied()
-            .filter(|node| !is_down(node))
-            .collect()
-    }
-
-    /// Those that are neither down nor in a lost region.
-    pub fn present(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        self.live(nodes)
-            .into_iter()
-            .filter(|node| !self.is_lost(*node))
-            .collect()
-    }
-
     /// Whether a blob with these holders depends on `domain`. Copies in lost regions count only if it has no others.
     pub(crate) fn is_only_in(&self, holders: &[NodeId], domain: Domain<'_>) -> bool {
         let mut copies = [self.present(holders), self.live(holders)].into_iter();

@@ -230,9 +230,10 @@ async fn a_push_mends_a_last_copy_that_rotted_unseen() {
 #[tokio::test]
 async fn a_push_mends_what_only_nodes_have_that_are_down() {
     let (cluster, blob, digest) = with_one_copy().await;
-    cluster.network.cut(NodeId(1), NodeId(2));
     let registry = cluster.registry(2);
-    assert!(!is_wanted(registry, &digest).await, "it may come back");
+    assert!(!is_wanted(registry, &digest).await);
+    cluster.network.cut(NodeId(1), NodeId(2));
+    assert!(is_wanted(registry, &digest).await, "its holder is silent");
     cluster.log.set_leader(NodeId(2));
     let down = SetNodeState::down(NodeId(1), true);
     cluster.log.apply(Command::SetNodeState(down)).unwrap();

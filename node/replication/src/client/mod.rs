@@ -392,10 +392,12 @@ impl BlobPeers for GrpcPeers {
 
     fn reachable(&self) -> Vec<NodeId> {
         let mut members = (self.directory.members)();
-        members.retain(|&node| {
-            node != self.this && self.known(node).is_none_or(|known| known.is_reachable())
-        });
+        members.retain(|&node| self.is_reachable(node));
         members
+    }
+
+    fn is_reachable(&self, node: NodeId) -> bool {
+        node != self.this && self.known(node).is_none_or(|known| known.is_reachable())
     }
 }
 

@@ -156,3 +156,64 @@ fn voters_elsewhere_do_not_stop_the_pushes_under_a_rule() {
         "below level 5, apply decides as 0.3.0 does"
     );
 }
+
+#[test]
+fn presence_goes_by_the_worst_that_is_known_of_a_node() {
+    let mut topology = spanning("eu eu us asia asia", 2, &[]).leaving(NodeId(5));
+    topology.lost_regions = vec!["eu".to_owned()];
+    topology.nodes.get_mut(&NodeId(1)).unwrap().state.is_down = true;
+    let topology = topology.seen_by(|node| node.0 > 3);
+    let all = ids([1, 2, 3, 4, 5, NodeId::BUCKET.0]);
+    assert_eq!(
+        all.map(|node| topology.presence(node))[..4],
+        [
+            Presence::Down,
+            Presence::Lost,
+            Presence::Silent,
+            Presence::Present
+        ]
+    );
+    assert_eq!(topology.present(&all), all[3..]);
+    assert_eq!(topology.live_copies(&all), 5);
+}
+
+#[test]
+fn a_manifest_needs_a_copy_outside_the_lost_regions_from_level_6_on() {
+    let mut topology = spanning(
+        "eu eu us asia",
+        2,
+        &[terms(&["eu"], 0, Acknowledgement::Majority)],
+    );
+    topology.lost_regions = vec!["eu".to_owned()];
+    for (needs_present_copy, is_met) in [(false, true), (true, false)] {
+        topology.needs_present_copy = needs_present_copy;
+        for (rule, is_in_use) in [(RuleId::DEFAULT, true), (RuleId(1), false)] {
+            assert_eq!(
+                topology
+                    .for_manifest(rule, &ids([1, 2]), is_in_use)
+                    .is_met(),
+                is_met
+            );
+        }
+    }
+    assert!(
+        topology
+            .for_manifest(RuleId::DEFAULT, &ids([1, 3]), true)
+            .is_met()
+    );
+}
+
+#[test]
+fn a_manifest_asks_for_the_fewest_copies_and_only_within_its_rule() {
+    let rules = [terms(&["eu", "us"], 0, Acknowledgement::PerRegion)];
+    let topology = spanning("eu eu us us asia", 3, &rules);
+    let choose = |rule, holders: &[NodeId], order: &[NodeId]| {
+        let chosen = topology.choose_for_manifest(RuleId(rule), holders, false, order)?;
+        Some(Vec::from_iter(chosen.iter().map(|node| node.0)))
+    };
+    let all = ids([5, 2, 4, 3, 1]);
+    assert_eq!(choose(0, &ids([1, 2, 3]), &all), Some(vec![]));
+    assert_eq!(choose(0, &ids([1]), &all), Some(vec![5, 4]));
+    assert_eq!(choose(1, &ids([1, 2]), &all), Some(vec![4]));
+    assert_eq!(choose(1, &ids([1]), &ids([2, 5])), None);
+}
