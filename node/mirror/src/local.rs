@@ -321,7 +321,14 @@ impl Local {
         if !left_out.is_empty() && self.look(|view| feature_level::is_active(view, SITES_LEVEL))? {
             prepared.put.left_out = left_out;
         }
-        match self.propose(Command::PutManifest(prepared.put)).await? {
+        let put = [prepared.put];
+        let propose = || self.propose(Command::PutManifest(put[0].clone()));
+        let mut outcome = propose().await?;
+        if matches!(outcome, Err(Rejection::TooFewCopies { .. })) {
+            Box::pin(self.registry.complete_copies(&put)).await?;
+            outcome = propose().await?;
+        }
+        match outcome {
             Ok(_) => Ok(()),
             Err(rejection @ (Rejection::TooFewCopies { .. } | Rejection::RequestTooOld)) => {
                 Err(MirrorError::unavailable(rejection))

@@ -1,19 +1,20 @@
 //! Manifests and the tags that point to them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition, PutManifest};
 use metadata::ids::LogIndex;
-use metadata::placement::Topology;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, MediaType, Reference, RepositoryName, Tag};
+use replication::COMMIT_TIMEOUT;
 use runtime::Age as _;
 use storage::error::BlobError;
+use tokio::sync::oneshot;
 
-use crate::error::{About, RegistryError};
+use crate::error::{About, RegistryError, not_copied};
 use crate::facts::{self, Parsed};
 use crate::failpoints::hit;
 use crate::{Caller, Freshness, Registry, Result, SMALL_BODY_BYTES, Seen};
@@ -21,8 +22,8 @@ use crate::{Caller, Freshness, Registry, Result, SMALL_BODY_BYTES, Seen};
 /// Bodies from this length on are parsed and hashed off the async threads: a few milliseconds per megabyte.
 const LARGE_BODY_BYTES: usize = 128 * 1024;
 
-/// How often a manifest that waits for copies of its blobs looks for them.
-const COPIES_INTERVAL: Duration = Duration::from_millis(50);
+/// Nodes may go down or return while the copies for a manifest are made.
+const COPY_ATTEMPTS: usize = 3;
 
 /// What the headers of a manifest say.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,8 +157,8 @@ impl Registry {
     ///
     /// # Errors
     /// `ReadOnly`; `ManifestTooLarge`, `ManifestInvalid`; `DigestInvalid` when the body has not the digest it is pushed under;
-    /// `ReferencesUnknown`, `ReferenceSizeInvalid`; `PreconditionFailed`; `TooFewCopies` when a blob it names has
-    /// fewer than W, and gets no more in time; `NoSpace`; `Unavailable`.
+    /// `ReferencesUnknown`, `ReferenceSizeInvalid`; `PreconditionFailed`; those of
+    /// [`Registry::complete_copies`]; `NoSpace`; `Unavailable`.
     #[allow(clippy::too_many_arguments, reason = "one per part of the request")]
     pub async fn put_manifest(
         self: &Arc<Self>,
@@ -181,6 +182,7 @@ impl Registry {
         // In a long queue, each push would otherwise get its turn just in time to end with an unknown outcome.
         caller.deadline += queued_at.age();
         let (reference, content_type) = (reference.clone(), content_type.cloned());
+        let (_waits, left) = oneshot::channel();
         let task = async move {
             let _memory = memory;
             registry.require_room().await?;
@@ -209,7 +211,9 @@ impl Registry {
                 host,
                 source_time,
             };
-            let revision = registry.commit_put(&caller, &reference, command).await?;
+            let revision = registry
+                .commit_put(&caller, &reference, command, left)
+                .await?;
             Ok(Seen {
                 revision,
                 value: put,
@@ -218,23 +222,34 @@ impl Registry {
         self.run("put a manifest", task).await
     }
 
-    /// Proposes the manifest, and once more if its blobs lacked copies that then arrive.
+    /// Proposes the manifest, and again after making the copies that its blobs lacked, unless the client has `left`.
     async fn commit_put(
         &self,
         caller: &Caller,
         reference: &Reference,
         command: PutManifest,
+        mut left: oneshot::Receiver<()>,
     ) -> Result<LogIndex> {
         hit("manifest_before_propose")?;
-        let propose = || {
-            let command = Command::PutManifest(command.clone());
-            self.submit(command, caller, About::Manifest(reference))
-        };
-        let mut outcome = propose().await;
-        if let Err(RegistryError::TooFewCopies { .. }) = outcome
-            && self.copies_come(caller, &command).await
-        {
-            outcome = propose().await;
+        let mut caller = caller.clone();
+        let put = || Command::PutManifest(command.clone());
+        let mut outcome = self
+            .submit(put(), &caller, About::Manifest(reference))
+            .await;
+        for _ in 0..COPY_ATTEMPTS {
+            if !matches!(outcome, Err(RegistryError::TooFewCopies { .. })) {
+                break;
+            }
+            tokio::select! {
+                biased;
+                // The copies go on. A tag that moved minutes later could undo what the client has pushed since.
+                _ = &mut left => break,
+                made = Box::pin(self.complete_copies(std::slice::from_ref(&command))) => made?,
+            }
+            caller.deadline = caller.deadline.max(runtime::now() + COMMIT_TIMEOUT);
+            outcome = self
+                .submit(put(), &caller, About::Manifest(reference))
+                .await;
         }
         let revision = outcome?.revision;
         let blobs = command.facts.blobs.iter().map(|blob| blob.digest);
@@ -243,36 +258,20 @@ impl Registry {
         Ok(revision)
     }
 
-    /// Waits for the copies that the blobs of a manifest lack, because a node went down since they were pushed, or the
-    /// cluster grew and asks for more. False when they do not come in time, or need a node that is down.
-    async fn copies_come(&self, caller: &Caller, command: &PutManifest) -> bool {
-        let limit = caller
-            .deadline
-            .min(runtime::now() + self.options.copies_timeout);
-        // Whether any is lacking; `None` when a node that is down has to make it.
-        let lack = |view: &dyn MetadataView| {
-            let topology = Topology::load(view)?;
-            let rule = topology.rule_of(&command.repository);
-            if !topology.needed_and_down(rule).is_empty() {
-                return Ok(None);
-            }
-            for reference in &command.facts.blobs {
-                let blob = query::blob(view, &reference.digest)?;
-                let holders = blob.map(|blob| blob.holders).unwrap_or_default();
-                if !topology.acknowledged(rule, &holders).is_met() {
-                    return Ok(Some(true));
-                }
-            }
-            Ok(Some(false))
-        };
-        while runtime::now() < limit {
-            match self.look(lack).map(|seen| seen.value) {
-                Ok(Some(false)) => return true,
-                Ok(Some(true)) => tokio::time::sleep(COPIES_INTERVAL).await,
-                Ok(None) | Err(_) => return false,
-            }
-        }
-        false
+    /// Has the copies made that the blobs of these manifests lack, and waits for as long as they progress.
+    ///
+    /// # Errors
+    /// `ContentUnavailable` without a source, `NodesDown`, or `TooFewCopies` when they stall.
+    pub async fn complete_copies(&self, manifests: &[PutManifest]) -> Result<()> {
+        let made = self.replication.complete_copies(blobs_of(manifests));
+        made.await.map_err(not_copied)
+    }
+
+    /// For a dry run: fails if [`Registry::complete_copies`] would fail at once.
+    pub fn check_completable(&self, manifests: &[PutManifest]) -> Result<()> {
+        self.replication
+            .check_completable(&blobs_of(manifests))
+            .map_err(not_copied)
     }
 
     /// Refuses where an upload is refused for want of room: what is left is for the log, or deletes could not make any.
@@ -353,6 +352,19 @@ impl Registry {
         };
         self.run("delete a manifest", task).await
     }
+}
+
+fn blobs_of(manifests: &[PutManifest]) -> BTreeSet<(RepositoryName, Digest)> {
+    let mut blobs = BTreeSet::new();
+    for put in manifests {
+        blobs.extend(
+            put.facts
+                .blobs
+                .iter()
+                .map(|blob| (put.repository.clone(), blob.digest)),
+        );
+    }
+    blobs
 }
 
 /// What a reference names, and why it names nothing.

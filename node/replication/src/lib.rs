@@ -14,6 +14,7 @@ pub mod cache;
 pub mod client;
 mod contact;
 mod convert;
+mod demand;
 pub mod error;
 mod fetch;
 mod follow;

@@ -19,6 +19,9 @@ use crate::error::PeerError;
 /// Bytes of a request body or of a fetched blob.
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, PeerError>> + Send>>;
 
+/// The bytes that have arrived for a copy, about once a second. It ends without an error only when the copy counts.
+pub type CopyProgress = Pin<Box<dyn Stream<Item = Result<u64, PeerError>> + Send>>;
+
 /// Nodes that get a blob through another one. Each is signalled once its copy is durable and pinned, or dropped.
 pub type Relays = BTreeMap<NodeId, oneshot::Sender<()>>;
 
@@ -237,6 +240,17 @@ pub trait BlobPeers: Send + Sync + 'static {
     async fn fetch_part(&self, node: NodeId, part: BlobPart) -> Result<Fetched, PeerError> {
         self.fetch(node, &part.digest, part.range.start, part.flow)
             .await
+    }
+
+    /// Has `node` make a counted copy ahead of its repairs. The blob is known at `revision`.
+    async fn make_copy(
+        &self,
+        node: NodeId,
+        _digest: &Digest,
+        _revision: LogIndex,
+    ) -> Result<CopyProgress, PeerError> {
+        let reason = "it makes no copies on demand".to_owned();
+        Err(PeerError::Refused { node, reason })
     }
 
     /// Asks the owner of an upload session.

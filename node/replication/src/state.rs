@@ -40,14 +40,8 @@ impl Target {
         tally
     }
 
-    /// The nodes that are down and without which there are too few for a push.
-    pub(crate) fn needed_and_down(&self) -> Vec<NodeId> {
-        self.topology.needed_and_down(self.rules[0])
-    }
-
-    /// The same of the nodes in lost regions.
-    pub(crate) fn needed_and_lost(&self) -> Vec<NodeId> {
-        self.topology.needed_and_lost(self.rules[0])
+    pub(crate) fn rule(&self) -> RuleId {
+        self.rules[0]
     }
 
     /// Which of `order` should get the copies that are missing.

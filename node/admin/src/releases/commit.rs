@@ -17,6 +17,7 @@ impl Governance {
         planner: Planner,
         dry_run: bool,
     ) -> Result<bool> {
+        let manifests = publish.manifests.clone();
         let (admin, command) = (self.admin.clone(), Command::Publish(publish));
         if dry_run || admin.review.is_preview() {
             let (admin, command) = (admin.clone(), command.clone());
@@ -24,7 +25,10 @@ impl Governance {
                 metadata::apply::try_out(view, command)
                     .map_err(|error| AdminError::Internal(error.to_string()))
             };
-            if !is_accepted(blocking(move || admin.look(trial)).await?)? {
+            let response = blocking(move || admin.look(trial)).await?;
+            if lacks_copies(&response) {
+                self.registry.check_completable(&manifests)?;
+            } else if !is_accepted(response)? {
                 return Ok(false);
             }
         }
@@ -34,8 +38,17 @@ impl Governance {
         }
         let subject = principal.name().to_owned();
         let propose = async move { Ok(admin.log.propose(command, &subject, deadline()).await?) };
-        is_accepted(self.admin.tracked(propose).await?.response)
+        let response = self.admin.tracked(propose).await?.response;
+        if lacks_copies(&response) {
+            self.registry.complete_copies(&manifests).await?;
+            return Ok(false);
+        }
+        is_accepted(response)
     }
+}
+
+fn lacks_copies(response: &Response) -> bool {
+    matches!(response, Response::Rejected(Rejection::TooFewCopies { .. }))
 }
 
 fn is_accepted(response: Response) -> Result<bool> {

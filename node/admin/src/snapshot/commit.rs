@@ -123,6 +123,7 @@ impl Snapshots {
     }
 
     pub(super) async fn publish(&self, command: Publish, subject: &str) -> Result<LogIndex> {
+        let manifests = command.manifests.clone();
         let proposed = self.admin.log.propose(
             Command::Publish(command),
             subject,
@@ -130,15 +131,19 @@ impl Snapshots {
         );
         let outcome = proposed.await?;
         match outcome.response {
+            Response::Rejected(Rejection::TooFewCopies { .. }) => {
+                self.registry.complete_copies(&manifests).await?;
+                Err(AdminError::Conflict)
+            }
             Response::Rejected(
                 Rejection::PreconditionFailed { .. }
                 | Rejection::StaleResource { .. }
                 | Rejection::Kept(_),
             ) => Err(AdminError::Conflict),
-            // A node or garbage collection took something since it was checked. The next attempt finds out what.
-            Response::Rejected(
-                rejection @ (Rejection::TooFewCopies { .. } | Rejection::ReferencesUnknown(_)),
-            ) => Err(AdminError::Unavailable(rejection.to_string())),
+            // Garbage collection took something since it was checked. The next attempt finds out what.
+            Response::Rejected(rejection @ Rejection::ReferencesUnknown(_)) => {
+                Err(AdminError::Unavailable(rejection.to_string()))
+            }
             Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
                 "the tag changes do not fit one log entry; split the snapshot with --repos"
                     .to_owned(),

@@ -161,7 +161,7 @@ impl<'a> Content<'a> {
             ))
             .into());
         }
-        // Without the bytes at hand, repair makes the copies that are lacking; the commit waits for that.
+        // Without the bytes at hand, the commit has the copies made that are lacking.
         let has_copies = stored.is_some_and(|stored| match carried {
             Some(_) => {
                 self.topology.acknowledged(rule, &stored.holders).is_met()

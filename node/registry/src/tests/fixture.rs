@@ -197,6 +197,7 @@ impl Cluster {
             options,
             shutdown.clone(),
         );
+        self.network.serve_copies(id, &replication);
         // Tests ask for the rounds they want, and say which nodes are down: this log never hears of any.
         let mut options = self.options.clone();
         options.gc.is_automatic = self.collects_automatically;

@@ -236,6 +236,7 @@ async fn a_manifest_waits_for_the_copies_of_its_blobs() {
         .log
         .apply(metadata::command::Command::ReportLost(lost))
         .unwrap();
+    cluster.network.cut(NodeId(1), NodeId(2));
     let answer = put(
         registry,
         &repository(),
@@ -250,8 +251,7 @@ async fn a_manifest_waits_for_the_copies_of_its_blobs() {
             wanted: 2
         })
     ));
-    // Pushing the blob again brings them back.
-    push(registry, &repository(), &config).await.unwrap();
+    cluster.network.heal(NodeId(1), NodeId(2));
     put(
         registry,
         &repository(),

@@ -6,6 +6,7 @@ mod checks;
 mod chunks;
 mod content;
 mod damage;
+mod demand;
 mod edge;
 mod explain;
 mod failed_pushes;

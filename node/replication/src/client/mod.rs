@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
-use metadata::ids::{NodeId, TicketId};
+use metadata::ids::{LogIndex, NodeId, TicketId};
 use metadata::log::MetadataLog;
 use oci::{Algorithm, Digest};
 use proto::blob as wire;
@@ -23,14 +23,15 @@ use storage::blob::StagedReader;
 use striping::Budget;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 use trust::Dialer;
 
 use self::connection::Connection;
 use crate::contact::Contact;
 use crate::error::PeerError;
 use crate::peers::{
-    BlobPart, BlobPeers, Fetched, Flow, OnMiss, PushEnd, Relays, UploadAnswer, UploadRequest,
+    BlobPart, BlobPeers, CopyProgress, Fetched, Flow, OnMiss, PushEnd, Relays, UploadAnswer,
+    UploadRequest,
 };
 use crate::{convert, state};
 
@@ -355,6 +356,27 @@ impl BlobPeers for GrpcPeers {
             size_bytes,
             bytes: bytes.boxed(),
         })
+    }
+
+    async fn make_copy(
+        &self,
+        node: NodeId,
+        digest: &Digest,
+        revision: LogIndex,
+    ) -> Result<CopyProgress, PeerError> {
+        let connection = self.connection(node)?;
+        let request = wire::MakeCopyRequest {
+            digest: convert::digest_to_wire(digest),
+            revision: revision.0,
+        };
+        let replies = outcome(&connection, connection.control().make_copy(request).await)?;
+        let next = move |mut replies: Streaming<wire::MakeCopyReply>| async move {
+            let reply = replies.message().await;
+            let reply = reply.map_err(|status| convert::peer_error(node, &status))?;
+            let reply = reply.ok_or_else(|| unexpected(node))?;
+            Ok((!reply.is_counted).then_some((reply.received_bytes, replies)))
+        };
+        Ok(futures::stream::try_unfold(replies.into_inner(), next).boxed())
     }
 
     async fn upload(

@@ -12,6 +12,7 @@
 
 mod direct;
 mod neighbours;
+mod on_demand;
 mod pace;
 mod partial;
 mod progress;

@@ -40,6 +40,8 @@ pub(super) enum Purpose {
     Repair,
     /// For a copy that will replace another node's. Paced like a repair, and by a rate of its own.
     Rebalance,
+    /// For a copy that a manifest waits for.
+    Demand,
 }
 
 /// Why the bytes of a transfer stay on this node.
@@ -97,7 +99,9 @@ impl Transfer {
             Err(failure) => return self.fail(failure),
         };
         match self.receive(&mut staged).await {
-            Ok(()) if self.purpose == Purpose::Rebalance => self.keep(staged, Keep::Counted).await,
+            Ok(()) if matches!(self.purpose, Purpose::Rebalance | Purpose::Demand) => {
+                self.keep(staged, Keep::Counted).await
+            }
             Ok(()) => match keep_of(&self.replication, &self.digest) {
                 Some(keep) => self.keep(staged, keep).await,
                 None => self.serve_unkept(staged).await,

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use metadata::ids::TicketId;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use metadata::ids::{LogIndex, TicketId};
 use oci::Digest;
 use proto::blob as wire;
 use proto::blob::blob_service_server::{BlobService, BlobServiceServer};
@@ -274,6 +274,7 @@ fn blob_status(error: &BlobError) -> Status {
 impl BlobService for BlobServer {
     type PushBlobStream = ReceiverStream<Result<wire::PushBlobReply, Status>>;
     type FetchBlobStream = BoxStream<'static, Result<wire::FetchBlobReply, Status>>;
+    type MakeCopyStream = BoxStream<'static, Result<wire::MakeCopyReply, Status>>;
 
     async fn push_blob(
         &self,
@@ -370,6 +371,31 @@ impl BlobService for BlobServer {
             request.offset_bytes..request.end_bytes.unwrap_or(u64::MAX),
             turn,
         )?))
+    }
+
+    async fn make_copy(
+        &self,
+        request: Request<wire::MakeCopyRequest>,
+    ) -> Result<Response<Self::MakeCopyStream>, Status> {
+        let turn = turn(&self.0.fetch_turns)?;
+        let digest = convert::digest(&request.get_ref().digest)?;
+        let replication = self.0.replication();
+        let replication = replication.ok_or_else(|| Status::aborted("this node is stopping"))?;
+        let progress = replication.copy_on_demand(digest, LogIndex(request.get_ref().revision));
+        let reports = progress.map(move |report| {
+            let _turn = &turn;
+            Ok(wire::MakeCopyReply {
+                received_bytes: report.map_err(|error| Status::aborted(error.to_string()))?,
+                is_counted: false,
+            })
+        });
+        let counted = wire::MakeCopyReply {
+            is_counted: true,
+            ..Default::default()
+        };
+        Ok(Response::new(
+            reports.chain(stream::iter([Ok(counted)])).boxed(),
+        ))
     }
 
     async fn upload(

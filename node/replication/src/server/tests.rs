@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 use metadata::ids::{LogIndex, NodeId};
 use oci::{Algorithm, Digest};
 use storage::blob::{BlobOptions, DirectoryBlobs, StagedBlob};

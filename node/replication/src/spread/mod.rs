@@ -211,22 +211,8 @@ impl Spread {
             |target: &Target, now: &Progress| target.acknowledged(&self.with_own(&now.durable));
         if !tally(&target, &self.progress.borrow()).is_met() {
             // A node is held to be down after minutes: nobody waits for it. The copies that can be made go on.
-            let down = target.needed_and_down();
-            if !down.is_empty() {
-                return Err(ReplicationError::NodesDown(down));
-            }
-            // The record of a lost region outlasts its return by a few seconds.
-            let lost = target.needed_and_lost();
-            if !lost.is_empty()
-                && !self
-                    .replication
-                    .peers
-                    .reachable()
-                    .iter()
-                    .any(|node| lost.contains(node))
-            {
-                return Err(ReplicationError::NodesDown(lost));
-            }
+            self.replication
+                .check_needed_nodes(&target.topology, target.rule())?;
         }
         let mut deadline = Instant::now() + limit;
         while Instant::now() < deadline {

@@ -50,7 +50,12 @@ impl Transfer {
             }
         }
         for node in self.replication.nearest_first(&self.digest, &self.holders) {
-            if !self.is_complete() {
+            if self.is_complete() {
+                break;
+            } else if self.replication.is_gone(node) {
+                // Its timeouts would only delay the 503.
+                self.is_cut_off = true;
+            } else {
                 self.try_source(node, OnMiss::Report, staged).await?;
             }
         }

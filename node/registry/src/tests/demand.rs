@@ -1,0 +1,172 @@
+//! A manifest has its missing copies made at once, and HEAD promises only what can be read.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use metadata::command::{Command, SetNodeState};
+use metadata::ids::NodeId;
+use metadata::placement::{Goal, set_lost_regions};
+use metadata::profile::NodeProfile;
+
+use super::fixture::*;
+use crate::{HealOptions, RegistryError, RegistryOptions};
+
+/// Nodes 1 and 2 in eu, 3 and 4 in us, 5 in asia; R = W = 2, and no repair.
+fn cluster() -> Cluster {
+    let options = RegistryOptions {
+        heal: HealOptions {
+            repair_interval: Duration::from_secs(86_400),
+            ..HealOptions::default()
+        },
+        ..RegistryOptions::default()
+    };
+    let cluster = Cluster::with_options(5, 2, 2, options);
+    for (node, region) in (1..).zip(["eu", "eu", "us", "us", "asia"]) {
+        let profile = NodeProfile {
+            region: region.to_owned(),
+            feature_level: metadata::profile::FEATURE_LEVEL,
+            ..NodeProfile::default()
+        };
+        cluster.log.register(NodeId(node), profile).unwrap();
+    }
+    cluster
+}
+
+fn set_down(cluster: &Cluster, nodes: &[u64], is_down: bool) {
+    for node in nodes {
+        let change = SetNodeState::down(NodeId(*node), is_down);
+        cluster.log.apply(Command::SetNodeState(change)).unwrap();
+    }
+}
+
+fn cut_off(cluster: &Cluster, nodes: &[u64]) {
+    for node in nodes {
+        (1..=5).for_each(|other| cluster.network.cut(NodeId(*node), NodeId(other)));
+    }
+}
+
+/// A blob with both copies in eu, in a cluster that then wants a second region.
+async fn blob_in_eu(cluster: &Cluster) -> Bytes {
+    let blob = pattern(5 * SMALL_BYTES, 1);
+    set_down(cluster, &[3, 4, 5], true);
+    push(cluster.registry(1), &repository(), &blob)
+        .await
+        .unwrap();
+    set_down(cluster, &[3, 4, 5], false);
+    cluster.log.apply(Goal::Region.command().unwrap()).unwrap();
+    assert_eq!(cluster.holders(&sha256(&blob)), [1, 2]);
+    blob
+}
+
+async fn put_image(cluster: &Cluster, node: u64, blob: &Bytes) -> crate::Result<()> {
+    let body = image(blob, &[], "");
+    put(cluster.registry(node), &repository(), &by_tag("v1"), &body)
+        .await
+        .map(drop)
+}
+
+async fn is_reported(cluster: &Cluster, node: u64, blob: &Bytes) -> bool {
+    match cluster
+        .registry(node)
+        .blob_info(&caller(), &repository(), &sha256(blob))
+        .await
+    {
+        Ok(_) => true,
+        Err(RegistryError::BlobUnknown(_)) => false,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_put_and_not_the_head_makes_the_one_copy_that_is_lacking() {
+    for node in [1, 5] {
+        let cluster = cluster();
+        let blob = blob_in_eu(&cluster).await;
+        assert!(is_reported(&cluster, node, &blob).await);
+        assert_eq!(cluster.holders(&sha256(&blob)), [1, 2]);
+        put_image(&cluster, node, &blob).await.unwrap();
+        assert_eq!(cluster.holders(&sha256(&blob)).len(), 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_node_makes_the_copy_when_one_is_full_or_cut_off() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    cluster.network.cut(NodeId(3), NodeId(1));
+    cluster.network.refuse_pushes(NodeId(4), true);
+    put_image(&cluster, 1, &blob).await.unwrap();
+    assert_eq!(cluster.holders(&sha256(&blob)), [1, 2, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_waits_for_a_slow_copy_and_not_for_one_that_never_comes() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    cut_off(&cluster, &[3, 4, 5]);
+    let refused = put_image(&cluster, 1, &blob).await.unwrap_err();
+    assert!(
+        matches!(
+            refused,
+            RegistryError::TooFewCopies {
+                reached: 2,
+                wanted: 3
+            }
+        ),
+        "{refused}"
+    );
+
+    let cluster = self::cluster();
+    let blob = pattern(20 << 18, 2);
+    set_down(&cluster, &[3, 4, 5], true);
+    push(cluster.registry(1), &repository(), &blob)
+        .await
+        .unwrap();
+    set_down(&cluster, &[2], true);
+    set_down(&cluster, &[5], false);
+    // Twenty chunks of four seconds each outlast the copies timeout.
+    cluster
+        .network
+        .set_round_trip_us(NodeId(1), NodeId(5), 8_000_000);
+    cut_off(&cluster, &[2]);
+    put_image(&cluster, 1, &blob).await.unwrap();
+    assert_eq!(cluster.holders(&sha256(&blob)), [1, 2, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blob_without_a_reachable_copy_is_absent_until_it_is_pushed_again() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    cut_off(&cluster, &[1, 2]);
+    assert!(
+        !is_reported(&cluster, 3, &blob).await,
+        "its holders are silent"
+    );
+    cluster
+        .log
+        .apply(set_lost_regions(vec!["eu".to_owned()]).unwrap())
+        .unwrap();
+    let refused = put_image(&cluster, 3, &blob).await.unwrap_err();
+    assert!(
+        matches!(refused, RegistryError::ContentUnavailable(_)),
+        "{refused}"
+    );
+    let asked = cluster.network.fetches(NodeId(1));
+    let pulled = read(cluster.registry(3), &repository(), &sha256(&blob)).await;
+    assert!(matches!(pulled, Err(RegistryError::ContentUnavailable(_))));
+    assert_eq!(
+        cluster.network.fetches(NodeId(1)),
+        asked,
+        "nobody waits for a lost holder"
+    );
+    push(cluster.registry(3), &repository(), &blob)
+        .await
+        .unwrap();
+    put_image(&cluster, 3, &blob).await.unwrap();
+    assert_eq!(
+        read(cluster.registry(4), &repository(), &sha256(&blob))
+            .await
+            .unwrap(),
+        blob
+    );
+}

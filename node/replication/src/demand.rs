@@ -1,0 +1,240 @@
+//! Has the copies made that a manifest lacks, instead of waiting for repair to reach them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::ids::{LogIndex, NodeId, RuleId};
+use metadata::placement::{Presence, Tally, Topology};
+use metadata::view::MetadataView;
+use metadata::{log, query};
+use oci::{Digest, RepositoryName};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::error::{PeerError, ReplicationError};
+use crate::{Replication, placement};
+
+const BLOBS_AT_ONCE: usize = 4;
+/// Between two looks while no node can make a copy. A region may be recorded as lost meanwhile, or repair may make it.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that has failed is asked again after this many of those looks.
+const LOOKS_BEFORE_RETRY: u32 = 10;
+
+/// What a blob lacks.
+struct Lack {
+    copies: Tally,
+    /// Empty if the nodes that are left cannot make enough.
+    makers: Vec<NodeId>,
+    revision: LogIndex,
+}
+
+impl Replication {
+    /// Returns once every blob has the copies that a manifest in its repository needs. An unknown blob is left to `apply`.
+    ///
+    /// # Errors
+    /// At once [`ReplicationError::NoSource`] or [`ReplicationError::NodesDown`], and [`ReplicationError::TooFewCopies`] after
+    /// `ReplicationOptions::copies_timeout` without progress.
+    pub async fn complete_copies(
+        self: &Arc<Self>,
+        blobs: BTreeSet<(RepositoryName, Digest)>,
+    ) -> Result<(), ReplicationError> {
+        // Shared, because on a thin link one transfer waits for another.
+        let progress = &watch::Sender::new(());
+        stream::iter(blobs)
+            .map(Ok)
+            .try_for_each_concurrent(BLOBS_AT_ONCE, |(repository, digest)| async move {
+                tokio::task::consume_budget().await;
+                let mut copies = Tally::default();
+                let mut moved = progress.subscribe();
+                let stalled = async { while timeout(self.options.copies_timeout, moved.changed()).await.is_ok() {} };
+                tokio::select! {
+                    biased;
+                    done = self.complete_blob(&repository, digest, progress, &mut copies) => return done,
+                    () = stalled => {}
+                }
+                let Tally { reached, wanted } = copies;
+                Err(ReplicationError::TooFewCopies { reached, wanted })
+            })
+            .await
+    }
+
+    /// Fails if [`Replication::complete_copies`] would fail at once.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn check_completable(
+        &self,
+        blobs: &BTreeSet<(RepositoryName, Digest)>,
+    ) -> Result<(), ReplicationError> {
+        log::read(&*self.log, |view| {
+            Ok(blobs.iter().try_for_each(|(repository, digest)| {
+                self.lack(view, repository, digest, &[]).map(drop)
+            }))
+        })?
+    }
+
+    async fn complete_blob(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        digest: Digest,
+        progress: &watch::Sender<()>,
+        copies: &mut Tally,
+    ) -> Result<(), ReplicationError> {
+        let (mut asked, mut idle_looks) = (Vec::new(), 0_u32);
+        while let Some(lack) = log::read(&*self.log, |view| {
+            Ok(self.lack(view, repository, &digest, &asked))
+        })?? {
+            *copies = lack.copies;
+            if lack.makers.is_empty() {
+                sleep(LOOK_INTERVAL).await;
+                idle_looks += 1;
+                if idle_looks.is_multiple_of(LOOKS_BEFORE_RETRY) {
+                    asked.clear();
+                }
+                continue;
+            }
+            let make = async |node: NodeId| {
+                if let Err(error) = self.have_made(node, digest, lack.revision, progress).await {
+                    tracing::warn!(peer = %node, %digest, %error, "failed to make a copy for a manifest");
+                }
+            };
+            futures::future::join_all(lack.makers.iter().copied().map(make)).await;
+            asked.extend(lack.makers);
+            // Without it, the next look may miss the new copies.
+            let deadline = runtime::now() + self.options.propose_timeout;
+            if self.log.barrier(deadline).await.is_err() {
+                // The manifest's proposal will say why.
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if it lacks nothing.
+    fn lack(
+        &self,
+        view: &dyn MetadataView,
+        repository: &RepositoryName,
+        digest: &Digest,
+        asked: &[NodeId],
+    ) -> Result<Option<Lack>, ReplicationError> {
+        let Some(blob) = query::blob(view, digest)? else {
+            return Ok(None);
+        };
+        let is_in_use =
+            query::linked_blob(view, repository, digest)?.is_some_and(|link| link.is_in_use);
+        let (topology, me) = (Topology::load(view)?, self.log.node_id());
+        let (rule, holders) = (topology.rule_of(repository), &blob.holders);
+        let copies = topology.for_manifest(rule, holders, is_in_use);
+        if copies.is_met() {
+            return Ok(None);
+        }
+        let topology = topology.seen_by(|node| node == me || self.peers.is_heard(node));
+        if !holders
+            .iter()
+            .any(|node| self.may_return_soon(&topology, *node))
+        {
+            return Err(ReplicationError::NoSource(*digest));
+        }
+        let (up, rules) = (topology.up(), blob.rule_ids());
+        let is_enough = |nodes: &[NodeId]| {
+            topology
+                .choose_for_manifest(rule, holders, is_in_use, nodes)
+                .is_some()
+        };
+        let allowed = Vec::from_iter(
+            up.iter()
+                .copied()
+                .filter(|node| topology.may_hold(&rules, *node)),
+        );
+        // A blob leaves its regions only with a client that has its bytes. During a recount it still has its former rules.
+        if !is_enough(&allowed) && is_enough(&up) && topology.rules.recount.is_none() {
+            let Tally { reached, wanted } = copies;
+            return Err(ReplicationError::TooFewCopies { reached, wanted });
+        }
+        let mut nodes = topology.present(&allowed);
+        if !is_enough(&nodes) {
+            self.check_needed_nodes(&topology, rule)?;
+        }
+        nodes.retain(|node| {
+            let is_unwritable = self.peers.refuses_copies(*node) || self.peers.is_full(*node);
+            !is_unwritable && !asked.contains(node)
+        });
+        let order = placement::order(&digest.to_key(), &topology, &nodes);
+        let makers = topology.choose_for_manifest(rule, holders, is_in_use, &order);
+        Ok(Some(Lack {
+            copies,
+            makers: makers.unwrap_or_default(),
+            revision: view.applied(),
+        }))
+    }
+
+    /// A silent node may be restarting. The record of a lost region outlasts its return by a few seconds.
+    fn may_return_soon(&self, topology: &Topology, node: NodeId) -> bool {
+        match topology.presence(node) {
+            Presence::Present | Presence::Silent => true,
+            Presence::Lost | Presence::Down => {
+                node == self.log.node_id() || self.peers.is_heard(node)
+            }
+        }
+    }
+
+    /// Whether a holder is recorded as lost or down, and does not respond either.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        !self.peers.is_heard(node)
+            && log::read(&*self.log, |view| Topology::of_nodes(view, &[node]))
+                .is_ok_and(|topology| !self.may_return_soon(&topology, node))
+    }
+
+    /// Fails if a push under the rule needs nodes for which it makes no sense to wait.
+    pub(crate) fn check_needed_nodes(
+        &self,
+        topology: &Topology,
+        rule: RuleId,
+    ) -> Result<(), ReplicationError> {
+        let down = topology.needed_and_down(rule);
+        if !down.is_empty() {
+            return Err(ReplicationError::NodesDown(down));
+        }
+        let lost = topology.needed_and_lost(rule);
+        if !lost.is_empty()
+            && !lost
+                .iter()
+                .any(|node| self.may_return_soon(topology, *node))
+        {
+            return Err(ReplicationError::NodesDown(lost));
+        }
+        Ok(())
+    }
+
+    async fn have_made(
+        self: &Arc<Self>,
+        node: NodeId,
+        digest: Digest,
+        revision: LogIndex,
+        progress: &watch::Sender<()>,
+    ) -> Result<(), PeerError> {
+        let (limit, silent) = (self.options.fetch_stall_timeout, |_| {
+            PeerError::Timeout(node)
+        });
+        let mut reports = if node == self.log.node_id() {
+            self.copy_on_demand(digest, revision)
+        } else {
+            let begun = self.peers.make_copy(node, &digest, revision);
+            timeout(limit, begun).await.map_err(silent)??
+        };
+        let mut last_bytes = 0;
+        while let Some(received_bytes) =
+            timeout(limit, reports.try_next()).await.map_err(silent)??
+        {
+            if received_bytes > last_bytes {
+                last_bytes = received_bytes;
+                progress.send_replace(());
+            }
+        }
+        progress.send_replace(());
+        Ok(())
+    }
+}
