@@ -6,11 +6,11 @@ use std::time::Duration;
 use consensus::{Member, MembershipError};
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
+use metadata::managed::{Managed, managed};
 use metadata::query;
 use metadata::resource::{self, ABSENT};
 use proto::resource::ManagedNode;
 
-use crate::settings::{Managed, managed};
 use crate::{Autopilot, AutopilotError, PRINCIPAL, Result, deadline, lock};
 
 /// Where nodes prefer IDs, the others start above any that a longer member list might use.

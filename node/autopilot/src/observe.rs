@@ -7,13 +7,13 @@ use consensus::{MemberStatus, Status};
 use metadata::connectivity::Connectivity;
 use metadata::ids::NodeId;
 use metadata::log;
+use metadata::managed::managed;
 use metadata::placement::{Goal, Topology};
 use metadata::profile::BlobDuty;
 use metadata::query::{self, BlobGroup};
 use metadata::record::NodeRecord;
 
 use crate::plan::{Cluster, Health, Node, Reach};
-use crate::settings::managed;
 use crate::{Autopilot, Result};
 
 const STABLE_AFTER: Duration = Duration::from_secs(10);

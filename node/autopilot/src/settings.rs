@@ -4,9 +4,9 @@ use metadata::entry::OPERATOR;
 use metadata::feature_level::GUARDS_LEVEL;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, MetadataLog as _};
+use metadata::managed::{Managed, managed};
 use metadata::query;
 use metadata::resource::{self, ABSENT, Invalid, SINGLETON};
-use metadata::view::{MetadataView, ViewError};
 use proto::admin::ConfigureAutopilotRequest;
 use proto::resource::{AutopilotSettings, ManagedNode};
 
@@ -32,23 +32,6 @@ metadata::plain_kind! {
         let (state, seconds) = (if *enabled { "on" } else { "off" }, replace_after_ms / 1000);
         format!("{state}, replace after {seconds} s, up to {max_voters} voters, leader region {leader_region:?}")
     }
-}
-metadata::plain_kind! {
-    /// By node ID.
-    pub(crate) Managed(ManagedNode) = "autopilot-node",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
-    const IN_BACKUPS: bool = false;
-    const IS_BOOKKEEPING: bool = true;
-}
-
-pub(crate) fn managed(
-    view: &dyn MetadataView,
-    node: NodeId,
-) -> std::result::Result<(ManagedNode, LogIndex), ViewError> {
-    let stored = resource::get::<Managed>(view, &node.to_string())?;
-    Ok(stored.map_or((ManagedNode::default(), ABSENT), |stored| {
-        (stored.body, stored.revision)
-    }))
 }
 
 impl Autopilot {

@@ -8,7 +8,7 @@
 //! | commands, entries, answers | [`command`], [`entry`], [`response`] |
 //! | the map: reading, pending writes | [`view`], [`changes`], [`floors`], [`set_tags`] |
 //! | its keys and values | [`key`], [`record`] |
-//! | what a node says of itself | [`profile`] |
+//! | what a node says of itself, and what autopilot notes of it | [`profile`], [`managed`] |
 //! | where copies belong | [`placement`], [`pattern`] |
 //! | what the loss of a region would do | [`survival`], [`connectivity`] |
 //! | what members of several versions may use | [`feature_level`] |
@@ -49,6 +49,7 @@ pub mod invariants;
 pub mod key;
 pub mod lineage;
 pub mod log;
+pub mod managed;
 pub mod memory;
 pub mod pattern;
 pub mod placement;

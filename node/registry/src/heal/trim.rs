@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use metadata::command::{Command, DropPlacement};
 use metadata::ids::{NodeId, RuleId};
+use metadata::managed::managed;
 use metadata::placement::Topology;
 use metadata::query::{self, BlobGroup};
 use metadata::view::{MetadataView, ViewError};
@@ -124,6 +125,10 @@ fn displaced_of(view: &dyn MetadataView, me: NodeId) -> Result<Vec<Digest>, View
     let Some(state) = state.filter(|state| !state.is_down) else {
         return Ok(Vec::new());
     };
+    // Autopilot takes its drain back when the node returns, and drops the copies itself when it removes the node.
+    if state.is_draining && managed(view, me)?.0.is_retired {
+        return Ok(Vec::new());
+    }
     let found = query::blobs_of_groups(view, ROUND_BLOBS, |topology, group| {
         group.holders.contains(&me)
             && !topology.is_lasting(&group.rules, me)

@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::command::{Command, SetNodeState};
-use metadata::ids::NodeId;
-use metadata::placement::{Goal, set_lost_regions};
+use metadata::ids::{LogIndex, NodeId};
+use metadata::managed::Managed;
+use metadata::pattern::RepositoryPattern;
+use metadata::placement::{Goal, PlacementTerms, set_lost_regions};
 use metadata::profile::NodeProfile;
+use metadata::resource;
+use oci::{MediaType, RepositoryName};
+use proto::resource::ManagedNode;
 
 use super::fixture::*;
 use crate::{HealOptions, RegistryError, RegistryOptions};
@@ -169,4 +174,85 @@ async fn a_blob_without_a_reachable_copy_is_absent_until_it_is_pushed_again() {
             .unwrap(),
         blob
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_keeps_its_copies_through_a_drain_by_autopilot_but_not_by_an_operator() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    put_image(&cluster, 1, &blob).await.unwrap();
+    let drain = SetNodeState {
+        node: NodeId(2),
+        is_down: None,
+        is_draining: Some(true),
+    };
+    cluster.log.apply(Command::SetNodeState(drain)).unwrap();
+    for is_retired in [true, false] {
+        let note = ManagedNode {
+            is_retired,
+            ..ManagedNode::default()
+        };
+        cluster
+            .log
+            .apply(resource::put::<Managed>("2", note, None).unwrap())
+            .unwrap();
+        cluster.registry(2).trim_surplus().await.unwrap();
+        assert_eq!(cluster.holders(&sha256(&blob)).contains(&2), is_retired);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_leaves_gets_its_copy_made_and_moves_no_tag() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    (3..=5).for_each(|far| {
+        cluster
+            .network
+            .set_round_trip_us(NodeId(1), NodeId(far), 1_000_000)
+    });
+    (3..=5).for_each(|far| {
+        cluster
+            .network
+            .set_round_trip_us(NodeId(2), NodeId(far), 1_000_000)
+    });
+    let impatient = tokio::time::timeout(Duration::from_millis(700), put_image(&cluster, 1, &blob));
+    assert!(impatient.await.is_err());
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(cluster.holders(&sha256(&blob)).len(), 3);
+    let tagged = metadata::query::tag(&cluster.log.snapshot(), &repository(), &tag("v1"));
+    assert_eq!(tagged.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_copy_is_made_outside_the_regions_of_the_repositories_that_have_the_blob() {
+    let cluster = cluster();
+    let only_in = |name: &RepositoryName, region: &str| {
+        let terms = PlacementTerms {
+            regions: vec![region.to_owned()],
+            ..PlacementTerms::default()
+        };
+        (RepositoryPattern::parse(name.as_str()).unwrap(), terms)
+    };
+    let (registry, blob) = (cluster.registry(1), pattern(100, 3));
+    let rules = vec![
+        only_in(&repository(), "eu"),
+        only_in(&other_repository(), "us"),
+    ];
+    registry
+        .set_placement_rules(LogIndex(0), rules, "")
+        .await
+        .unwrap();
+    registry.recount_links().await.unwrap();
+    push(registry, &repository(), &blob).await.unwrap();
+    let (body, kind) = (
+        image(&blob, &[], ""),
+        MediaType::parse(oci::media_type::OCI_MANIFEST).unwrap(),
+    );
+    let promoted = [registry
+        .prepare_manifest(&other_repository(), sha256(&body), &kind, body.clone())
+        .unwrap()
+        .put];
+    assert!(registry.check_completable(&promoted).is_err());
+    assert!(registry.complete_copies(&promoted).await.is_err());
+    assert_eq!(cluster.holders(&sha256(&blob)), [1, 2]);
 }
