@@ -13,7 +13,7 @@ use replication::objects::ObjectHolder;
 use replication::peers::BlobPeers;
 use replication::server::{BlobServer, ServerOptions, UploadHandler};
 use replication::{Replication, ReplicationOptions};
-use runtime::{Clients, Shutdown};
+use runtime::{Clients, Job, Shutdown};
 use storage::blob::BlobStore;
 use trust::Dialer;
 
@@ -24,6 +24,8 @@ use crate::journal::restore::Restorer;
 
 /// The offline window of an idle node is shorter than configured by at most twice this.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+const LINKS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The services above consensus.
 pub(crate) struct Upper {
@@ -86,6 +88,7 @@ pub(crate) fn start(
         registry_options(config),
         work.clone(),
     );
+    report_blocked_links(&registry, raft, work);
     let blob_server = blob_server(&registry, blobs, clients, work);
     blob_server.relay_through(&replication);
     if let Some((_, bucket)) = &bucket {
@@ -101,6 +104,21 @@ pub(crate) fn start(
         bucket: bucket
             .map(|(store, bucket)| (store, Arc::new(Restorer::new(config, raft.clone(), bucket)))),
     })
+}
+
+fn report_blocked_links(registry: &Arc<Registry>, raft: &Arc<RaftNode>, work: &Shutdown) {
+    let (registry, raft) = (registry.clone(), raft.clone());
+    let mut job = Job::new(work, "peer-links", "report blocked links", LINKS_INTERVAL);
+    work.background("report blocked links", async move {
+        loop {
+            job.run(async {
+                registry
+                    .blocked_peers()
+                    .map(|nodes| raft.set_blocked(nodes))
+            })
+            .await;
+        }
+    });
 }
 
 fn upkeep(config: &Config, raft: &Arc<RaftNode>) -> Upkeep {

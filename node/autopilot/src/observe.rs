@@ -93,7 +93,7 @@ impl History {
     ) {
         self.heard
             .retain(|id, _| nodes.iter().any(|node| node.id == *id));
-        let mut ahead = BTreeMap::new();
+        let (mut ahead, usable) = (BTreeMap::new(), links.both_ways());
         for node in nodes {
             if links.is_alive(node.id) {
                 self.heard.insert(node.id, self.watched);
@@ -102,7 +102,7 @@ impl History {
                 .heard
                 .get(&node.id)
                 .is_some_and(|at| self.watched - *at < replace_after);
-            let Some((own, theirs)) = links.0.get(&leader).zip(links.0.get(&node.id)) else {
+            let Some((own, theirs)) = usable.0.get(&leader).zip(usable.0.get(&node.id)) else {
                 continue;
             };
             if theirs.unreached.len() > own.unreached.len() {

@@ -31,6 +31,11 @@ impl RaftNode {
         self.cluster.address_of_member(node)
     }
 
+    /// Treats the links to these nodes as cut. A leader whose heartbeats pass while its entries do not would otherwise lead for ever.
+    pub fn set_blocked(&self, nodes: Vec<NodeId>) {
+        self.cluster.peers.set_blocked(nodes);
+    }
+
     pub(crate) async fn follow_members_forever(&self) {
         let mut job = Job::new(
             &self.tasks,

@@ -23,6 +23,22 @@ impl Connectivity {
         self.0.contains_key(&node) || self.0.values().any(|report| report.reached.contains(&node))
     }
 
+    /// The same, where a link counts only if neither end reports it as cut.
+    #[must_use]
+    pub fn both_ways(&self) -> Connectivity {
+        let mut both = self.clone();
+        for (node, report) in &self.0 {
+            for peer in &report.unreached {
+                if let Some(theirs) = both.0.get_mut(peer)
+                    && theirs.reached.remove(node)
+                {
+                    theirs.unreached.insert(*node);
+                }
+            }
+        }
+        both
+    }
+
     /// The pairs of living nodes of which one cannot reach the other, the lower ID first.
     pub fn cut_pairs(&self) -> BTreeSet<(NodeId, NodeId)> {
         let mut pairs = BTreeSet::new();
@@ -53,6 +69,13 @@ mod tests {
             )
         };
         Connectivity(reports.iter().map(report).collect())
+    }
+
+    #[test]
+    fn a_link_that_is_cut_one_way_is_cut_for_both_ends() {
+        let one_way = heard(&[(1, &[2, 3], &[]), (2, &[3], &[1]), (3, &[1, 2], &[])]);
+        let cut = heard(&[(1, &[3], &[2]), (2, &[3], &[1]), (3, &[1, 2], &[])]);
+        assert_eq!([one_way.both_ways(), cut.both_ways()], [cut.clone(), cut]);
     }
 
     #[test]

@@ -137,6 +137,17 @@ impl Registry {
         node == self.log.node_id() || self.peers.is_heard(node)
     }
 
+    /// The members to which this node's link passes pings but no data.
+    pub fn blocked_peers(&self) -> Result<Vec<NodeId>> {
+        let nodes = log::read(&*self.log, query::nodes)?.into_iter();
+        let is_blocked = |node: &NodeId| {
+            self.peers
+                .contact(*node)
+                .is_some_and(|contact| contact.is_blocked())
+        };
+        Ok(nodes.map(|known| known.node).filter(is_blocked).collect())
+    }
+
     /// The nodes whose disks take no copies, as this node has heard.
     pub async fn unwritable(&self) -> Vec<NodeId> {
         let mut nodes = self.peers.reachable();

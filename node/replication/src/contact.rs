@@ -24,6 +24,8 @@ pub struct Contact {
     heard_at: Instant,
     /// The first of its uninterrupted responses.
     since: Option<Instant>,
+    /// From then on the link has passed only small packets, which counts as silence.
+    pub(crate) blocked_since: Option<Instant>,
     report: PingReply,
 }
 
@@ -32,6 +34,7 @@ impl Contact {
         Contact {
             heard_at: Instant::now(),
             since: None,
+            blocked_since: None,
             report: PingReply::default(),
         }
     }
@@ -42,13 +45,32 @@ impl Contact {
         *self = Contact {
             heard_at,
             since,
+            blocked_since: self.blocked_since,
             report,
         };
     }
 
-    /// How long it has not responded.
+    /// How long it has not responded, or only to pings.
     pub fn silence(&self) -> Duration {
-        self.heard_at.elapsed()
+        self.blocked_since
+            .map_or(self.heard_at, |since| since.min(self.heard_at))
+            .elapsed()
+    }
+
+    /// Whether large probes fail on its link, although pings passed.
+    pub fn is_blocked(&self) -> bool {
+        self.blocked_since.is_some()
+    }
+
+    /// Whether it reports that it reaches `node`. `None` if it says neither: one of them has just started, or is an edge.
+    pub fn reaches(&self, node: NodeId) -> Option<bool> {
+        let contacts = self
+            .report
+            .contacts
+            .as_ref()
+            .filter(|_| self.is_current())?;
+        let is_reached = contacts.reached.contains(&node.0);
+        (is_reached || contacts.unreached.contains(&node.0)).then_some(is_reached)
     }
 
     /// Whether it has rejoined with blobs that are not counted yet.
@@ -67,7 +89,7 @@ impl Contact {
     }
 
     pub(crate) fn is_current(&self) -> bool {
-        self.since.is_some() && self.silence() < STEADY
+        self.since.is_some() && !self.is_blocked() && self.silence() < STEADY
     }
 
     /// Whether it has responded throughout the last seconds.

@@ -292,6 +292,9 @@ pub trait BlobPeers: Send + Sync + 'static {
         self.contact(node).is_some_and(|contact| contact.is_full())
     }
 
+    /// A transfer has stalled, so the link is worth a probe.
+    fn suspect_link(&self, _node: NodeId) {}
+
     /// What pings have shown of another node; `None` before the first.
     fn contact(&self, _node: NodeId) -> Option<Contact> {
         None

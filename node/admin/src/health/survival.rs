@@ -58,6 +58,9 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
     warnings.extend(pairs.map(|(one, other)| {
         format!("nodes {one} and {other} are both running, and cannot reach each other")
     }));
+    warnings.extend(registry.blocked_peers().into_iter().flatten().map(|peer| {
+        format!("the link from node {node} to node {peer} passes pings but no data, and counts as cut; check its MTU")
+    }));
     warnings.extend(
         registry.awaits_offer().await.then(|| {
             format!("node {node} has rejoined, and is verifying the blobs that it has kept")

@@ -66,6 +66,8 @@ pub(crate) struct Peers {
     configured: HashMap<u64, String>,
     /// Where nodes were found that had moved.
     found: RwLock<HashMap<u64, String>>,
+    /// Nodes that get no calls, because their links pass only small ones.
+    blocked: RwLock<Vec<NodeId>>,
     /// The name of this cluster, once known.
     cluster: OnceLock<MetadataValue<Ascii>>,
     /// The disks registered for the nodes, as far as this node has looked.
@@ -101,6 +103,7 @@ impl Peers {
             configured,
             stripes: Budget::new(0),
             found: RwLock::default(),
+            blocked: RwLock::default(),
             cluster: OnceLock::new(),
             disks: RwLock::default(),
             acknowledged: Mutex::default(),
@@ -118,6 +121,10 @@ impl Peers {
         if let Ok(value) = cluster_id.parse() {
             let _ = self.cluster.set(value);
         }
+    }
+
+    pub(crate) fn set_blocked(&self, nodes: Vec<NodeId>) {
+        *self.blocked.write().unwrap_or_else(PoisonError::into_inner) = nodes;
     }
 
     /// From now on calls to these nodes say which disk is meant.
@@ -200,6 +207,14 @@ impl Peers {
     }
 
     fn channel(&self, lane: Lane, node: NodeId, address: &str) -> Result<Channel, Status> {
+        if self
+            .blocked
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(&node)
+        {
+            return Err(Status::unavailable("the link passes only small packets"));
+        }
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let (key, edition) = ((lane, node, address.to_owned()), self.dialer.edition());
         if let Some((_, channel)) = channels.get(&key).filter(|(made, _)| *made == edition) {

@@ -74,10 +74,20 @@ impl Registry {
             .log
             .silence(node)
             .is_none_or(|silence| silence >= LOST_AFTER);
+        let me = self.log.node_id();
         match self.peers.contact(node) {
-            _ if node == self.log.node_id() => Heard::Steadily,
-            Some(contact) if contact.is_steady() => Heard::Steadily,
-            Some(contact) if contact.silence() >= LOST_AFTER && is_raft_silent => Heard::Not,
+            _ if node == me => Heard::Steadily,
+            // A holder that cannot reach the leader cannot have its copies counted.
+            Some(contact) if contact.is_steady() => match contact.reaches(me) {
+                Some(true) => Heard::Steadily,
+                Some(false) => Heard::Not,
+                None => Heard::Lately,
+            },
+            Some(contact)
+                if contact.silence() >= LOST_AFTER && (is_raft_silent || contact.is_blocked()) =>
+            {
+                Heard::Not
+            }
             _ => Heard::Lately,
         }
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use metadata::ids::NodeId;
 use striping::{Budget, Direction, Link, Striped};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use trust::Dialer;
 
+use super::probe::Suspicion;
 use crate::contact::Contact;
 use crate::peers::{BlobPart, Flow};
 use crate::transport::{self, Client};
@@ -35,6 +36,9 @@ pub(super) struct Connection {
     pub(super) received: Arc<AtomicU64>,
     health: Mutex<Health>,
     contact: Mutex<Contact>,
+    suspicion: Mutex<Suspicion>,
+    dialer: Dialer,
+    endpoint: Endpoint,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -55,7 +59,7 @@ impl Connection {
         let edition = dialer.edition();
         let client = |flow| transport::channel(dialer, node, &address, flow);
         let endpoint = transport::endpoint(dialer, node, &address, Flow::Eager)?;
-        let striping = dialer.clone();
+        let (striping, stripe) = (dialer.clone(), endpoint.clone());
         Ok(Connection {
             node,
             edition,
@@ -63,11 +67,14 @@ impl Connection {
             paced: client(Flow::Paced)?,
             short: client(Flow::Paced)?,
             control: client(Flow::Eager)?,
-            stripes: Link::new(budget, move || striping.connect_lazy(&endpoint)),
+            stripes: Link::new(budget, move || striping.connect_lazy(&stripe)),
             address,
             received: Arc::default(),
             health: Mutex::default(),
             contact: Mutex::new(Contact::new()),
+            suspicion: Mutex::default(),
+            dialer: dialer.clone(),
+            endpoint,
         })
     }
 
@@ -99,13 +106,30 @@ impl Connection {
     pub(super) fn preconnect(&self) {
         for channel in [&self.eager, &self.short] {
             let mut client = transport::client(Striped::never(channel.clone()));
-            tokio::spawn(async move { drop(client.ping(proto::blob::PingRequest {}).await) });
+            tokio::spawn(
+                async move { drop(client.ping(proto::blob::PingRequest::default()).await) },
+            );
         }
     }
 
     /// For small calls.
     pub(super) fn control(&self) -> Client {
         transport::client(Striped::never(self.control.clone()))
+    }
+
+    pub(super) fn short(&self) -> Client {
+        transport::client(Striped::never(self.short.clone()))
+    }
+
+    /// With a connection of its own.
+    pub(super) fn fresh(&self) -> Client {
+        transport::client(Striped::never(self.dialer.connect_lazy(&self.endpoint)))
+    }
+
+    pub(super) fn suspicion(&self) -> MutexGuard<'_, Suspicion> {
+        self.suspicion
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn answered(&self, round_trip: Duration) {
@@ -131,15 +155,12 @@ impl Connection {
 
     /// A peer that was never tried counts as reachable.
     pub(super) fn is_reachable(&self) -> bool {
-        self.with_health(|health| health.failures < FAILURES_MAX)
+        self.with_health(|health| health.failures < FAILURES_MAX) && !self.contact().is_blocked()
     }
 
     pub(super) fn round_trip_us(&self) -> Option<u64> {
-        self.with_health(|health| {
-            health
-                .smoothed_us
-                .filter(|_| health.failures < FAILURES_MAX)
-        })
+        self.with_health(|health| health.smoothed_us)
+            .filter(|_| self.is_reachable())
     }
 
     /// A peer that does not answer serves nobody.

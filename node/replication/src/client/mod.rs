@@ -1,6 +1,8 @@
 //! Other nodes over gRPC.
 
 mod connection;
+mod ping;
+mod probe;
 mod push;
 mod upload;
 
@@ -11,18 +13,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use metadata::ids::{LogIndex, NodeId, TicketId};
 use metadata::log::MetadataLog;
 use oci::{Algorithm, Digest};
 use proto::blob as wire;
-use runtime::Job;
 use runtime::{Clients, Shutdown};
 use storage::blob::StagedReader;
 use striping::Budget;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 use trust::Dialer;
 
@@ -34,15 +34,6 @@ use crate::peers::{
     UploadRequest,
 };
 use crate::{convert, state};
-
-/// How often round trips are measured.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A ping that takes longer has failed.
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// For this much longer, its response still shows that the peer is there: a slow link is no loss.
-const LATE_PING_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How long a peer may take to store, sync and pin a small blob.
 const SMALL_PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -131,17 +122,7 @@ impl GrpcPeers {
             copies_timeout,
             connections: Mutex::default(),
         });
-        let pinger = peers.clone();
-        let mut job = Job::new(shutdown, "peer-pings", "ping the peers", PING_INTERVAL);
-        shutdown.background("peer pings", async move {
-            loop {
-                job.wait().await;
-                let started = Instant::now();
-                job.observe(pinger.ping_all()).await;
-                // A slow peer must not delay the pings of the others.
-                job.run_next_in(PING_INTERVAL.saturating_sub(started.elapsed()));
-            }
-        });
+        peers.start_pings(shutdown);
         peers
     }
 
@@ -175,47 +156,6 @@ impl GrpcPeers {
             .get(&node)
             .cloned()
     }
-
-    async fn ping_all(&self) {
-        let members = (self.directory.members)();
-        let pings = members
-            .iter()
-            .filter(|&&node| node != self.this)
-            .map(|&node| self.ping(node));
-        join_all(pings).await;
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        connections.retain(|node, _| members.contains(node));
-    }
-
-    async fn ping(&self, node: NodeId) {
-        let Ok(connection) = self.connection(node) else {
-            return;
-        };
-        let started = Instant::now();
-        let mut client = connection.control();
-        let pinged = connection.clone();
-        let mut ping = Box::pin(async move {
-            let reply = client.ping(wire::PingRequest {}).await?.into_inner();
-            pinged.contact().hear(reply);
-            Ok::<_, Status>(())
-        });
-        match timeout(PING_TIMEOUT, &mut ping).await {
-            Ok(Ok(())) => {
-                if connection.round_trip_us().is_none() {
-                    connection.preconnect();
-                }
-                connection.answered(started.elapsed());
-            }
-            Ok(Err(_)) => connection.failed(),
-            Err(_) => {
-                connection.failed();
-                tokio::spawn(timeout(LATE_PING_TIMEOUT, ping));
-            }
-        }
-    }
 }
 
 /// The outcome of one call, noted in what is known about the peer's health.
@@ -224,6 +164,7 @@ fn outcome<T>(connection: &Connection, result: Result<T, Status>) -> Result<T, P
         let error = convert::peer_error(connection.node, &status);
         if matches!(error, PeerError::Unreachable { .. }) {
             connection.failed();
+            connection.suspicion().raise();
         }
         error
     })
@@ -264,6 +205,7 @@ impl BlobPeers for GrpcPeers {
         let mut client = connection.control();
         let stored = timeout(SMALL_PUSH_TIMEOUT, client.push_small(request))
             .await
+            .inspect_err(|_| self.suspect_link(node))
             .map_err(|_| PeerError::Timeout(node))?;
         outcome(&connection, stored).map(drop)
     }
@@ -406,6 +348,12 @@ impl BlobPeers for GrpcPeers {
 
     fn refuses_copies(&self, node: NodeId) -> bool {
         self.known(node).is_some_and(|known| known.refuses_copies())
+    }
+
+    fn suspect_link(&self, node: NodeId) {
+        if let Some(known) = self.known(node) {
+            known.suspicion().raise();
+        }
     }
 
     fn contact(&self, node: NodeId) -> Option<Contact> {

@@ -183,6 +183,7 @@ async fn begin(
 
 fn silent(connection: &Connection) -> PeerError {
     connection.failed();
+    connection.suspicion().raise();
     PeerError::Unreachable {
         node: connection.node,
         reason: "no response".into(),

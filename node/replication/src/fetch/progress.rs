@@ -40,7 +40,8 @@ impl Replication {
         step: impl Future<Output = T>,
     ) -> Result<T, PeerError> {
         let done = while_receiving(period, || self.peers.received_bytes(node), step);
-        done.await.ok_or(PeerError::Timeout(node))
+        let done = done.await.ok_or(PeerError::Timeout(node));
+        done.inspect_err(|_| self.peers.suspect_link(node))
     }
 }
 

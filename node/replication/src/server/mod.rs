@@ -42,6 +42,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// A file system that takes longer to say how it is hangs.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
+const PADDING_MAX_BYTES: u32 = 64 << 10;
+
 /// Serves upload sessions that this node owns. The caller may go away while it runs: whatever must not stop half-way
 /// runs in a task of its own.
 pub type UploadHandler =
@@ -409,9 +411,11 @@ impl BlobService for BlobServer {
 
     async fn ping(
         &self,
-        _request: Request<wire::PingRequest>,
+        request: Request<wire::PingRequest>,
     ) -> Result<Response<wire::PingReply>, Status> {
+        let padding_bytes = request.get_ref().reply_padding_bytes.min(PADDING_MAX_BYTES);
         Ok(Response::new(wire::PingReply {
+            padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
             downloads: self
                 .0
