@@ -15,7 +15,7 @@ use crate::{Replication, convert};
 /// A longer silence interrupts a contact, and a contact is steady once it has lasted as long.
 const STEADY: Duration = Duration::from_secs(5);
 /// Longer than a report on a dead node stays around, so that a death never looks like a cut link.
-const UNREACHED: Duration = Duration::from_secs(10);
+pub(crate) const UNREACHED: Duration = Duration::from_secs(10);
 
 /// What pings have shown of a peer.
 #[derive(Clone, Debug)]

@@ -271,7 +271,7 @@ pub trait BlobPeers: Send + Sync + 'static {
     /// Whether another node said lately that it takes no copies: its blob directory is read-only or failed.
     fn refuses_copies(&self, node: NodeId) -> bool;
 
-    /// Nodes that answered lately (or were never tried), this one excluded.
+    /// Nodes that answered lately, be it to a node that relays for this one, or were never tried. This one is excluded.
     fn reachable(&self) -> Vec<NodeId>;
 
     /// Whether [`BlobPeers::reachable`] has this member.

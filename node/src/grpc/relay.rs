@@ -1,4 +1,5 @@
-//! Relays an operator's call to a member that the operator cannot reach, as through a forwarded port.
+//! Relays an operator's call to a member that the operator cannot reach, as through a forwarded port, and a node's blob
+//! calls to a peer from which its link is cut.
 //!
 //! The call names the member in its authority, `relay-ID.argosy`. Only members' addresses are ever dialled.
 
@@ -12,6 +13,7 @@ use axum::response::Response;
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
+use replication::peers::Flow;
 use rpc::{Members, OPERATOR_HEADER};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -23,12 +25,21 @@ use super::guard::{self, OperatorName};
 /// The address, and the edition of the credentials, with which a channel was made.
 type Way = (Option<String>, u64);
 
+type Channels = HashMap<(NodeId, Callers), (Way, Channel)>;
+
+/// Whose calls a channel carries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Callers {
+    Operators,
+    Nodes,
+}
+
 #[derive(Clone)]
 pub(super) struct Relay {
     raft: Arc<RaftNode>,
     dialer: Dialer,
     /// A backup makes one call for each blob.
-    channels: Arc<Mutex<HashMap<NodeId, (Way, Channel)>>>,
+    channels: Arc<Mutex<Channels>>,
 }
 
 impl Relay {
@@ -40,32 +51,45 @@ impl Relay {
         }
     }
 
-    async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
+    async fn channel(&self, node: NodeId, callers: Callers) -> Result<Channel, Status> {
         let channels = || self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let way = (self.raft.address_of(node), self.dialer.edition());
         let known = channels()
-            .get(&node)
+            .get(&(node, callers))
             .filter(|known| known.0 == way)
             .cloned();
         if let Some((_, channel)) = known {
             return Ok(channel);
         }
-        let channel = Members::new(self.raft.clone(), self.dialer.clone())
-            .connect(node)
-            .await?;
-        channels().insert(node, (way, channel.clone()));
+        let channel = match (callers, &way.0) {
+            (Callers::Nodes, Some(address)) => {
+                replication::channel(&self.dialer, node, address, Flow::Paced)
+                    .map_err(|error| rpc::unreachable(node, error))?
+            }
+            _ => {
+                Members::new(self.raft.clone(), self.dialer.clone())
+                    .connect(node)
+                    .await?
+            }
+        };
+        channels().insert((node, callers), (way, channel.clone()));
         Ok(channel)
     }
 
     async fn call(&self, node: NodeId, call: Request) -> Result<Response, Status> {
         // The member sees this node's certificate, which allows more than an operator's.
-        if call.extensions().get::<Bearer>().is_none()
-            || !guard::is_for_operators(call.uri().path())
-        {
-            return Err(Status::permission_denied(
-                "only an operator's calls are relayed",
-            ));
-        }
+        let path = call.uri().path();
+        let callers = match call.extensions().get() {
+            Some(Bearer::Node(_)) if path.starts_with("/argosy.blob.v1.BlobService/") => {
+                Callers::Nodes
+            }
+            Some(_) if guard::is_for_operators(path) => Callers::Operators,
+            _ => {
+                return Err(Status::permission_denied(
+                    "only an operator's calls are relayed, and a node's calls for blobs",
+                ));
+            }
+        };
         let (mut parts, body) = call.into_parts();
         parts.headers.remove(http::header::USER_AGENT);
         parts.headers.remove(OPERATOR_HEADER);
@@ -79,7 +103,7 @@ impl Relay {
         parts.extensions.clear();
         let call = Request::from_parts(parts, tonic::body::Body::new(body));
         let response = self
-            .channel(node)
+            .channel(node, callers)
             .await?
             .oneshot(call)
             .await
@@ -87,7 +111,7 @@ impl Relay {
                 self.channels
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
-                    .remove(&node);
+                    .remove(&(node, callers));
                 rpc::unreachable(node, error)
             })?;
         Ok(response.map(Body::new))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metadata::ids::NodeId;
 use striping::{Budget, Direction, Link, Striped};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 use trust::Dialer;
 
 use super::probe::Suspicion;
@@ -37,6 +37,7 @@ pub(super) struct Connection {
     health: Mutex<Health>,
     contact: Mutex<Contact>,
     suspicion: Mutex<Suspicion>,
+    detour: Mutex<Option<Arc<Connection>>>,
     dialer: Dialer,
     endpoint: Endpoint,
 }
@@ -57,16 +58,55 @@ impl Connection {
     ) -> Result<Connection, tonic::transport::Error> {
         // Read first: credentials that are replaced meanwhile make a new connection, not one that is kept for ever.
         let edition = dialer.edition();
-        let client = |flow| transport::channel(dialer, node, &address, flow);
-        let endpoint = transport::endpoint(dialer, node, &address, Flow::Eager)?;
-        let (striping, stripe) = (dialer.clone(), endpoint.clone());
+        let endpoint = |flow| transport::endpoint(dialer, node, &address, flow);
+        let endpoints = [endpoint(Flow::Eager)?, endpoint(Flow::Paced)?];
+        Ok(Connection::at(
+            dialer, edition, node, address, endpoints, budget,
+        ))
+    }
+
+    /// The same peer, with every call relayed by the peer of `via`.
+    pub(super) fn through(
+        &self,
+        via: &Connection,
+    ) -> Result<Connection, Box<dyn std::error::Error>> {
+        let origin: Uri = trust::relay_origin(self.node.0).parse()?;
+        let endpoint = |flow| {
+            transport::endpoint(&self.dialer, via.node, &via.address, flow)
+                .map(|endpoint| endpoint.origin(origin.clone()))
+        };
+        let endpoints = [endpoint(Flow::Eager)?, endpoint(Flow::Paced)?];
+        // Stripes would end at the relay.
+        let (address, unstriped) = (via.address.clone(), Budget::new(0));
         Ok(Connection {
+            received: self.received.clone(),
+            ..Connection::at(
+                &self.dialer,
+                self.edition,
+                self.node,
+                address,
+                endpoints,
+                unstriped,
+            )
+        })
+    }
+
+    fn at(
+        dialer: &Dialer,
+        edition: u64,
+        node: NodeId,
+        address: String,
+        [endpoint, paced]: [Endpoint; 2],
+        budget: Budget,
+    ) -> Connection {
+        let (striping, stripe) = (dialer.clone(), endpoint.clone());
+        Connection {
             node,
             edition,
-            eager: client(Flow::Eager)?,
-            paced: client(Flow::Paced)?,
-            short: client(Flow::Paced)?,
-            control: client(Flow::Eager)?,
+            eager: dialer.connect_lazy(&endpoint),
+            paced: dialer.connect_lazy(&paced),
+            short: dialer.connect_lazy(&paced),
+            control: dialer.connect_lazy(&endpoint),
             stripes: Link::new(budget, move || striping.connect_lazy(&stripe)),
             address,
             received: Arc::default(),
@@ -74,8 +114,9 @@ impl Connection {
             contact: Mutex::new(Contact::new()),
             suspicion: Mutex::default(),
             dialer: dialer.clone(),
+            detour: Mutex::default(),
             endpoint,
-        })
+        }
     }
 
     /// For streams of bytes.
@@ -130,6 +171,10 @@ impl Connection {
         self.suspicion
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn detour(&self) -> MutexGuard<'_, Option<Arc<Connection>>> {
+        self.detour.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn answered(&self, round_trip: Duration) {

@@ -1,6 +1,7 @@
 //! Other nodes over gRPC.
 
 mod connection;
+mod detour;
 mod ping;
 mod probe;
 mod push;
@@ -197,7 +198,7 @@ impl BlobPeers for GrpcPeers {
     }
 
     async fn push_small(&self, node: NodeId, end: PushEnd, body: Bytes) -> Result<(), PeerError> {
-        let connection = self.connection(node)?;
+        let connection = self.route(node)?;
         let request = wire::PushSmallRequest {
             end: Some(convert::push_end_to_wire(&end)),
             body,
@@ -216,7 +217,7 @@ impl BlobPeers for GrpcPeers {
         digest: &Digest,
         ticket: TicketId,
     ) -> Result<bool, PeerError> {
-        let connection = self.connection(node)?;
+        let connection = self.route(node)?;
         let request = wire::PinRequest {
             digest: convert::digest_to_wire(digest),
             ticket: ticket.as_u64(),
@@ -243,7 +244,7 @@ impl BlobPeers for GrpcPeers {
     }
 
     async fn fetch_part(&self, node: NodeId, part: BlobPart) -> Result<Fetched, PeerError> {
-        let (connection, digest) = (self.connection(node)?, &part.digest);
+        let (connection, digest) = (self.route(node)?, &part.digest);
         let request = wire::FetchBlobRequest {
             digest: convert::digest_to_wire(digest),
             offset_bytes: part.range.start,
@@ -306,7 +307,7 @@ impl BlobPeers for GrpcPeers {
         digest: &Digest,
         revision: LogIndex,
     ) -> Result<CopyProgress, PeerError> {
-        let connection = self.connection(node)?;
+        let connection = self.route(node)?;
         let request = wire::MakeCopyRequest {
             digest: convert::digest_to_wire(digest),
             revision: revision.0,
@@ -326,7 +327,7 @@ impl BlobPeers for GrpcPeers {
         node: NodeId,
         request: UploadRequest,
     ) -> Result<UploadAnswer, PeerError> {
-        let connection = self.connection(node)?;
+        let connection = self.route(node)?;
         upload::ask(&connection, request, self.copies_timeout).await
     }
 
@@ -367,7 +368,10 @@ impl BlobPeers for GrpcPeers {
     }
 
     fn is_reachable(&self, node: NodeId) -> bool {
-        node != self.this && self.known(node).is_none_or(|known| known.is_reachable())
+        node != self.this
+            && self
+                .known(node)
+                .is_none_or(|known| known.is_reachable() || known.detour().is_some())
     }
 }
 

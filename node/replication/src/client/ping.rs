@@ -30,6 +30,7 @@ impl GrpcPeers {
                 job.wait().await;
                 let started = Instant::now();
                 job.observe(pinger.ping_all()).await;
+                pinger.review_detours();
                 // A slow peer must not delay the pings of the others.
                 job.run_next_in(PING_INTERVAL.saturating_sub(started.elapsed()));
             }

@@ -105,7 +105,7 @@ impl Push<'_> {
 
     /// One stream, from where the peer stands to its acknowledgement.
     async fn stream(&mut self) -> Result<(), PeerError> {
-        let connection = self.peers.connection(self.node)?;
+        let connection = self.peers.route(self.node)?;
         // One message waits here and one is being read: together with the one in the encoder that is all the memory
         // of a push, besides the windows of the connection.
         let (requests, outgoing) = mpsc::channel(1);

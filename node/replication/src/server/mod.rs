@@ -415,6 +415,7 @@ impl BlobService for BlobServer {
     ) -> Result<Response<wire::PingReply>, Status> {
         let padding_bytes = request.get_ref().reply_padding_bytes.min(PADDING_MAX_BYTES);
         Ok(Response::new(wire::PingReply {
+            relays_calls: true,
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
             downloads: self
