@@ -57,6 +57,17 @@ groups:
           description: Its copies no longer count. Restart it, or replace it with `clusterctl member replace`.
           runbook: deploy/docs/membership.md#replace-a-dead-node
 
+      # An edge may be cut off from nodes that all others reach, so the most hopeful node counts.
+      - alert: ArgosyRegionAtRisk
+        expr: min by (job) (argosy_region_risks{kind="unexpected"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} would not survive the loss of a region.
+          description: Run `clusterctl health`, which names each risk and its remedy.
+          runbook: deploy/docs/regions.md#check-it
+
       - alert: ArgosyFrequentElections
         expr: max by (job) (changes(argosy_consensus_term[15m])) > 5
         for: 5m

@@ -227,6 +227,27 @@ tests:
           - labels: '{alertname="ArgosyMemberDown", severity="warning", job="argosy", node="3"}'
             value: 1
 
+  - name: a new risk beside a chosen one
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_region_risks{job="argosy", instance="a", kind="chosen"}
+        values: 1x40
+      - series: argosy_region_risks{job="argosy", instance="a", kind="unexpected"}
+        values: 0x15 2x25
+      - series: argosy_region_risks{job="argosy", instance="b", kind="unexpected"}
+        values: 1x40
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="ArgosyRegionAtRisk", severity="warning", job="argosy"}'
+            value: 1
+
   - name: an election every minute
     interval: 1m
     input_series:

@@ -96,6 +96,7 @@ impl Parts<'_> {
             work: work.clone(),
             raft: self.raft.clone(),
             registry: self.registry.clone(),
+            checks: self.checks(),
             disks: self.disks(),
             credentials: credentials.clone(),
             tls: self.security.tls.clone(),

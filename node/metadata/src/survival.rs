@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::ids::{NodeId, RuleId};
-use crate::placement::{Domain, Goal, PlacementTerms, REGIONS_FOR_QUORUM, Topology};
+use crate::placement::{
+    Acknowledgement, Domain, Goal, PlacementTerms, REGIONS_FOR_QUORUM, Topology,
+};
 use crate::profile::BlobDuty;
 use crate::query::BlobGroup;
 
@@ -34,6 +36,15 @@ pub struct Impact {
     pub loses_pushes: Vec<RuleId>,
     /// Blobs that have no copy elsewhere, although their rules ask for one.
     pub loses_blobs: u64,
+}
+
+/// A reason why the cluster cannot lose just any region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Risk {
+    /// With its remedy.
+    pub text: String,
+    /// It follows from a setting, such as a rule with one region, and not from a fault.
+    pub is_chosen: bool,
 }
 
 impl Layout<'_> {
@@ -119,19 +130,20 @@ impl Layout<'_> {
 
     /// Why the cluster cannot lose just any region, each with its remedy. Empty if it can.
     pub fn risks(&self) -> Vec<String> {
+        self.assess().into_iter().map(|risk| risk.text).collect()
+    }
+
+    /// [`Layout::risks`], and which of them the operator has chosen.
+    pub fn assess(&self) -> Vec<Risk> {
         let topology = self.topology;
-        let stopped = Vec::from_iter(self.rules().filter(|rule| !self.takes_pushes(*rule)));
-        let mut risks = Vec::from_iter((!stopped.is_empty()).then(|| {
-            format!(
-                "pushes to {} fail now: too many of their holders are lost, down or full",
-                self.names(&stopped)
-            )
-        }));
+        let risk = |text: String, is_chosen: bool| Risk { text, is_chosen };
+        let mut risks = Vec::new();
         for region in topology.regions() {
             if topology.lost_regions.iter().any(|lost| lost == region) {
-                risks.push(format!(
+                let text = format!(
                     "region {region} is lost: the leader has reached none of its holders for 15 s, so pushes no longer wait for its copies"
-                ));
+                );
+                risks.push(risk(text, false));
             } else {
                 self.note_impact(region, &mut risks);
             }
@@ -142,54 +154,75 @@ impl Layout<'_> {
             .filter(|(_, node)| node.profile.blobs != BlobDuty::Cache);
         let unlabelled = members.filter(|(_, node)| node.profile.region.is_empty());
         risks.extend(unlabelled.map(|(id, _)| {
-            format!("node {id} has no region, and could be lost with any; set node.region")
+            risk(
+                format!("node {id} has no region, and could be lost with any; set node.region"),
+                false,
+            )
         }));
         risks.extend(self.has_bucket.then(|| {
-            "pushes are acknowledged by the bucket, whose region is unknown; its provider has to replicate it".to_owned()
+            let text = "pushes are acknowledged by the bucket, whose region is unknown; its provider has to replicate it";
+            risk(text.to_owned(), true)
         }));
+        for risk in &mut risks {
+            risk.is_chosen |= topology.goal == Some(Goal::Zone);
+        }
+        let stopped = Vec::from_iter(self.rules().filter(|rule| !self.takes_pushes(*rule)));
+        if !stopped.is_empty() {
+            let text = format!(
+                "pushes to {} fail now: too many of their holders are unreachable, down or full",
+                self.names(&stopped)
+            );
+            risks.insert(0, risk(text, false));
+        }
         risks
     }
 
-    fn note_impact(&self, region: &str, risks: &mut Vec<String>) {
+    fn note_impact(&self, region: &str, risks: &mut Vec<Risk>) {
         let mut impact = self.impact(Domain::Region(region));
         let resident = Vec::from_iter(self.rules().filter(|rule| self.home(*rule) == Some(region)));
-        impact.stops_pushes.retain(|rule| !resident.contains(rule));
+        impact
+            .stops_pushes
+            .retain(|rule| !resident.contains(rule) && !impact.stops_quorum);
         impact.loses_pushes.retain(|rule| !resident.contains(rule));
         let (single, local): (Vec<_>, Vec<_>) = impact
             .loses_pushes
             .iter()
             .partition(|rule| self.topology.least_copies(&[**rule]) < 2);
-        let mut note = |effect: String, remedy: &str| {
-            risks.push(format!("losing region {region} {effect}; {remedy}"))
+        let (strict, short): (Vec<_>, Vec<_>) = impact.stops_pushes.iter().partition(|rule| {
+            let terms = self.topology.terms(**rule);
+            terms.is_some_and(|terms| terms.acknowledgement != Acknowledgement::Majority)
+        });
+        let mut note = |effect: &str, remedy: &str, is_chosen: bool| {
+            let text = format!("losing region {region} {effect}; {remedy}");
+            risks.push(Risk { text, is_chosen });
         };
         if impact.stops_quorum {
-            note(
-                "stops the quorum".to_owned(),
-                self.remedy(
-                    "autopilot spreads the votes, if it is on and every region has a node that all others reach",
-                ),
-            );
-        } else if !impact.stops_pushes.is_empty() {
-            let remedy = self.remedy("they need more holders with free space in the other regions, or a weaker placement rule");
-            note(
-                format!("stops pushes to {}", self.names(&impact.stops_pushes)),
-                remedy,
-            );
+            note("stops the quorum", &self.quorum_remedy(), false);
         }
-        if !resident.is_empty() {
-            note(
-                format!("loses {}", self.names(&resident)),
+        let more_holders = self.remedy("they need more holders with free space in the other regions, or a weaker placement rule");
+        let (stops, loses) = ("stops pushes to", "can lose the latest pushes to");
+        for (effect, rules, remedy, is_chosen) in [
+            (stops, short, more_holders, false),
+            (stops, strict, more_holders, true),
+            (
+                "loses",
+                resident,
                 "a placement rule allows no other region, so keep backups",
-            );
-        }
-        for (rules, remedy) in [
-            (single, "they wait for a single copy"),
-            (local, self.remedy("add holders in another region")),
+                true,
+            ),
+            (loses, single, "they wait for a single copy", true),
+            (
+                loses,
+                local,
+                self.remedy("add holders in another region"),
+                false,
+            ),
         ] {
             if !rules.is_empty() {
                 note(
-                    format!("can lose the latest pushes to {}", self.names(&rules)),
+                    &format!("{effect} {}", self.names(&rules)),
                     remedy,
+                    is_chosen,
                 );
             }
         }
@@ -200,9 +233,20 @@ impl Layout<'_> {
                 CHOOSE_REGION
             };
             note(
-                format!("loses {} blobs that are only there", impact.loses_blobs),
+                &format!("loses {} blobs that are only there", impact.loses_blobs),
                 remedy,
+                false,
             );
+        }
+    }
+
+    fn quorum_remedy(&self) -> String {
+        let present = self.topology.present(self.voters);
+        match self.voters.iter().find(|voter| !present.contains(voter)) {
+            Some(voter) => format!("voter {voter} does not respond, so start or replace it"),
+            None => self
+                .remedy("autopilot spreads the votes, if it is on and every region has a node that all others reach")
+                .to_owned(),
         }
     }
 

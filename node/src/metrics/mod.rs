@@ -13,7 +13,7 @@ use metadata::log;
 use metadata::query;
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
-use proto::admin::WebhookStatus;
+use proto::admin::{Survival, WebhookStatus};
 use registry::{ReadLevel, Registry};
 use runtime::{JobStatus, Shutdown};
 use trust::{Credentials, LiveCredentials};
@@ -29,6 +29,7 @@ pub(crate) struct Collector {
     pub(crate) work: Shutdown,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) checks: crate::checks::Checks,
     pub(crate) disks: Disks,
     pub(crate) credentials: LiveCredentials,
     pub(crate) tls: Option<Arc<tls::Tls>>,
@@ -63,6 +64,7 @@ impl Collector {
         if let Err(error) = blob_directory(&mut page, &self.registry, &self.disks).await {
             tracing::warn!(%error, "failed to collect some metrics");
         }
+        regions(&mut page, self.checks.survival().await);
         Ok([page.0.gather(), prometheus::gather()].concat())
     }
 
@@ -71,6 +73,23 @@ impl Collector {
         let text = TextEncoder::new().encode_to_string(&self.gather().await?);
         text.map_err(|error| error.to_string())
     }
+}
+
+fn regions(page: &mut Page, survival: Option<Survival>) {
+    let Some(survival) = survival else {
+        return;
+    };
+    let unexpected = survival.unexpected_risks.len();
+    let kinds = [
+        ("chosen", survival.risks.len() - unexpected),
+        ("unexpected", unexpected),
+    ];
+    page.gauges(
+        "argosy_region_risks",
+        "Reasons why the cluster cannot lose just any region; absent with one region.",
+        ["kind"],
+        kinds.map(|(kind, count)| ([kind.to_owned()], count)),
+    );
 }
 
 /// The label is not `job`, which Prometheus sets itself.

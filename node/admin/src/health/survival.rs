@@ -20,6 +20,7 @@ impl Admin {
         if topology.regions().len() < 2 {
             return Ok(None);
         }
+        let topology = topology.seen_by(|node| registry.reaches(node));
         let unwritable = registry.unwritable().await;
         self.look(|view| {
             let layout = Layout {
@@ -30,11 +31,13 @@ impl Admin {
                 unwritable: &unwritable,
                 has_bucket: registry.has_bucket() && !topology.leaves_bucket,
             };
-            let risks = layout.risks();
+            let risks = layout.assess();
+            let unexpected = risks.iter().filter(|risk| !risk.is_chosen);
             Ok(Some(Survival {
                 goal: topology.goal.map(Goal::name).unwrap_or_default().to_owned(),
                 can_lose_any_region: risks.is_empty(),
-                risks,
+                unexpected_risks: unexpected.map(|risk| risk.text.clone()).collect(),
+                risks: risks.into_iter().map(|risk| risk.text).collect(),
                 lost_regions: topology.lost_regions.clone(),
             }))
         })
@@ -74,7 +77,9 @@ pub(super) fn warnings(survival: &Survival) -> Vec<String> {
     let risks = survival
         .risks
         .iter()
-        .filter(|_| survival.goal != Goal::Zone.name())
+        .filter(|risk| {
+            survival.goal != Goal::Zone.name() || survival.unexpected_risks.contains(risk)
+        })
         .cloned();
     survival
         .goal

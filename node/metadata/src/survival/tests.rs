@@ -144,3 +144,29 @@ fn a_renamed_region_leaves_its_rule_unsatisfiable_and_its_copies_stuck() {
     assert!(problems[0].contains(r#"shop/* cannot be satisfied: no node of the region "eu""#));
     assert!(problems[1].starts_with("14 misplaced copies cannot move"));
 }
+
+#[test]
+fn a_silent_voter_is_a_new_risk_beside_those_that_were_chosen() {
+    let unexpected = |topology: &Topology| {
+        let layout = Layout {
+            topology,
+            voters: &[1, 2, 3].map(NodeId),
+            groups: &[],
+            cut_pairs: &BTreeSet::new(),
+            unwritable: &[],
+            has_bucket: false,
+        };
+        assert!(!layout.risks().is_empty());
+        let risks = layout.assess().into_iter().filter(|risk| !risk.is_chosen);
+        Vec::from_iter(risks.map(|risk| risk.text))
+    };
+    let resident = with_rule(topology("eu us asia eu"), &["eu"]);
+    assert_eq!(unexpected(&resident), [""; 0]);
+    let mut silent = resident.seen_by(|node| node != NodeId(3));
+    assert_eq!(
+        unexpected(&silent)[0],
+        "losing region eu stops the quorum; voter 3 does not respond, so start or replace it"
+    );
+    silent.goal = Some(Goal::Zone);
+    assert_eq!(unexpected(&silent), [""; 0]);
+}
