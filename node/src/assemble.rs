@@ -220,6 +220,7 @@ impl Node {
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
+            outcomes: Default::default(),
             proxies: fronts::proxies(config),
         };
         let collector = parts.collector(&credentials, &work);

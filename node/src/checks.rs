@@ -42,6 +42,7 @@ pub(crate) struct Checks {
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) disks: crate::disks::Disks,
+    pub(crate) outcomes: crate::http::Outcomes,
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
@@ -106,6 +107,7 @@ impl Checks {
             ..Findings::default()
         });
         findings.problems.extend(self.autopilot.lost_majority());
+        findings.problems.extend(self.outcomes.problems(node));
         findings.warnings.extend(self.autopilot.warnings());
         findings.warnings.extend(disks);
         let refusal = self.proxies.warning();

@@ -53,6 +53,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::remotes::Remotes,
     pub(crate) requests: admin::requests::RecentRequests,
+    pub(crate) outcomes: http::Outcomes,
     pub(crate) proxies: http::Proxies,
 }
 
@@ -77,6 +78,7 @@ impl Parts<'_> {
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
             disks: self.disks(),
+            outcomes: self.outcomes.clone(),
             proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             pending: self.remotes.pending.clone(),
@@ -195,7 +197,11 @@ pub(crate) fn serve_http(
         gate,
     );
     front.attach(parts.remotes, calls);
-    front.record_in(parts.requests.clone(), parts.raft.node_id());
+    front.record_in(
+        parts.requests.clone(),
+        parts.outcomes.clone(),
+        parts.raft.node_id(),
+    );
     let https = security.tls.clone().map(|tls| Https {
         plain: front.clone().plain_router(tls.clone()),
         tls,

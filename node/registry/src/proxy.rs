@@ -229,6 +229,9 @@ fn understood(owner: NodeId, answer: UploadAnswer) -> RegistryError {
         UploadAnswer::TooLarge { limit_bytes } => RegistryError::BlobTooLarge { limit_bytes },
         UploadAnswer::Denied(reason) => RegistryError::Denied(reason),
         UploadAnswer::NodesDown(nodes) => RegistryError::NodesDown(nodes),
+        UploadAnswer::TooFewCopies { reached, wanted } => {
+            RegistryError::TooFewCopies { reached, wanted }
+        }
         UploadAnswer::Unavailable { reason } => {
             tracing::warn!(peer = %owner, %reason, "upload owner is unavailable");
             RegistryError::OwnerUnreachable
@@ -255,6 +258,9 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         RegistryError::BlobTooLarge { limit_bytes } => UploadAnswer::TooLarge { limit_bytes },
         RegistryError::Denied(reason) => UploadAnswer::Denied(reason),
         RegistryError::NodesDown(nodes) => UploadAnswer::NodesDown(nodes),
+        RegistryError::TooFewCopies { reached, wanted } => {
+            UploadAnswer::TooFewCopies { reached, wanted }
+        }
         error @ (RegistryError::RepositoryUnknown
         | RegistryError::BlobUnknown(_)
         | RegistryError::BlobLost(_)
@@ -269,7 +275,6 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         | RegistryError::LoginRequired
         | RegistryError::DeletesDisabled
         | RegistryError::Unwritable
-        | RegistryError::TooFewCopies { .. }
         | RegistryError::OwnerUnreachable
         | RegistryError::BucketUnavailable
         | RegistryError::Unavailable(_)

@@ -182,8 +182,16 @@ pub(crate) fn answer_to_wire(answer: UploadAnswer) -> wire::UploadReply {
         UploadAnswer::NodesDown(nodes) => Answer::NodesDown(wire::UploadNodesDown {
             nodes: nodes.into_iter().map(|node| node.0).collect(),
         }),
-        UploadAnswer::Unavailable { reason } => {
-            Answer::Unavailable(wire::UploadUnavailable { reason })
+        UploadAnswer::Unavailable { reason } => Answer::Unavailable(wire::UploadUnavailable {
+            reason,
+            ..Default::default()
+        }),
+        UploadAnswer::TooFewCopies { reached, wanted } => {
+            Answer::Unavailable(wire::UploadUnavailable {
+                reason: "too few copies".to_owned(),
+                reached_copies: reached,
+                wanted_copies: wanted,
+            })
         }
     };
     wire::UploadReply {
@@ -224,7 +232,11 @@ pub(crate) fn answer(reply: wire::UploadReply) -> Option<UploadAnswer> {
         Answer::NodesDown(wire::UploadNodesDown { nodes }) => {
             UploadAnswer::NodesDown(nodes.into_iter().map(NodeId).collect())
         }
-        Answer::Unavailable(wire::UploadUnavailable { reason }) => {
+        Answer::Unavailable(copies) if copies.wanted_copies > 0 => UploadAnswer::TooFewCopies {
+            reached: copies.reached_copies,
+            wanted: copies.wanted_copies,
+        },
+        Answer::Unavailable(wire::UploadUnavailable { reason, .. }) => {
             UploadAnswer::Unavailable { reason }
         }
     })

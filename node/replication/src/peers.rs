@@ -157,6 +157,13 @@ pub enum UploadAnswer {
     },
     /// Too few copies can be made while these nodes are down; the client may retry.
     NodesDown(Vec<NodeId>),
+    /// Too few copies could be made in time; the client may retry.
+    TooFewCopies {
+        /// Durable copies.
+        reached: u32,
+        /// Those that the rule asks for.
+        wanted: u32,
+    },
     /// A policy refuses the blob, for this reason.
     Denied(String),
     /// The session cannot go on now (no quorum, too few copies); the client may retry.

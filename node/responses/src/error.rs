@@ -10,6 +10,7 @@ use registry::error::RegistryError;
 use runtime::RequestScope;
 use serde_json::{Value, json};
 
+use crate::Fault;
 use crate::headers::{DOCKER_CONTENT_DIGEST, value};
 
 /// Seconds a client should wait before it tries again.
@@ -34,6 +35,7 @@ pub struct HttpError {
     internal: Option<String>,
     /// Why access was refused, for the access log.
     refusal: Option<String>,
+    fault: Option<Box<Fault>>,
 }
 
 impl HttpError {
@@ -50,6 +52,7 @@ impl HttpError {
             headers: Vec::new(),
             internal: None,
             refusal: None,
+            fault: None,
         }
     }
 
@@ -100,6 +103,11 @@ impl HttpError {
     /// Why access was refused, for the access log.
     pub fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
+    }
+
+    /// Set if the cluster is to blame.
+    pub fn fault(&self) -> Option<&Fault> {
+        self.fault.as_deref()
     }
 
     /// Adds `Retry-After`.
@@ -275,7 +283,18 @@ fn public_message(error: &RegistryError, status: StatusCode) -> String {
         {
             "the cluster cannot do this until every node is upgraded"
         }
-        StatusCode::SERVICE_UNAVAILABLE => "the cluster is unavailable, try again",
+        StatusCode::SERVICE_UNAVAILABLE => {
+            let cause =
+                String::from_iter(Fault::of(error).map(|fault| format!(": {}", fault.cause)));
+            let detail = match error {
+                RegistryError::TooFewCopies { reached, wanted } => {
+                    format!(" ({reached} of {wanted})")
+                }
+                RegistryError::ContentUnavailable(digest) => format!(" ({digest})"),
+                _ => String::new(),
+            };
+            return format!("the cluster is unavailable, try again{cause}{detail}");
+        }
         StatusCode::INSUFFICIENT_STORAGE => "the registry has no space left for this upload",
         _ => "an internal error occurred",
     };
@@ -289,6 +308,7 @@ impl From<RegistryError> for HttpError {
         if status.is_server_error() {
             answer = HttpError::new(status, code, public_message(&error, status));
             answer.internal = Some(error.to_string());
+            answer.fault = Fault::of(&error).map(Box::new);
         }
         let is_worth_a_retry = status == StatusCode::TOO_MANY_REQUESTS
             || (status.is_server_error() && status != StatusCode::INTERNAL_SERVER_ERROR);
@@ -342,5 +362,6 @@ fn references_unknown(digests: &[Digest]) -> HttpError {
         headers: Vec::new(),
         internal: None,
         refusal: None,
+        fault: None,
     }
 }

@@ -3,7 +3,9 @@
 //! This crate must not know routes or pages.
 
 mod error;
+mod fault;
 pub mod headers;
 mod services;
 
 pub use error::{Failure, HttpError, request_id};
+pub use fault::Fault;

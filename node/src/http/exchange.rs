@@ -17,9 +17,10 @@ use runtime::{RequestScope, Visit};
 
 use super::access::Gate;
 use super::headers::{self, DOCKER_CONTENT_DIGEST};
+use super::outcomes::{Failure, Target};
 use super::peer::Peer;
 use super::request::Head;
-use super::{Front, token, trace};
+use super::{Front, measure, token, trace};
 use crate::carried::{self, Carried};
 use crate::config::AccessLog;
 
@@ -29,6 +30,8 @@ const CLIENT_LEFT: u16 = 499;
 const SLOW: Duration = Duration::from_secs(1);
 /// 80 Mbit/s.
 const SLOW_BYTES_PER_MS: u64 = 10_000;
+
+const DETAIL_MAX_CHARS: usize = 300;
 
 /// Records its request when it is dropped: after the last byte, or when the client leaves.
 pub(super) struct Exchange {
@@ -96,6 +99,36 @@ impl Exchange {
         trace::log_error(error);
         self.outcome.refusal = error.refusal().map(str::to_owned);
         self.outcome.error = Some(error.internal().unwrap_or(error.message()).to_owned());
+        self.note_fault(error);
+    }
+
+    fn note_fault(&self, error: &HttpError) {
+        let caller = &self.head.caller;
+        // `health` reports a lost quorum by itself, and a client can ask for a state that no node has.
+        let is_excused = !self.front.registry.has_quorum()
+            || caller.min_revision.is_some()
+            || caller.wish.is_some();
+        let Some(mut fault) = error.fault().copied().filter(|_| !is_excused) else {
+            return;
+        };
+        let blob = self.head.parts.uri.path().rsplit_once("/blobs/");
+        fault.blob = fault.blob.or_else(|| oci::Digest::parse(blob?.1).ok());
+        if let Some(outcomes) = self.front.outcomes.get() {
+            outcomes.failed(Failure {
+                target: self.target(),
+                fault,
+                detail: format!("{:.DETAIL_MAX_CHARS$}", self.reason().unwrap_or_default()),
+                started: self.started,
+            });
+        }
+    }
+
+    fn target(&self) -> Target {
+        let parts = &self.head.parts;
+        (
+            measure::operation(&parts.method, parts.uri.path()),
+            self.repository(),
+        )
     }
 
     /// For a response whose status does not show that access was refused.
@@ -109,6 +142,9 @@ impl Exchange {
             response
                 .headers_mut()
                 .insert(headers::ARGOSY_NODE, node.clone());
+        }
+        if let Some(outcomes) = self.front.outcomes.get() {
+            outcomes.succeeded(response.status(), || self.target());
         }
         let announced = headers::text(response.headers(), CONTENT_LENGTH);
         let length = announced.and_then(|length| length.parse().ok());

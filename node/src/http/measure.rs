@@ -131,7 +131,7 @@ impl Carried for Received {
 }
 
 /// By the shape of the path alone, so that a malformed digest counts under the operation that was meant.
-fn operation(method: &Method, path: &str) -> &'static str {
+pub(super) fn operation(method: &Method, path: &str) -> &'static str {
     let path = path.trim_end_matches('/');
     match path {
         "/v2" => return "base",

@@ -16,6 +16,7 @@ mod location;
 mod manifests;
 mod measure;
 mod nearest;
+mod outcomes;
 mod peer;
 mod prefix;
 mod probes;
@@ -56,6 +57,7 @@ pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use self::listener::{HttpHandler, HttpListener, HttpServer};
 pub use ::web::WebServices;
 pub use location::Locations;
+pub(crate) use outcomes::Outcomes;
 pub(crate) use proxy_protocol::Proxies;
 pub(crate) use routes::Routes;
 pub use serve::{Https, ServeOptions, serve, serve_either};
@@ -107,6 +109,7 @@ pub struct Front {
     calls: OnceLock<rpc::WebCalls>,
     /// With this node's ID.
     requests: OnceLock<(RecentRequests, HeaderValue)>,
+    outcomes: OnceLock<Outcomes>,
 }
 
 /// What the main port serves besides `/v2/`.
@@ -168,6 +171,7 @@ impl Front {
             pending: OnceLock::new(),
             calls: OnceLock::new(),
             requests: OnceLock::new(),
+            outcomes: OnceLock::new(),
         })
     }
 
@@ -181,7 +185,13 @@ impl Front {
     }
 
     /// Keeps the requests that were refused, failed or were slow, and names this node in its responses.
-    pub(crate) fn record_in(&self, requests: RecentRequests, node: metadata::ids::NodeId) {
+    pub(crate) fn record_in(
+        &self,
+        requests: RecentRequests,
+        outcomes: Outcomes,
+        node: metadata::ids::NodeId,
+    ) {
+        self.outcomes.get_or_init(|| outcomes);
         self.requests.get_or_init(|| (requests, node.0.into()));
     }
 
