@@ -3,13 +3,15 @@
 //! Raft rules that out only while a majority keeps what it has acknowledged. After two of three machines are reverted, they elect a
 //! leader that lacks committed entries, and openraft would take the third node's applied entries for matching ones. Three checks run
 //! before Raft sees an append, each in constant time unless the leader repeats entries: log IDs, repeated entries, and checksums.
+//! A snapshot is compared by its log ID and by the gaps of its history.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use metadata::history::Checksum;
+use metadata::history::{self, Checksum, Gaps};
 use metadata::ids::LogIndex;
+use metadata::view::ViewError;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 
@@ -134,6 +136,31 @@ impl RaftNode {
         {
             self.history.diverge(index);
         }
+        Ok(!self.history.has_diverged())
+    }
+
+    /// The same for a snapshot through `last` from a leader that is not stale.
+    pub(crate) fn shares_snapshot(
+        &self,
+        last: LogId,
+        gaps: Option<&Gaps>,
+    ) -> Result<bool, ViewError> {
+        let applied = self.history.known().applied;
+        let mut fork = applied
+            .filter(|applied| !fit_one_log(last, *applied))
+            .map(|applied| applied.index);
+        if let (None, Some(gaps)) = (fork, gaps) {
+            fork = metadata::log::read(self, |view| {
+                // Raft ignores a snapshot that is not ahead, and this node may have gaps that came after it.
+                if view.applied().0 >= last.index {
+                    Ok(None)
+                } else {
+                    history::fork(view, gaps)
+                }
+            })?;
+        }
+        fork.into_iter()
+            .for_each(|index| self.history.diverge(index));
         Ok(!self.history.has_diverged())
     }
 

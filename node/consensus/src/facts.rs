@@ -70,3 +70,12 @@ pub(crate) fn nodes(state: &dyn StateStore) -> Result<Vec<NodeRecord>, ViewError
     })?;
     Ok(found)
 }
+
+pub(crate) fn gaps(state: &dyn StateStore) -> Result<metadata::history::Gaps, ViewError> {
+    let mut found = Default::default();
+    state.read(&mut |view| {
+        found = metadata::history::gaps(view)?;
+        Ok(())
+    })?;
+    Ok(found)
+}

@@ -53,6 +53,9 @@ pub(crate) const DELETED_TAGS_LEVEL: u32 = 6;
 /// From this level on a manifest needs a copy of each blob outside the lost regions.
 pub(crate) const PRESENT_COPY_LEVEL: u32 = 6;
 
+/// From this level on `apply` records the gaps of the history.
+pub(crate) const HISTORY_GAPS_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -1,15 +1,69 @@
 //! A running checksum of the applied commands. Two nodes that have the same one at an index have the same history.
+//!
+//! A leader that sends a snapshot no longer has the checksum at the follower's index. But a history can fork only at an election, which
+//! leaves a gap between two commands, so the checksums on both sides of each gap are kept.
 
-pub use proto::record::HistoryChecksum as Checksum;
+pub use proto::record::{HistoryChecksum as Checksum, HistoryGaps as Gaps};
+use proto::record::{HistoryGap, Resource};
 use sha2::{Digest as _, Sha256};
 
 use crate::changes::Overlay;
 use crate::codec::Record as _;
-use crate::feature_level::{HISTORY_LEVEL, is_active};
+use crate::feature_level::{HISTORY_GAPS_LEVEL, HISTORY_LEVEL, is_active};
 use crate::ids::LogIndex;
 use crate::key::{self, Table};
+use crate::resource::{self, Kind as _, SINGLETON};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
+
+const GAPS_MAX: usize = 1024;
+
+crate::plain_kind! {
+    StoredGaps(Gaps) = "history-gaps", const IN_BACKUPS: bool = false; const IS_BOOKKEEPING: bool = true;
+}
+
+/// Empty below feature level 6.
+pub fn gaps(view: &dyn MetadataView) -> Result<Gaps, ViewError> {
+    Ok(resource::get::<StoredGaps>(view, SINGLETON)?
+        .map(|stored| stored.body)
+        .unwrap_or_default())
+}
+
+/// An index at which the history of this state differs from a longer one that has the gaps `theirs`.
+pub fn fork(view: &dyn MetadataView, theirs: &Gaps) -> Result<Option<u64>, ViewError> {
+    let (Some(own), own_gap) = (checksum(view)?, gaps(view)?.gaps.pop()) else {
+        return Ok(None);
+    };
+    let before = |gap: &HistoryGap| gap.before.unwrap_or_default();
+    let passed = theirs
+        .gaps
+        .iter()
+        .rfind(|gap| before(gap).index < own.index);
+    let is_forgotten = passed.is_none() && theirs.gaps.len() >= GAPS_MAX;
+    let ends_otherwise = theirs
+        .gaps
+        .iter()
+        .any(|gap| before(gap).index == own.index && before(gap) != own);
+    Ok((ends_otherwise || (passed != own_gap.as_ref() && !is_forgotten)).then_some(own.index))
+}
+
+fn add_gap(state: &mut Overlay<'_>, before: Checksum, after: Checksum) -> Result<(), ViewError> {
+    let mut all = gaps(state)?;
+    all.gaps
+        .drain(..all.gaps.len().saturating_sub(GAPS_MAX - 1));
+    all.gaps.push(HistoryGap {
+        before: Some(before),
+        after: Some(after),
+    });
+    let record = Resource {
+        created: after.index,
+        revision: after.index,
+        in_backups: StoredGaps::IN_BACKUPS,
+        body: prost::Message::encode_to_vec(&all).into(),
+    };
+    state.put(key::resource(StoredGaps::NAME, SINGLETON), record.encode());
+    Ok(())
+}
 
 /// `None` below feature level 5.
 pub fn checksum(view: &dyn MetadataView) -> Result<Option<Checksum>, ViewError> {
@@ -38,6 +92,11 @@ pub fn extend(
         hash: u64::from_be_bytes(hash),
     };
     state.put(key::single(Table::History), next.encode());
+    if let Some(previous) = previous.filter(|previous| previous.index + 1 != at.0)
+        && is_active(state, HISTORY_GAPS_LEVEL)?
+    {
+        add_gap(state, previous, next)?;
+    }
     Ok(Some(next))
 }
 
@@ -53,6 +112,63 @@ mod tests {
             extend(&mut state, LogIndex(index), entry).unwrap();
         }
         checksum(&state).unwrap()
+    }
+
+    /// A character is an entry: a command, or with `-` one of Raft's own.
+    fn with_history<T>(
+        level: u32,
+        entries: &str,
+        read: impl FnOnce(&dyn MetadataView) -> Result<T, ViewError>,
+    ) -> T {
+        let world = World::at_level(level);
+        let mut state = Overlay::new(&world.view);
+        for (index, entry) in (8..)
+            .zip(entries.bytes())
+            .filter(|(_, entry)| *entry != b'-')
+        {
+            extend(&mut state, LogIndex(index), &[entry]).unwrap();
+        }
+        read(&state).unwrap()
+    }
+
+    fn has_forked(follower: &str, leader: &str) -> bool {
+        let theirs = with_history(HISTORY_GAPS_LEVEL, leader, gaps);
+        with_history(HISTORY_GAPS_LEVEL, follower, |view| fork(view, &theirs)).is_some()
+    }
+
+    #[test]
+    fn a_fork_at_any_election_shows_and_a_prefix_is_none() {
+        let leader = "ab-cd--ef-g";
+        for end in 0..=leader.len() {
+            assert!(!has_forked(&leader[..end], leader), "{end}");
+        }
+        for follower in [
+            "abx",
+            "abxyz",
+            "ab-x",
+            "ab--c",
+            "a-x",
+            "ax",
+            "ab-cdx",
+            "ab-cd--xf",
+            "ab-cd--e-x",
+        ] {
+            assert!(has_forked(follower, leader), "{follower}");
+        }
+        assert_eq!(
+            with_history(HISTORY_GAPS_LEVEL - 1, leader, gaps),
+            Gaps::default()
+        );
+    }
+
+    #[test]
+    fn gaps_that_the_leader_has_forgotten_prove_nothing() {
+        let leader = "a-".repeat(GAPS_MAX + 9);
+        assert_eq!(
+            with_history(HISTORY_GAPS_LEVEL, &leader, gaps).gaps.len(),
+            GAPS_MAX
+        );
+        assert!(!has_forked("a-a-a", &leader) && !has_forked(&leader[..99], &leader));
     }
 
     #[test]

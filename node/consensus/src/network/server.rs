@@ -47,7 +47,7 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("raft: {error}"))
 }
 
-fn diverged() -> Status {
+pub(super) fn diverged() -> Status {
     Status::failed_precondition("this node has applied another history than the leader")
 }
 

@@ -25,7 +25,7 @@ use trust::Bearer;
 use crate::log_store::blocking;
 use crate::network::client::{self, Connection, Rpc};
 use crate::network::convert;
-use crate::network::server::{malformed, speaks_for_itself, stopped};
+use crate::network::server::{diverged, malformed, speaks_for_itself, stopped};
 use crate::node::RaftNode;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::outgoing::Outgoing;
@@ -73,6 +73,11 @@ impl Connection {
             last,
             membership: Some(convert::stored_membership_to_wire(&meta.last_membership)),
             skipped_bytes,
+            gaps: Some(
+                self.outgoing
+                    .gaps()
+                    .map_err(|error| unreadable(std::io::Error::other(error)))?,
+            ),
             ..Default::default()
         };
         tracing::info!(node_id = %self.target, log_index = index, skipped_bytes, "sending a snapshot");
@@ -277,6 +282,12 @@ impl RaftNode {
             let why = "the snapshot is empty, or newer than its leader";
             return Err(Status::invalid_argument(why));
         };
+        if !self
+            .shares_snapshot(last, header.gaps.as_ref())
+            .map_err(failed)?
+        {
+            return Err(diverged());
+        }
         let mut turn = self.receive_turn()?;
         let mut incoming = self.go_on(turn.take(), last, &header)?;
         match self.receive_rest(&mut incoming, &mut parts).await {

@@ -39,6 +39,11 @@ struct Kept {
 }
 
 impl Outgoing {
+    /// Of the live state, which has all that any copy has.
+    pub(crate) fn gaps(&self) -> Result<metadata::history::Gaps, metadata::view::ViewError> {
+        crate::facts::gaps(&*self.state)
+    }
+
     pub(crate) fn new(state: Arc<dyn StateStore>, resume: Duration, entries_max: u64) -> Outgoing {
         Outgoing {
             state,

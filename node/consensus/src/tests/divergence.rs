@@ -69,6 +69,15 @@ async fn a_node_that_is_ahead_of_a_reverted_leader_serves_no_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_applied_what_the_others_lost_stops_and_keeps_it() {
+    third_node_stops(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_does_not_replace_what_the_others_lost() {
+    third_node_stops(true).await;
+}
+
+async fn third_node_stops(is_log_purged: bool) {
     let mut cluster = reverted(&["lost"]).await;
     for name in ["a", "b", "c", "d", "e"] {
         put(cluster.node(1), name).await.unwrap();
@@ -76,6 +85,11 @@ async fn a_node_that_has_applied_what_the_others_lost_stops_and_keeps_it() {
     // So that the third node is no better a candidate.
     for leader in [2, 1, 2, 1] {
         cluster.lead(leader).await;
+    }
+    if is_log_purged {
+        let leader = cluster.node(1);
+        put(leader, "f").await.unwrap();
+        leader.compact(leader.applied().0, soon()).await.unwrap();
     }
     cluster.start(3).await.unwrap();
     let third = cluster.node(3);
