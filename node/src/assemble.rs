@@ -262,7 +262,7 @@ impl Node {
         tracing::info!("joined");
         tokio::select! {
             biased;
-            index = self.raft.diverged() => Err(self.fence(crate::fenced::diverged(index))),
+            index = self.raft.diverged() => Err(self.fence(crate::fenced::diverged(index, self.raft.is_forgotten()))),
             reason = self.membership.superseded() => Err(self.fence(reason)),
             refused = self.bind_to_cluster() => Err(refused),
             retired = self.membership.retired() => Err(retired.map_or_else(Into::into, |()| StartupError::Retired)),

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use access::{Access, Mode};
 use admin::Admin;
+use consensus::Stranger;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use proto::admin::{Findings, Survival};
@@ -31,6 +32,23 @@ fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
         "clock skew: node {node} is {} s {direction} the leader; check NTP on both",
         skew_ms.unsigned_abs() / 1000
     ));
+}
+
+fn note_stranger(findings: &mut Findings, stranger: &Stranger, keeps_calling: bool) {
+    let line = match stranger {
+        Stranger::Forgotten { node, address } => format!(
+            "the machine at {address} claims to be node {node}, which this cluster does not know; stop it, or rejoin it with an empty data directory"
+        ),
+        Stranger::Rival { node, cluster_id } => format!(
+            "node {node} of another cluster, {cluster_id}, is running and calls this one as its own; stop it, or rejoin it with an empty data directory"
+        ),
+    };
+    let lines = if keeps_calling {
+        &mut findings.problems
+    } else {
+        &mut findings.warnings
+    };
+    lines.push(input::printable(&line).to_string());
 }
 
 #[derive(Clone)]
@@ -115,6 +133,9 @@ impl Checks {
             .warnings
             .extend(refusal.map(|text| format!("node {node} {text}")));
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
+        for (stranger, keeps_calling) in self.raft.strangers() {
+            note_stranger(&mut findings, &stranger, keeps_calling);
+        }
         self.note_authority(&mut findings);
         let is_unusable = |tls: &Arc<Tls>| {
             tls.certificate()

@@ -16,7 +16,10 @@ use crate::{credentials, enroll, remedy, seeds};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REMEDY: &str = "It keeps its data, and its log says how it rejoins";
 
-pub(crate) fn diverged(index: LogIndex) -> String {
+pub(crate) fn diverged(index: LogIndex, is_forgotten: bool) -> String {
+    if is_forgotten {
+        return "this node's cluster does not know it, for example because the voters were reverted to a time before it joined".to_owned();
+    }
     format!(
         "this node's applied history differs from the leader's at log index {index}, for example because other nodes were reverted"
     )

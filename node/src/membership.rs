@@ -53,7 +53,7 @@ impl Membership {
     ) -> Membership {
         let membership = Membership {
             autopilot: Autopilot::new(raft.clone(), work.clone()),
-            finding: crate::search::start(config, raft, credentials, work),
+            finding: crate::search::start(config, raft, registry, credentials, work),
             config: Arc::new(config.clone()),
             raft: raft.clone(),
             registry: registry.clone(),

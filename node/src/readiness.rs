@@ -1,13 +1,14 @@
 //! Whether this node can serve.
 
 use consensus::RaftNode;
-use metadata::log::{self, Behind, MetadataLog as _};
+use metadata::log::{self, Behind, MetadataLog as _, Ownership};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use registry::Registry;
 use storage::blob::{BlobHealth, BlobStore, DirectoryBlobs};
 
 const AWAITS_VOTE: &str = "the former node at this address still has its vote";
+const LOST_BUCKET: &str = "this node is fenced from its bucket, which has another owner; it takes no pushes, and its tags may be old";
 
 /// Why the node cannot serve; `None` when it can.
 ///
@@ -18,7 +19,10 @@ pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
 
 /// [`reason`] for any blob store.
 pub(crate) async fn reason_with(raft: &RaftNode, blobs: &dyn BlobStore) -> Option<String> {
-    match of_raft(raft).or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned())) {
+    let reason = of_raft(raft)
+        .or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned()))
+        .or_else(|| (raft.ownership() == Ownership::Fenced).then(|| LOST_BUCKET.to_owned()));
+    match reason {
         None => blobs.trouble().await,
         reason => reason,
     }

@@ -1,5 +1,5 @@
 //! A node without a quorum asks who is at the addresses that it knows. It finds members that have moved, a successor of its
-//! cluster, or peers with another secret.
+//! cluster, or peers with another secret. A node with a quorum asks only at the addresses of silent members, and only for a recovery.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,10 +9,13 @@ use consensus::{Member, RaftNode};
 use futures::future::join_all;
 use metadata::ids::NodeId;
 use metadata::lineage::{self, Lineage};
-use metadata::log::{self, MetadataLog as _};
+use metadata::log::{self, MetadataLog as _, Ownership};
+use metadata::profile::BlobDuty;
 use metadata::query;
+use metadata::view::MetadataView;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{IdentifyRequest, Identity};
+use registry::Registry;
 use runtime::{Job, Shutdown};
 use tokio::sync::watch;
 use trust::{ANY_NODE, Dialer, LiveCredentials};
@@ -108,7 +111,7 @@ fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Findi
         .min_by_key(|finding| !matches!(finding, Finding::Successor(_)))
 }
 
-/// An only voter is its own quorum, also after one of its spares was recovered without it. No drill may stop it.
+/// Voters keep their quorum after another member was recovered without them. No drill may stop them.
 fn find_recovery(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
     answers.iter().find_map(|answer| match answer {
         (
@@ -151,6 +154,7 @@ async fn identify(dialer: &Dialer, address: &str) -> Answer {
 struct Search {
     config: Config,
     raft: Arc<RaftNode>,
+    registry: Arc<Registry>,
     credentials: LiveCredentials,
 }
 
@@ -158,12 +162,14 @@ struct Search {
 pub(crate) fn start(
     config: &Config,
     raft: &Arc<RaftNode>,
+    registry: &Arc<Registry>,
     credentials: &LiveCredentials,
     work: &Shutdown,
 ) -> watch::Receiver<Option<Finding>> {
     let search = Search {
         config: config.clone(),
         raft: raft.clone(),
+        registry: registry.clone(),
         credentials: credentials.clone(),
     };
     let (finding, receiver) = watch::channel(None);
@@ -194,22 +200,39 @@ impl Search {
         self.raft.sole_voter() == Some(self.raft.node_id())
     }
 
-    fn is_due(&self) -> bool {
-        let is_silent = |node| {
-            node != self.raft.node_id()
+    /// An only voter looks for every member, since it never loses its quorum when they move.
+    fn misses(&self, node: NodeId) -> bool {
+        if self.is_only_voter() {
+            return node != self.raft.node_id()
                 && self
                     .raft
                     .silence(node)
-                    .is_none_or(|silence| silence > INTERVAL)
-        };
+                    .is_none_or(|silence| silence > INTERVAL);
+        }
+        // Edges are offline for days, and no cluster is recovered from one.
+        let is_edge =
+            |view: &dyn MetadataView| {
+                Ok(query::node(view, node)?
+                    .is_some_and(|known| known.profile.blobs == BlobDuty::Cache))
+            };
+        !self.registry.responds(node) && matches!(log::read(&*self.raft, is_edge), Ok(false))
+    }
+
+    fn is_due(&self) -> bool {
         !self.raft.has_quorum()
-            || (self.is_only_voter()
-                && self
-                    .raft
-                    .status()
-                    .members
-                    .iter()
-                    .any(|member| is_silent(member.node)))
+            || self
+                .raft
+                .status()
+                .members
+                .iter()
+                .any(|member| self.misses(member.node))
+    }
+
+    /// A recovered cluster that finds the bucket's owner alive is fenced itself, so the owner must stay.
+    fn may_own_bucket(&self) -> bool {
+        self.registry.has_bucket()
+            && self.raft.ownership() != Ownership::Fenced
+            && matches!(log::read(&*self.raft, bucket::in_use), Ok(Some(_)))
     }
 
     async fn round(&self) -> Option<Finding> {
@@ -232,6 +255,10 @@ impl Search {
             *node != self.raft.node_id() && *address != self.config.grpc_advertise
         });
         let mut addresses = seeds::read(&self.config).unwrap_or_default();
+        if self.raft.has_quorum() && !self.is_only_voter() {
+            addresses.clear();
+            members.retain(|(node, _)| self.misses(*node));
+        }
         addresses.extend(members.iter().map(|(_, address)| address.clone()));
         let ask = async |address: &String| {
             let answer = identify(&dialer, address).await;
@@ -247,11 +274,10 @@ impl Search {
             (member.map(|(node, _)| *node), answer)
         };
         let answers = join_all(addresses.iter().map(ask)).await;
-        if self.is_only_voter() {
-            find_recovery(&own, &answers)
-        } else {
-            conclude(&own, &answers).filter(|_| !self.raft.has_quorum())
-        }
+        let recovery = find_recovery(&own, &answers).filter(|_| !self.may_own_bucket());
+        recovery.or_else(|| {
+            conclude(&own, &answers).filter(|_| !self.raft.has_quorum() && !self.is_only_voter())
+        })
     }
 
     /// Tries this peer's address, and those at which it reaches the others.
@@ -345,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_recovery_at_a_members_address_stops_an_only_voter() {
+    fn only_a_recovery_at_a_members_address_stops_a_quorum() {
         let own = Lineage {
             cluster_id: "ours".to_owned(),
             ..Lineage::default()

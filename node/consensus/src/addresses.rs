@@ -79,6 +79,9 @@ impl RaftNode {
             self.note_removal();
             return;
         }
+        if answers.iter().flatten().any(|answer| answer.is_forgotten) {
+            return self.history.note_forgotten(self.applied());
+        }
         if answers
             .iter()
             .flatten()

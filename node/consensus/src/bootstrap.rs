@@ -214,6 +214,8 @@ impl RaftNode {
             node: self.options.node.0,
             disk_id: self.options.disk_id.clone(),
             grpc_address: self.options.grpc_address.clone(),
+            is_registered: self.has_record(self.options.node)
+                && self.cluster.peers.cluster().is_some(),
         };
         let answer = tokio::time::timeout(
             PROBE_TIMEOUT,
@@ -275,6 +277,7 @@ impl RaftNode {
             leader,
             replication: Some(self.replication_settings()),
             has_quorum: Some(self.quorum.has_quorum()),
+            is_forgotten: false,
         })
     }
 }

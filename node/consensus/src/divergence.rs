@@ -36,6 +36,7 @@ struct Known {
     checksums: VecDeque<Checksum>,
     /// A leader's, at an index that this node has yet to apply.
     expected: Option<Checksum>,
+    is_forgotten: bool,
 }
 
 impl Known {
@@ -60,7 +61,7 @@ impl History {
         *self.known() = Known {
             applied,
             checksums: checksum.into_iter().collect(),
-            expected: None,
+            ..Known::default()
         };
     }
 
@@ -98,6 +99,12 @@ impl History {
             .send_modify(|at| *at = at.or(Some(LogIndex(index))));
     }
 
+    /// The cluster lacks this node's registration, so its history through `applied` is another.
+    pub(crate) fn note_forgotten(&self, applied: LogIndex) {
+        self.known().is_forgotten = true;
+        self.diverge(applied.0);
+    }
+
     pub(crate) fn has_diverged(&self) -> bool {
         self.diverged.borrow().is_some()
     }
@@ -117,6 +124,11 @@ impl RaftNode {
         let found = diverged.wait_for(Option::is_some).await.map(|at| *at);
         // The sender is a part of this node.
         found.ok().flatten().unwrap_or_default()
+    }
+
+    /// Whether the reason of [`RaftNode::diverged`] is that the cluster does not know this node.
+    pub fn is_forgotten(&self) -> bool {
+        self.history.known().is_forgotten
     }
 
     /// Compares an append with what this node has applied, and returns whether they fit.

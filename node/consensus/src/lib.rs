@@ -47,6 +47,7 @@ mod standing;
 mod startup;
 mod state_machine;
 mod status;
+mod strangers;
 mod types;
 mod voters;
 
@@ -64,3 +65,4 @@ pub use recovery::take_over;
 pub use removal::{DrainStatus, GivenUp, RemoveOptions};
 pub use restore::{FROM_BUCKET, IncomingState};
 pub use status::{MemberStatus, Role, Status};
+pub use strangers::Stranger;

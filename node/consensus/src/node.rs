@@ -65,6 +65,7 @@ pub struct RaftNode {
     recent_tags: RecentTags,
     pub(crate) history: History,
     pub(crate) applying: crate::stall::Applying,
+    pub(crate) strangers: crate::strangers::Strangers,
     joined: AtomicBool,
     /// Set when a peer knows this node with another disk.
     pub(crate) disk_refused: watch::Sender<bool>,
@@ -147,6 +148,7 @@ impl RaftNode {
             recent_tags,
             history,
             applying,
+            strangers: Default::default(),
             joined: AtomicBool::new(false),
             disk_refused: watch::Sender::new(false),
             log_confirmed: AtomicBool::new(false),

@@ -137,6 +137,15 @@ impl Registry {
         node == self.log.node_id() || self.peers.is_heard(node)
     }
 
+    /// Whether a member is this node, or has responded to its pings for the last seconds.
+    pub fn responds(&self, node: NodeId) -> bool {
+        node == self.log.node_id()
+            || self
+                .peers
+                .contact(node)
+                .is_some_and(|contact| contact.is_steady())
+    }
+
     /// The members to which this node's link passes pings but no data.
     pub fn blocked_peers(&self) -> Result<Vec<NodeId>> {
         let nodes = log::read(&*self.log, query::nodes)?.into_iter();

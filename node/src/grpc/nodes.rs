@@ -39,6 +39,23 @@ impl AdminParts {
         others.chain([(self.raft.node_id(), own)]).collect()
     }
 
+    /// Why a member that responds takes no part. A node without its data has no ID for its certificate, but says why it waits.
+    async fn refusal(&self, node: NodeId, status: &Status) -> Option<String> {
+        let refusal = rpc::refusal(status)?;
+        let ask = async {
+            trust::refused_certificate(status)?;
+            let mut client = crate::seeds::connect(&self.raft.address_of(node)?, &self.dialer)
+                .await
+                .ok()?;
+            let waits = client.identify(wire::IdentifyRequest {}).await.err()?;
+            let is_from_lobby =
+                waits.code() == Code::Unavailable && std::error::Error::source(&waits).is_none();
+            is_from_lobby.then(|| waits.message().to_owned())
+        };
+        let reason = tokio::time::timeout(STATUS_TIMEOUT, Box::pin(ask)).await;
+        Some(reason.ok().flatten().unwrap_or(refusal))
+    }
+
     /// The call for the leader; `None` if this node has to respond itself.
     pub(super) async fn forward<T: Clone>(
         &self,
@@ -80,17 +97,18 @@ impl Nodes for AdminParts {
                 .await
         };
         let replies = join_all(members.fan_out(members.others(), timeout, call)).await;
-        let mut others = Vec::new();
+        let (mut others, mut refused) = (Vec::new(), Vec::new());
         for (node, reply) in replies {
-            match (
-                reply,
-                own.members.iter_mut().find(|member| member.id == node.0),
-            ) {
-                (Ok(reply), _) => others.push(reply),
-                (Err(status), Some(member)) => {
-                    member.refusal = rpc::refusal(&status).unwrap_or_default()
+            match reply {
+                Ok(reply) => others.push(reply),
+                Err(status) => {
+                    refused.push(async move { (node, self.refusal(node, &status).await) })
                 }
-                (Err(_), None) => {}
+            }
+        }
+        for (node, refusal) in join_all(refused).await {
+            if let Some(member) = own.members.iter_mut().find(|member| member.id == node.0) {
+                member.refusal = refusal.unwrap_or_default();
             }
         }
         Ok((own, others))

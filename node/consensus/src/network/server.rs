@@ -7,6 +7,7 @@ use bytes::Bytes;
 use metadata::codec;
 use metadata::command::Command;
 use metadata::ids::NodeId;
+use metadata::view::ViewError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use proto::raft as wire;
 use proto::raft::raft_server::{Raft, RaftServer};
@@ -73,6 +74,9 @@ impl Service {
         let other_disk = disk.filter(|disk| *disk != self.node.options.disk_id);
         match (theirs, self.node.cluster.peers.cluster()) {
             (Some(theirs), Some(ours)) if theirs != ours => {
+                if let Some(Bearer::Node(caller)) = Self::bearer(request) {
+                    self.node.strangers.note_rival(NodeId(caller), theirs);
+                }
                 if let Some(disk) = other_disk {
                     self.node.refuse_cluster(theirs, disk);
                 }
@@ -365,14 +369,16 @@ impl Raft for Service {
         let request = request.into_inner();
         let asking = NodeId(request.node);
         speaks_for_itself(bearer, asking.0)?;
+        let failed = |error: ViewError| Status::internal(error.to_string());
+        let is_forgotten = self.node.has_forgotten(&request).await.map_err(failed)?;
         self.node.look_for_caller(Member {
             node: asking,
             grpc_address: request.grpc_address,
         });
-        self.node
-            .answer_probe(asking)
-            .map(Response::new)
-            .map_err(|error| Status::internal(error.to_string()))
+        Ok(Response::new(wire::ProbeResponse {
+            is_forgotten,
+            ..self.node.answer_probe(asking).map_err(failed)?
+        }))
     }
 }
 
