@@ -20,6 +20,7 @@ import urllib.request
 
 import servers as _  # First: it puts tests/ on the path.
 import airgap
+import backlog
 import copies
 import crowds
 import distance
@@ -43,7 +44,7 @@ from servers import start_argosy, start_peer
 MIB = 1 << 20
 PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
-OWN_PARTS = {**tending.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
+OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
              **space.PARTS}
 
