@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import threading
 
 import pytest
@@ -62,12 +63,18 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     page = ["curl", "-sS", "--cacert", world.ca, "-u", f"admin:{world.password}", f"https://{first.host}/ui/cluster"]
     assert "Any one region can be lost" in run(*page)
 
+    def risks(node):
+        page = run("curl", "-sS", "--cacert", world.ca, f"https://{node.host}/metrics")
+        return {kind: int(count) for kind, count in re.findall(r'^argosy_region_risks.kind="(\w+)". (\d+)', page, re.M)}
+
+    assert risks(us) == {"chosen": 0, "unexpected": 0}
     contents.push(first, "before")
     for node in world.of("eu"):
         node.kill()
     wait_for(lambda: contents.push(us, "during"), "a push without eu", 40)
     assert not contents.failures(us)
     assert health(us)["survival"]["lost_regions"] == ["eu"]
+    assert risks(us)["unexpected"]
     refused = us.attempt("member", "drain", world.of("us")[1].id, "--no-wait")
     assert (refused.returncode, "region eu is lost" in refused.stderr) == (1, True)
     for node in world.of("eu"):
@@ -78,6 +85,7 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     us.admin("placement", "set", tmp_path / "rules.toml")
     contents.push(us, "resident")
     us.says("losing region us loses app", "health")
+    wait_for(lambda: risks(us) == {"chosen": 1, "unexpected": 0}, "the rule is the only risk", 20)
     (tmp_path / "rules.toml").write_text("")
     us.admin("placement", "set", tmp_path / "rules.toml")
     wait_survives(us)

@@ -6,7 +6,7 @@ import pytest
 
 from harness.cluster import Cluster, binary, wait_for
 from harness.governance import digest_of, refused
-from harness.probes import admin, attempt
+from harness.probes import admin, attempt, readyz
 from harness.registry import expect, sha256
 from harness.remotes import BUCKET, tap
 from harness.shell import run
@@ -57,6 +57,7 @@ def test_an_empty_node_takes_over_once_the_owner_has_stopped(store, conditional)
             images["v3"] = second.registry().image("app", "v3")
             first.start()
             says(first, "another cluster")
+            wait_for(lambda: (readyz(first), readyz(first, "?for=pull")) == (503, 200), "it serves only pulls", 10)
             expect(first.registry().put_manifest("app", "fenced", images["v1"].body), 503)
 
             second.stop()
@@ -81,9 +82,10 @@ def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
         node.stop()
         before = store.names()
         copy_back(tmp_path / "saved", node.directory / "data")
-        cluster.start()
+        node.start()
         says(node, "job bucket-sweep")
         says(node, "this node is fenced")
+        assert (readyz(node), readyz(node, "?for=pull")) == (503, 200)
         assert admin(node, "bucket", "status")["is_fenced"]
         registry = node.registry()
         expect(registry.finish(registry.start("app"), sha256(b"x"), b"x"), 503)
@@ -91,6 +93,7 @@ def test_an_older_disk_is_fenced_until_it_is_claimed(store, tmp_path):
         assert store.names() == before
 
         admin(node, "bucket", "claim", "--yes")
+        node.wait_ready()
         images["v2"] = registry.image("app", "v2")
         node.stop()
         shutil.rmtree(node.directory / "data")
@@ -256,7 +259,7 @@ def test_a_fenced_copy_runs_no_sync_rule_even_after_it_has_left(store, tmp_path)
         admin(node, "sync", "run", "out")
         node.stop()
         copy_back(tmp_path / "saved", node.directory / "data")
-        cluster.start()
+        node.start()
         says(node, "this node is fenced")
         with tap(store.url) as broken:
             broken.fail(503)

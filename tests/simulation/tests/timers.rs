@@ -239,3 +239,30 @@ fn health_lists_the_jobs_of_collection_repair_and_consensus() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn health_fails_while_pushes_do_and_passes_again_without_traffic() -> Result<()> {
+    on_cluster(holders(3), &[], async |cluster| {
+        let reports_pushes =
+            || async {
+                let problems = cluster.operator(1).health().await?.problems;
+                anyhow::Ok(problems.iter().any(|line| {
+                    line.starts_with("pushes fail on node") && line.contains("free space")
+                }))
+            };
+        for _ in 0..15 {
+            ensure!(
+                status(cluster, 0, "/v2/team/app/manifests/unknown").await?
+                    == StatusCode::NOT_FOUND
+            );
+            sleep(Duration::from_secs(1)).await;
+        }
+        ensure!(cluster.operator(1).health().await?.healthy);
+        act(cluster, &[Action::FillDisk(1), Action::FillDisk(2)]).await?;
+        ensure!(keeps_writing(cluster, 0).await.is_err() && reports_pushes().await?);
+        act(cluster, &[Action::FreeDisk(1), Action::FreeDisk(2)]).await?;
+        sleep(Duration::from_secs(60)).await;
+        ensure!(!reports_pushes().await?);
+        Ok(())
+    })
+}

@@ -1,0 +1,71 @@
+"""Nodes that their cluster has replaced or forgotten stop serving, and `health` names what it sees."""
+
+import json
+import shutil
+
+import pytest
+
+from harness.cluster import wait_for
+from harness.probes import readyz
+
+
+def is_fenced(node, reason):
+    response = node.registry().request("GET", "/readyz?for=pull")
+    assert (response.status, reason in response.body.decode()) == (503, True), response.body
+    return (node.directory / "data/fenced").exists()
+
+
+@pytest.mark.full
+def test_two_old_voters_that_return_after_a_recovery_fence_themselves(fleet):
+    survivor, *old = fleet.three()
+    wait_for(lambda: fleet.push(survivor), "a push", 10)
+    for node in fleet.nodes:
+        node.kill()
+    survivor.argosy("recover", "--without=2,3")
+    for node in old:
+        node.start()
+    for node in old:
+        node.wait_ready()
+    survivor.start()
+    for node in old:
+        wait_for(lambda node=node: is_fenced(node, "recovered as cluster"), f"node {node.id} is fenced", 30)
+    survivor.wait_ready()
+    wait_for(lambda: fleet.pull_all(survivor), "the image", 10)
+
+
+def test_an_edge_that_its_reverted_cluster_does_not_know_fences_itself(fleet):
+    first = fleet.init()
+    first.start()
+    first.wait_ready()
+    data, saved = first.directory / "data", first.directory / "saved"
+    first.pause()
+    # Like a block-level snapshot, a directory without PLACE is not seen as a copy.
+    shutil.copytree(data, saved, ignore=shutil.ignore_patterns("PLACE"))
+    first.resume()
+    edge = fleet.join("--edge")
+    first.wipe()
+    saved.rename(data)
+    first.start()
+    wait_for(lambda: is_fenced(edge, "does not know it"), "the edge is fenced", 30)
+    first.says(f"the machine at {edge.grpc} claims to be node 2", "health")
+
+    edge.wipe()
+    edge.start()
+    edge.wait_ready()
+    assert "claims to be" not in str(json.loads(first.attempt("--output=json", "health").stdout))
+
+
+def test_health_names_a_volume_that_is_not_mounted(fleet):
+    first = fleet.init()
+    first.start()
+    first.wait_ready()
+    second = fleet.join()
+    peers, data = second.config.with_suffix(".peers"), second.directory / "data"
+    second.stop()
+    data.rename(second.directory / "unmounted")
+    data.mkdir(0o700)
+    lines = [line for line in peers.read_text().splitlines() if not line.startswith("# volume:")]
+    peers.write_text("\n".join([*lines, f"# volume: {data}\n"]))
+    second.start()
+    first.says("node 2 does not take part: this node is empty and waits to join: its volume is not mounted", "health")
+    assert readyz(second) == 503
