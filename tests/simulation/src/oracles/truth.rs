@@ -99,13 +99,15 @@ pub(super) async fn pull_from_ready_nodes(cluster: &Cluster, facts: &Facts) -> V
         let deadline = tokio::time::Instant::now() + BOUND;
         loop {
             was_ready &= client.ready().await.is_ok();
+            // A push may bring a missing blob back while this pull fails.
+            let had_copies = reaches_copies(cluster, facts, machine, &image);
             let Err(error) = client.pull_checked(&image).await else {
                 cluster.count("judged: pulls");
                 return None;
             };
             was_ready &= client.ready().await.is_ok();
             if tokio::time::Instant::now() >= deadline {
-                if was_ready && reaches_copies(cluster, facts, machine, &image) {
+                if was_ready && had_copies && reaches_copies(cluster, facts, machine, &image) {
                     cluster.found(Rule::Ready, format!("machine {machine} is ready and reaches the copies of {image}, but {error}"));
                 }
                 return Some(format!("a pull of {image}: {error}"));
