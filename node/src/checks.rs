@@ -37,13 +37,14 @@ fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
 fn note_stranger(findings: &mut Findings, stranger: &Stranger, keeps_calling: bool) {
     let line = match stranger {
         Stranger::Forgotten { node, address } => format!(
-            "the machine at {address} claims to be node {node}, which this cluster does not know; stop it, or rejoin it with an empty data directory"
+            "the machine at {address} claims to be node {node}, and this cluster does not know it; it fences itself, and can rejoin with an empty data directory"
         ),
         Stranger::Rival { node, cluster_id } => format!(
             "node {node} of another cluster, {cluster_id}, is running and calls this one as its own; stop it, or rejoin it with an empty data directory"
         ),
     };
-    let lines = if keeps_calling {
+    // A forgotten node stays listed long after it has fenced itself.
+    let lines = if keeps_calling && matches!(stranger, Stranger::Rival { .. }) {
         &mut findings.problems
     } else {
         &mut findings.warnings
@@ -135,6 +136,9 @@ impl Checks {
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
         for (stranger, keeps_calling) in self.raft.strangers() {
             note_stranger(&mut findings, &stranger, keeps_calling);
+        }
+        if let Some(rival @ crate::search::Finding::Rival(..)) = &*self.finding.borrow() {
+            findings.problems.push(rival.describe());
         }
         self.note_authority(&mut findings);
         let is_unusable = |tls: &Arc<Tls>| {

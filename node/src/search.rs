@@ -1,8 +1,10 @@
 //! A node without a quorum asks who is at the addresses that it knows. It finds members that have moved, a successor of its
 //! cluster, or peers with another secret. A node with a quorum asks only at the addresses of silent members, and only for a recovery.
 
+mod verdict;
+
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use consensus::{Member, RaftNode};
@@ -20,6 +22,8 @@ use runtime::{Job, Shutdown};
 use tokio::sync::watch;
 use trust::{ANY_NODE, Dialer, LiveCredentials};
 
+pub(crate) use self::verdict::Finding;
+use self::verdict::{Answer, conclude, find_recovery, others};
 use crate::config::Config;
 use crate::{remedy, seeds};
 
@@ -27,108 +31,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Enough for a new connection over a satellite link.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-
-#[derive(Debug)]
-enum Answer {
-    Identified(Identity),
-    /// Version 0.3.0 or older, with this secret.
-    Old,
-    OtherSecret,
-    Silent,
-}
-
-/// Why this node may never find its quorum again.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
-    /// This cluster has taken over from that of this node.
-    Successor(String),
-    /// At that member's address.
-    OtherCluster(NodeId),
-    OtherSecret(NodeId),
-}
-
-impl Finding {
-    /// Clients see it, so it names no address or file.
-    pub(crate) fn describe(&self) -> String {
-        match self {
-            Finding::Successor(cluster) => {
-                format!("this node's cluster was restored or recovered as cluster {cluster}")
-            }
-            Finding::OtherCluster(node) => {
-                format!("a node of another cluster is at the address of node {node}")
-            }
-            Finding::OtherSecret(node) => format!(
-                "the peer at the address of node {node} has a different secret or CA; this node's log says how it rejoins"
-            ),
-        }
-    }
-}
-
-/// A descendant of this node's cluster, or a working branch that was restored from a backup of one of its ancestors.
-fn succeeds(other: &Lineage, own: &Lineage, has_quorum: bool) -> bool {
-    let descends = |child: &Lineage, parent: &Lineage| {
-        child
-            .ancestors
-            .iter()
-            .any(|one| one.cluster_id == parent.cluster_id)
-    };
-    descends(other, own)
-        || (has_quorum && other.registry_id == own.registry_id && !descends(own, other))
-}
-
-/// `answers` come with the member whose address was asked, if any.
-///
-/// A restore drill has the same descent as a real successor. So one counts only at a member's address, and only while nothing shows
-/// that the old cluster lives. Another learner without a quorum shows nothing: two edges would wait for each other for ever.
-fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
-    let (mut findings, mut may_live) = (Vec::new(), false);
-    for (member, answer) in answers {
-        match answer {
-            Answer::Identified(
-                peer @ Identity {
-                    lineage: Some(lineage),
-                    ..
-                },
-            ) => {
-                if lineage.cluster_id == own.cluster_id {
-                    may_live |= peer.is_voter || peer.has_quorum;
-                } else if let Some(member) = *member {
-                    findings.extend(
-                        succeeds(lineage, own, peer.has_quorum)
-                            .then(|| Finding::Successor(lineage.cluster_id.clone())),
-                    );
-                    findings.push(Finding::OtherCluster(member));
-                }
-            }
-            Answer::Old => may_live |= member.is_some(),
-            Answer::OtherSecret => findings.extend(member.map(Finding::OtherSecret)),
-            Answer::Identified(_) | Answer::Silent => {}
-        }
-    }
-    findings.retain(|finding| !(may_live && matches!(finding, Finding::Successor(_))));
-    findings
-        .into_iter()
-        .min_by_key(|finding| !matches!(finding, Finding::Successor(_)))
-}
-
-/// Voters keep their quorum after another member was recovered without them. No drill may stop them.
-fn find_recovery(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
-    answers.iter().find_map(|answer| match answer {
-        (
-            Some(_),
-            Answer::Identified(Identity {
-                lineage: Some(other),
-                ..
-            }),
-        ) => {
-            let mut ancestors = other.ancestors.iter();
-            let is_recovered =
-                ancestors.any(|one| one.cluster_id == own.cluster_id && one.was_recovered);
-            is_recovered.then(|| Finding::Successor(other.cluster_id.clone()))
-        }
-        _ => None,
-    })
-}
 
 async fn identify(dialer: &Dialer, address: &str) -> Answer {
     let call = async {
@@ -156,6 +58,8 @@ struct Search {
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
     credentials: LiveCredentials,
+    /// A cluster that ran beside this one's quorum. It is no successor, also when that quorum is lost later.
+    drill: Mutex<Option<String>>,
 }
 
 /// The latest finding.
@@ -171,6 +75,7 @@ pub(crate) fn start(
         raft: raft.clone(),
         registry: registry.clone(),
         credentials: credentials.clone(),
+        drill: Mutex::default(),
     };
     let (finding, receiver) = watch::channel(None);
     let mut job = Job::new(work, "peer-search", "search for peers", IDLE_INTERVAL);
@@ -200,32 +105,21 @@ impl Search {
         self.raft.sole_voter() == Some(self.raft.node_id())
     }
 
-    /// An only voter looks for every member, since it never loses its quorum when they move.
+    /// Whether to ask at a node's address although this node has a quorum.
     fn misses(&self, node: NodeId) -> bool {
-        if self.is_only_voter() {
-            return node != self.raft.node_id()
-                && self
-                    .raft
-                    .silence(node)
-                    .is_none_or(|silence| silence > INTERVAL);
-        }
-        // Edges are offline for days, and no cluster is recovered from one.
-        let is_edge =
-            |view: &dyn MetadataView| {
-                Ok(query::node(view, node)?
-                    .is_some_and(|known| known.profile.blobs == BlobDuty::Cache))
-            };
-        !self.registry.responds(node) && matches!(log::read(&*self.raft, is_edge), Ok(false))
+        // Edges are offline for days, and no cluster is recovered from one. An only voter follows those that move.
+        let is_skipped = |view: &dyn MetadataView| {
+            let is_edge = query::node(view, node)?
+                .is_some_and(|known| known.profile.blobs == BlobDuty::Cache);
+            Ok(is_edge && !self.is_only_voter())
+        };
+        !self.registry.responds(node) && matches!(log::read(&*self.raft, is_skipped), Ok(false))
     }
 
+    /// After a recovery, the lost nodes are registered but no members.
     fn is_due(&self) -> bool {
-        !self.raft.has_quorum()
-            || self
-                .raft
-                .status()
-                .members
-                .iter()
-                .any(|member| self.misses(member.node))
+        let registered = log::read(&*self.raft, query::nodes).unwrap_or_default();
+        !self.raft.has_quorum() || registered.iter().any(|known| self.misses(known.node))
     }
 
     /// A recovered cluster that finds the bucket's owner alive is fenced itself, so the owner must stay.
@@ -274,10 +168,27 @@ impl Search {
             (member.map(|(node, _)| *node), answer)
         };
         let answers = join_all(addresses.iter().map(ask)).await;
-        let recovery = find_recovery(&own, &answers).filter(|_| !self.may_own_bucket());
-        recovery.or_else(|| {
-            conclude(&own, &answers).filter(|_| !self.raft.has_quorum() && !self.is_only_voter())
-        })
+        self.judge(&own, &answers)
+    }
+
+    fn judge(&self, own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
+        if let Some(recovery) = find_recovery(own, answers).filter(|_| !self.may_own_bucket()) {
+            return Some(recovery);
+        }
+        let mut drill = self.drill.lock().unwrap_or_else(PoisonError::into_inner);
+        let rival = others(own, answers).find(|(_, other)| other.registry_id == own.registry_id);
+        let rival = rival.map(|(node, other)| (node, other.cluster_id.clone()));
+        if self.raft.has_quorum() || self.is_only_voter() {
+            let (node, cluster_id) = rival?;
+            *drill = Some(cluster_id.clone());
+            return Some(Finding::Rival(node, cluster_id));
+        }
+        match conclude(own, answers)? {
+            Finding::Successor(cluster_id) if drill.as_ref() == Some(&cluster_id) => {
+                rival.map(|(node, _)| Finding::OtherCluster(node))
+            }
+            finding => Some(finding),
+        }
     }
 
     /// Tries this peer's address, and those at which it reaches the others.
@@ -310,6 +221,7 @@ impl Search {
         match finding {
             // The fence says the rest.
             Finding::Successor(_) => {}
+            Finding::Rival(..) => tracing::warn!(reason, "found a rival cluster"),
             Finding::OtherCluster(_) => {
                 tracing::warn!(reason, "failed to find this node's cluster")
             }
@@ -320,102 +232,5 @@ impl Search {
                 remedy::rejoin(&self.config)
             ),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use metadata::lineage::Ancestor;
-
-    use super::*;
-
-    /// A letter for each address; in upper case, it is a member's.
-    fn conclusion(letters: &str) -> Option<Finding> {
-        let lineage = |cluster: &str, parent: &str| Lineage {
-            cluster_id: cluster.to_owned(),
-            registry_id: if cluster == "foreign" {
-                cluster
-            } else {
-                "first"
-            }
-            .to_owned(),
-            ancestors: vec![Ancestor {
-                cluster_id: parent.to_owned(),
-                ..Ancestor::default()
-            }],
-        };
-        let peer = |cluster, parent, is_voter, has_quorum| {
-            Answer::Identified(Identity {
-                lineage: Some(lineage(cluster, parent)),
-                is_voter,
-                has_quorum,
-                ..Identity::default()
-            })
-        };
-        let answer = |letter: char| match letter.to_ascii_lowercase() {
-            's' => peer("next", "ours", true, true),
-            'b' => peer("next", "first", true, true),
-            'p' => peer("first", "", true, true),
-            'f' => peer("foreign", "", true, true),
-            'v' => peer("ours", "", true, false),
-            'e' => peer("ours", "", false, false),
-            'q' => peer("ours", "", false, true),
-            'o' => Answer::Old,
-            'x' => Answer::OtherSecret,
-            _ => Answer::Silent,
-        };
-        let answers = letters
-            .chars()
-            .map(|letter| (letter.is_uppercase().then_some(NodeId(2)), answer(letter)));
-        conclude(&lineage("ours", "first"), &Vec::from_iter(answers))
-    }
-
-    #[test]
-    fn only_a_recovery_at_a_members_address_stops_a_quorum() {
-        let own = Lineage {
-            cluster_id: "ours".to_owned(),
-            ..Lineage::default()
-        };
-        for (member, was_recovered) in [
-            (Some(NodeId(2)), true),
-            (Some(NodeId(2)), false),
-            (None, true),
-        ] {
-            let mut next = lineage::successor(
-                own.clone(),
-                "next".to_owned(),
-                metadata::ids::LogIndex(1),
-                None,
-            );
-            next.ancestors[0].was_recovered = was_recovered;
-            let answer = Answer::Identified(Identity {
-                lineage: Some(next),
-                ..Identity::default()
-            });
-            assert_eq!(
-                find_recovery(&own, &[(member, answer)]).is_some(),
-                member.is_some() && was_recovered
-            );
-        }
-    }
-
-    #[test]
-    fn a_successor_counts_only_at_a_members_address_and_when_the_old_cluster_is_gone() {
-        for letters in ["S", "S-", "XFS", "ES", "B"] {
-            assert_eq!(
-                conclusion(letters),
-                Some(Finding::Successor("next".to_owned())),
-                "{letters}"
-            );
-        }
-        for letters in ["F", "P", "BV", "SV", "Sv", "QS", "SO"] {
-            assert_eq!(
-                conclusion(letters),
-                Some(Finding::OtherCluster(NodeId(2))),
-                "{letters}"
-            );
-        }
-        assert_eq!(conclusion("X-"), Some(Finding::OtherSecret(NodeId(2))));
-        assert_eq!(conclusion("sfx-V"), None);
     }
 }

@@ -9,10 +9,14 @@ from harness.cluster import wait_for
 from harness.probes import readyz
 
 
+def fenced(nodes):
+    return [node for node in nodes if (node.directory / "data/fenced").exists()]
+
+
 def is_fenced(node, reason):
     response = node.registry().request("GET", "/readyz?for=pull")
     assert (response.status, reason in response.body.decode()) == (503, True), response.body
-    return (node.directory / "data/fenced").exists()
+    return fenced([node])
 
 
 @pytest.mark.full
@@ -69,3 +73,35 @@ def test_health_names_a_volume_that_is_not_mounted(fleet):
     second.start()
     first.says("node 2 does not take part: this node is empty and waits to join: its volume is not mounted", "health")
     assert readyz(second) == 503
+
+
+@pytest.mark.full
+def test_of_two_recoveries_exactly_one_stays(fleet):
+    *both, _ = fleet.three()
+    for node in fleet.nodes:
+        node.kill()
+    for node, without in zip(both, ("2,3", "1,3"), strict=True):
+        node.argosy("recover", f"--without={without}")
+        node.start()
+    wait_for(lambda: sorted(map(readyz, both)) == [200, 503] and len(fenced(both)) == 1, "one of them is fenced", 30)
+
+
+@pytest.mark.full
+def test_a_drill_at_a_members_address_fences_nothing_when_the_quorum_is_lost(fleet, tmp_path):
+    first, second, drill = fleet.three()
+    first.admin("autopilot", "disable")
+    backup = first.admin("backup", "create", "--to", tmp_path / "store")["id"]
+    drill.wipe()
+    drill.config.write_text(drill.config.read_text().replace("enroll = true", "wait_for_init = true"))
+    drill.environment = {"ARGOSY__NODE__ID": "9"}
+    drill.start()
+    drill.wait_answers()
+    drill.admin("backup", "restore", backup, "--from", tmp_path / "store")
+    for node in (first, second):
+        wait_for(lambda node=node: "found a rival cluster" in node.log.read_text(), "the drill is seen", 20)
+    first.says("runs at the address of node 3", "health")
+    second.kill()
+    first.says("a node of another cluster is at the address of node 3", "health")
+    second.start()
+    first.wait_ready()
+    assert not fenced([first, second])
