@@ -118,15 +118,29 @@ fn print_tables(replies: &[RepairStatusReply]) {
             println!("node {}: {copies}", reply.node_id);
         }
     }
-    let silent = replies.iter().flat_map(|reply| &reply.nodes);
-    for node in silent.filter(|node| node.silent_ms.is_some() || node.state != "up") {
-        println!(
-            "node {} is {}, unreachable for {} s",
+    for line in describe_absent(replies) {
+        println!("{line}");
+    }
+}
+
+/// One line for each node that is not up, or silent. Only the leader knows for how long.
+fn describe_absent(replies: &[RepairStatusReply]) -> Vec<String> {
+    let mut nodes = Vec::from_iter(replies.iter().flat_map(|reply| &reply.nodes));
+    nodes.retain(|node| node.silent_ms.is_some() || node.state != "up");
+    nodes.sort_by_key(|node| (node.node_id, node.silent_ms.is_none()));
+    nodes.dedup_by_key(|node| node.node_id);
+    let lines = nodes.into_iter().map(|node| {
+        let silence = node
+            .silent_ms
+            .map(|ms| format!(", unreachable for {} s", ms / 1000));
+        format!(
+            "node {} is {}{}",
             node.node_id,
             node.state,
-            node.silent_ms.unwrap_or(0) / 1000
-        );
-    }
+            silence.unwrap_or_default()
+        )
+    });
+    lines.collect()
 }
 
 /// How the comparisons of the directory with the state stand.
@@ -207,5 +221,22 @@ mod tests {
             "{copies}"
         );
         assert!(copies.ends_with("2 reported lost"), "{copies}");
+    }
+
+    #[test]
+    fn an_absent_node_is_named_once_with_the_silence_that_the_leader_knows() {
+        let reply = |silent_ms| {
+            let mut reply = RepairStatusReply::default();
+            reply.nodes.push(Default::default());
+            let node = &mut reply.nodes[0];
+            (node.node_id, node.state, node.silent_ms) = (3, "down".to_owned(), silent_ms);
+            reply
+        };
+        let replies = [reply(None), reply(Some(37_000)), reply(None)];
+        assert_eq!(
+            describe_absent(&replies),
+            ["node 3 is down, unreachable for 37 s"]
+        );
+        assert_eq!(describe_absent(&replies[..1]), ["node 3 is down"]);
     }
 }
