@@ -178,7 +178,7 @@ TIERS = {
 # What only later tiers run.
 LEFT_OUT = {
     "quick": "behaviours on three nodes, containers, simulation, most scenarios, e2e tests (the gate)",
-    "gate": "tests marked full, the release build, large models, doctests, chaos, soak, known faults (--full)",
+    "gate": "tests marked full, the release build, large models, doctests, chaos, soak, stored plans (--full)",
     "full": "tests marked thorough, fuzzing, new simulated seeds (--thorough)",
     "thorough": "benchmarks (tests/bench)",
 }
