@@ -190,16 +190,25 @@ impl Registry {
             let holders = now.holders.clone();
             self.replication.copy_here(digest, now.size_bytes, holders)
         };
-        // Sources whose bytes turned out wrong are asked last the second time.
-        let copied = match copy().await {
-            Err(error) if now.holders.len() > 1 => {
-                tracing::info!(%digest, error = %error, "retrying a repair");
-                copy().await
-            }
-            copied => copied,
+        // Another node may have made the copy meanwhile, as for a manifest.
+        let is_complete = || {
+            let seen = self.look(|view| missing_of(view, &Topology::load(view)?, digest));
+            seen.is_ok_and(|seen| seen.value.is_none())
         };
-        copied.map_err(not_copied)?;
-        Ok(Made::Copied)
+        let mut copied = copy().await;
+        // Sources whose bytes turned out wrong are asked last the second time.
+        if let Err(error) = &copied
+            && now.holders.len() > 1
+            && !is_complete()
+        {
+            tracing::info!(%digest, error = %error, "retrying a repair");
+            copied = copy().await;
+        }
+        match copied {
+            Ok(()) => Ok(Made::Copied),
+            Err(_) if is_complete() => Ok(Made::Nothing),
+            Err(error) => Err(not_copied(error)),
+        }
     }
 
     /// A file that no local record knows is counted when its blob lacks copies, which is cheaper than a transfer. One that is

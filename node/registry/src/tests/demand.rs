@@ -256,3 +256,22 @@ async fn no_copy_is_made_outside_the_regions_of_the_repositories_that_have_the_b
     assert!(registry.complete_copies(&promoted).await.is_err());
     assert_eq!(cluster.holders(&sha256(&blob)), [1, 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_that_a_manifest_overtakes_is_no_failure() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    let (slow, network) = (cluster.registry(5), &cluster.network);
+    (1..=2).for_each(|near| network.set_round_trip_us(NodeId(near), NodeId(5), 20_000_000));
+    (3..=4).for_each(|other| network.refuse_copies(NodeId(other), true));
+    slow.repair_round().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let overtake = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(slow.transfers(), 1);
+        (3..=5).for_each(|node| network.refuse_copies(NodeId(node), node == 5));
+        put_image(&cluster, 1, &blob).await.unwrap();
+    };
+    let (repaired, ()) = tokio::join!(slow.repair_round(), overtake);
+    assert_eq!((repaired, slow.transfers()), (Ok(()), 1));
+}
