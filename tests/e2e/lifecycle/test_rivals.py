@@ -37,7 +37,8 @@ def test_two_old_voters_that_return_after_a_recovery_fence_themselves(fleet):
     wait_for(lambda: fleet.pull_all(survivor), "the image", 10)
 
 
-def test_an_edge_that_its_reverted_cluster_does_not_know_fences_itself(fleet):
+@pytest.mark.parametrize("is_id_reused", [False, True])
+def test_an_edge_that_its_reverted_cluster_does_not_know_fences_itself(fleet, is_id_reused):
     first = fleet.init()
     first.start()
     first.wait_ready()
@@ -49,7 +50,13 @@ def test_an_edge_that_its_reverted_cluster_does_not_know_fences_itself(fleet):
     edge = fleet.join("--edge")
     first.wipe()
     saved.rename(data)
+    if is_id_reused:
+        edge.kill()
     first.start()
+    if is_id_reused:
+        first.wait_ready()
+        fleet.join("--edge")
+        edge.start()
     wait_for(lambda: is_fenced(edge, "does not know it"), "the edge is fenced", 30)
     first.says(f"the machine at {edge.grpc} claims to be node 2", "health")
 

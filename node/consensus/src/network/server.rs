@@ -371,13 +371,17 @@ impl Raft for Service {
         speaks_for_itself(bearer, asking.0)?;
         let failed = |error: ViewError| Status::internal(error.to_string());
         let is_forgotten = self.node.has_forgotten(&request).await.map_err(failed)?;
-        self.node.look_for_caller(Member {
-            node: asking,
-            grpc_address: request.grpc_address,
-        });
+        let answer = self.node.answer_probe(asking).map_err(failed)?;
+        // A caller with another disk is not the member that has moved. A call would stop it before it could fence itself.
+        if ["", &request.disk_id].contains(&&*answer.registered_disk_id) {
+            self.node.look_for_caller(Member {
+                node: asking,
+                grpc_address: request.grpc_address,
+            });
+        }
         Ok(Response::new(wire::ProbeResponse {
             is_forgotten,
-            ..self.node.answer_probe(asking).map_err(failed)?
+            ..answer
         }))
     }
 }
