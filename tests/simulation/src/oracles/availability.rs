@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Probe;
 use crate::cluster::Cluster;
 use crate::facts::{Facts, Member};
-use crate::plan::TEAMS;
+use crate::plan::{Role, TEAMS};
 use crate::report::Rule;
 
 /// The machines and teams whose pushes must work.
@@ -65,8 +65,22 @@ fn serving_groups(cluster: &Cluster, facts: &Facts) -> Vec<Vec<usize>> {
         cluster.are_linked(one, other)
     });
     groups.retain(|group| facts.is_quorum(group));
-    // Autopilot promises to move leadership only to a voting holder. Without one in every group, the leader's groups serve.
-    let reaches_all = |machine: usize| groups.iter().all(|group| group.contains(&machine));
+    // Autopilot promises to move leadership only to a voting holder that reaches more voters and spares. Without one in every group,
+    // the leader's groups serve.
+    let leads = |machine: &usize| facts.member_on(*machine).map(|member| member.id) == facts.leader;
+    let running = facts.running(cluster);
+    let reach = |machine: usize| {
+        let peers = running
+            .iter()
+            .filter(|other| cluster.machines[**other].role != Role::Edge);
+        peers
+            .filter(|other| **other == machine || cluster.are_linked(machine, **other))
+            .count()
+    };
+    let leaders_reach = running.iter().copied().find(leads).map(reach);
+    let reaches_all = |machine: usize| {
+        groups.iter().all(|group| group.contains(&machine)) && Some(reach(machine)) > leaders_reach
+    };
     let can_lead = |member: &&Member| member.is_holder && !member.is_draining;
     let mut leaders = facts
         .members
@@ -74,8 +88,6 @@ fn serving_groups(cluster: &Cluster, facts: &Facts) -> Vec<Vec<usize>> {
         .filter(can_lead)
         .filter_map(|member| member.machine);
     if groups.len() > 1 && !leaders.any(|machine| facts.is_voter(machine) && reaches_all(machine)) {
-        let leads =
-            |machine: &usize| facts.member_on(*machine).map(|member| member.id) == facts.leader;
         if groups.iter().any(|group| group.iter().any(leads)) {
             groups.retain(|group| group.iter().any(leads));
         } else {
