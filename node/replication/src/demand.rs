@@ -1,6 +1,6 @@
 //! Has the copies made that a manifest lacks, instead of waiting for repair to reach them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,6 +83,8 @@ impl Replication {
         copies: &mut Tally,
     ) -> Result<(), ReplicationError> {
         let (mut asked, mut idle_looks) = (Vec::new(), 0_u32);
+        // A transfer that fails and starts over makes no progress until it gets further than before.
+        let mut furthest_bytes = BTreeMap::new();
         while let Some(lack) = log::read(&*self.log, |view| {
             Ok(self.lack(view, repository, &digest, &asked))
         })?? {
@@ -96,11 +98,15 @@ impl Replication {
                 continue;
             }
             let make = async |node: NodeId| {
-                if let Err(error) = self.have_made(node, digest, lack.revision, progress).await {
+                let mut bytes = furthest_bytes.get(&node).copied().unwrap_or(0);
+                let made = self.have_made(node, digest, lack.revision, progress, &mut bytes);
+                if let Err(error) = made.await {
                     tracing::warn!(peer = %node, %digest, %error, "failed to make a copy for a manifest");
                 }
+                (node, bytes)
             };
-            futures::future::join_all(lack.makers.iter().copied().map(make)).await;
+            let reached = futures::future::join_all(lack.makers.iter().copied().map(make)).await;
+            furthest_bytes.extend(reached);
             asked.extend(lack.makers);
             // Without it, the next look may miss the new copies.
             let deadline = runtime::now() + self.options.propose_timeout;
@@ -215,6 +221,7 @@ impl Replication {
         digest: Digest,
         revision: LogIndex,
         progress: &watch::Sender<()>,
+        furthest_bytes: &mut u64,
     ) -> Result<(), PeerError> {
         let (limit, silent) = (self.options.fetch_stall_timeout, |_| {
             PeerError::Timeout(node)
@@ -225,12 +232,11 @@ impl Replication {
             let begun = self.peers.make_copy(node, &digest, revision);
             timeout(limit, begun).await.map_err(silent)??
         };
-        let mut last_bytes = 0;
         while let Some(received_bytes) =
             timeout(limit, reports.try_next()).await.map_err(silent)??
         {
-            if received_bytes > last_bytes {
-                last_bytes = received_bytes;
+            if received_bytes > *furthest_bytes {
+                *furthest_bytes = received_bytes;
                 progress.send_replace(());
             }
         }

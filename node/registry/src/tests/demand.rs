@@ -275,3 +275,25 @@ async fn a_repair_that_a_manifest_overtakes_is_no_failure() {
     let (repaired, ()) = tokio::join!(slow.repair_round(), overtake);
     assert_eq!((repaired, slow.transfers()), (Ok(()), 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_fails_at_its_end_again_and_again_is_no_progress() {
+    let cluster = cluster();
+    let blob = pattern(4 << 18, 4);
+    set_down(&cluster, &[3, 4, 5], true);
+    push(cluster.registry(1), &repository(), &blob)
+        .await
+        .unwrap();
+    set_down(&cluster, &[2], true);
+    set_down(&cluster, &[5], false);
+    cut_off(&cluster, &[2]);
+    cluster
+        .network
+        .set_round_trip_us(NodeId(1), NodeId(5), 2_000_000);
+    cluster.network.falsify_fetches(NodeId(1), true);
+    let refused = tokio::time::timeout(PATIENCE, put_image(&cluster, 1, &blob)).await;
+    assert!(
+        matches!(refused, Ok(Err(RegistryError::TooFewCopies { .. }))),
+        "{refused:?}"
+    );
+}
