@@ -115,6 +115,17 @@ impl Checks {
         self.admin.survival(&self.registry, &voters).await.ok()?
     }
 
+    /// The numbers of chosen and of unexpected risks. `None` if the state cannot be read.
+    pub(crate) async fn region_risks(&self) -> Option<(usize, usize)> {
+        let voters = self.raft.status().voter_sets.pop()?;
+        let survival = self.admin.survival(&self.registry, &voters).await.ok()?;
+        // To run in one region is itself a chosen risk.
+        Some(survival.map_or((1, 0), |survival| {
+            let unexpected = survival.unexpected_risks.len();
+            (survival.risks.len() - unexpected, unexpected)
+        }))
+    }
+
     pub(crate) async fn findings(&self) -> Findings {
         let node = self.raft.node_id();
         let (findings, disks) = tokio::join!(

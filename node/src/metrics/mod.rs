@@ -13,7 +13,7 @@ use metadata::log;
 use metadata::query;
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
-use proto::admin::{Survival, WebhookStatus};
+use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use runtime::{JobStatus, Shutdown};
 use trust::{Credentials, LiveCredentials};
@@ -64,7 +64,7 @@ impl Collector {
         if let Err(error) = blob_directory(&mut page, &self.registry, &self.disks).await {
             tracing::warn!(%error, "failed to collect some metrics");
         }
-        regions(&mut page, self.checks.survival().await);
+        regions(&mut page, self.checks.region_risks().await);
         Ok([page.0.gather(), prometheus::gather()].concat())
     }
 
@@ -75,18 +75,14 @@ impl Collector {
     }
 }
 
-fn regions(page: &mut Page, survival: Option<Survival>) {
-    let Some(survival) = survival else {
+fn regions(page: &mut Page, risks: Option<(usize, usize)>) {
+    let Some((chosen, unexpected)) = risks else {
         return;
     };
-    let unexpected = survival.unexpected_risks.len();
-    let kinds = [
-        ("chosen", survival.risks.len() - unexpected),
-        ("unexpected", unexpected),
-    ];
+    let kinds = [("chosen", chosen), ("unexpected", unexpected)];
     page.gauges(
         "argosy_region_risks",
-        "Reasons why the cluster cannot lose just any region; absent with one region.",
+        "Reasons why the cluster cannot lose just any region.",
         ["kind"],
         kinds.map(|(kind, count)| ([kind.to_owned()], count)),
     );

@@ -47,8 +47,13 @@ def pull_layers(contents, node, layers):
 
 
 def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
+    def risks(node):
+        page = run("curl", "-sS", "--cacert", world.ca, f"https://{node.host}/metrics")
+        return {kind: int(count) for kind, count in re.findall(r'^argosy_region_risks.kind="(\w+)". (\d+)', page, re.M)}
+
     first, contents = found(world, "eu", "2s")
     assert health(first)["survival"] is None
+    assert risks(first) == {"chosen": 1, "unexpected": 0}
     _, us, _ = world.grow("eu us us")
     first.says("add a node or a witness in a third region", "health")
     assert first.admin("placement", "goal", "ZONE") == {"goal": "zone"}
@@ -62,10 +67,6 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
         first.says("any one region can be lost", *words)
     page = ["curl", "-sS", "--cacert", world.ca, "-u", f"admin:{world.password}", f"https://{first.host}/ui/cluster"]
     assert "Any one region can be lost" in run(*page)
-
-    def risks(node):
-        page = run("curl", "-sS", "--cacert", world.ca, f"https://{node.host}/metrics")
-        return {kind: int(count) for kind, count in re.findall(r'^argosy_region_risks.kind="(\w+)". (\d+)', page, re.M)}
 
     assert risks(us) == {"chosen": 0, "unexpected": 0}
     contents.push(first, "before")
