@@ -29,7 +29,7 @@ const STAGED_PREFIX: &str = "push-restore-";
 pub struct Located {
     /// False when the state does not know it (any more).
     pub is_known: bool,
-    /// Its holders; those that are up first.
+    /// Its holders; those that are present first.
     pub holders: Vec<NodeId>,
 }
 
@@ -86,16 +86,13 @@ impl Registry {
         self.gc_barrier().await?;
         self.gc_look(|view| {
             let nodes = query::nodes(view)?;
-            let is_away = |id: &NodeId| {
-                let state = nodes.iter().find(|node| node.node == *id);
-                state.is_none_or(|node| node.state.is_down)
-            };
+            let topology = Topology::load(view)?.seen_by(|node| self.reaches(node));
             let mut located = Vec::with_capacity(digests.len());
             for digest in digests {
                 let blob = query::blob(view, digest)?;
                 let is_known = blob.is_some();
                 let mut holders = blob.map(|blob| blob.holders).unwrap_or_default();
-                holders.sort_by_key(is_away);
+                holders.sort_by_key(|node| (topology.presence(*node), *node == NodeId::BUCKET));
                 // Clients of this read the bucket through a node.
                 holders
                     .iter_mut()

@@ -5,8 +5,8 @@ use crate::ids::NodeId;
 use crate::query;
 use crate::view::{MetadataView, ViewError};
 
-/// How far a node can be relied on. A drain changes none of this: it only keeps new copies away.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How far a node can be relied on, the best first. A drain changes none of this: it only keeps new copies away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
     /// Its copies can be read, and its vote can be had.
     Present,

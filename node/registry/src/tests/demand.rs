@@ -297,3 +297,21 @@ async fn a_copy_that_fails_at_its_end_again_and_again_is_no_progress() {
         "{refused:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn backups_and_exports_ask_silent_and_lost_holders_last() {
+    let cluster = cluster();
+    let blob = blob_in_eu(&cluster).await;
+    put_image(&cluster, 1, &blob).await.unwrap();
+    let digests = [sha256(&blob)];
+    let far = cluster.holders(&digests[0])[2];
+    let order = async || {
+        let (located, _) = cluster.registry(far).locate_blobs(&digests).await.unwrap();
+        Vec::from_iter(located[0].holders.iter().map(|node| node.0))
+    };
+    cut_off(&cluster, &[1]);
+    assert_eq!(order().await, [2, far, 1]);
+    let lost = set_lost_regions(vec!["eu".to_owned()]).unwrap();
+    cluster.log.apply(lost).unwrap();
+    assert_eq!(order().await, [far, 1, 2]);
+}
