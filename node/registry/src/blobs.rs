@@ -256,6 +256,21 @@ impl Registry {
         Ok(blob.holders.is_empty() || self.is_last_copy_damaged(&info, &live).await)
     }
 
+    /// Whether the cluster knows a blob and this node can read no intact copy of it now, so that its bytes are worth storing again.
+    pub async fn is_unreadable(&self, digest: &Digest) -> Result<bool> {
+        let found = self.look(|view| {
+            let blob = query::blob(view, digest)?;
+            blob.map(|blob| Ok((self.present_holders(view, &blob.holders)?, blob.size_bytes)))
+                .transpose()
+        })?;
+        let Some((present, size_bytes)) = found.value else {
+            return Ok(false);
+        };
+        let digest = *digest;
+        let info = BlobInfo { digest, size_bytes };
+        Ok(present.is_empty() || self.is_last_copy_damaged(&info, &present).await)
+    }
+
     /// The holders that this node can use now. Without a quorum it may be the one that is cut off, so it goes by the state alone.
     pub(crate) fn present_holders(
         &self,

@@ -155,7 +155,7 @@ impl Front {
                 Err(error)
                     if error.status() == StatusCode::NOT_FOUND
                         || (error.status().is_server_error()
-                            && self.registry.needs_repair(digest).await?) => {}
+                            && self.registry.is_unreadable(digest).await?) => {}
                 outcome => return outcome,
             }
         }

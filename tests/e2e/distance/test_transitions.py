@@ -11,8 +11,9 @@ import pytest
 from harness.cluster import wait_for
 from harness.contents import Contents
 from harness.engine import isolated_machine
-from harness.images import root_file_system
+from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.registry import sha256
+from harness.remotes import distribution
 from harness.shell import run
 from harness.world import World, wait_survives
 
@@ -133,3 +134,32 @@ def test_a_site_behind_a_tunnel_that_drops_full_packets_counts_as_lost(world):
         assert "passes pings but no data" in str(verdict["warnings"])
     wait_for(lambda: health(first)["healthy"], "the cluster is healthy", 60, pause=1)
     wait_survives(first)
+
+
+@pytest.mark.parametrize("source", ["upstream", "snapshot"])
+def test_layers_that_only_a_lost_region_has_come_from_their_source_again(world, tmp_path, monkeypatch, source):
+    monkeypatch.chdir(tmp_path)
+    eu, _, asia = world.grow("eu us asia")
+    wait_survives(eu)
+    (tmp_path / "rules.toml").write_text('[[rule]]\nrepositories = "far/*"\ncopies = 1\n')
+    eu.admin("placement", "set", "rules.toml")
+    digest = write_layout(tmp_path / "image", [tar_of({"file": random.randbytes(99)}) for _ in range(30)])
+
+    with distribution(tmp_path) as origin:
+        if source == "upstream":
+            target = origin.replace("http:", "docker:") + "/app:v1"
+            run("skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", "oci:image:v1", target)
+            eu.admin("upstream", "add", "far", origin)
+            world.copy("src", f"docker://{asia.host}/far/app:v1", "oci:before:v1")
+        else:
+            world.copy("dest", "oci:image:v1", f"docker://{asia.host}/far/app:v1")
+            eu.admin("snapshot", "keygen", "--out", "key")
+            eu.admin("snapshot", "trust", "add", "own", "key.pub")
+            eu.admin("snapshot", "export", "--key", "key", "--to", "all.tar", "--repos", "far/*")
+        assert eu.admin("status")["nodes"][2]["blobs"], "asia holds nothing, so its loss would prove nothing"
+        asia.kill()
+        wait_for(lambda: (health(eu)["survival"] or {}).get("lost_regions") == ["asia"], "asia is lost", 60, 1)
+        if source == "snapshot":
+            eu.admin("snapshot", "import", "all.tar")
+        world.copy("src", f"docker://{eu.host}/far/app:v1", "oci:after:v1")
+    assert layout_digest(tmp_path / "after") == digest

@@ -36,7 +36,7 @@ pub(super) struct Content<'a> {
     /// Where the signer may write. A blob that the archive lacks must be there: a digest alone must not open others' blobs.
     scope: &'a Selection,
     topology: Topology,
-    /// In the archive or the base of a patch, and here without an intact copy.
+    /// See [`Snapshots::damaged`].
     damaged: BTreeSet<Digest>,
     /// The manifests so far of the repository that is being checked.
     seen: BTreeSet<Digest>,
@@ -209,18 +209,28 @@ impl<'a> Content<'a> {
 }
 
 impl Snapshots {
-    /// The blobs of an archive of which the cluster has no intact copy.
+    /// The blobs of an archive of which no intact copy can be read, and the bases of its patches of which none exists.
     pub(super) async fn damaged(&self, inventory: &Inventory) -> Result<BTreeSet<Digest>> {
         let mut damaged = BTreeSet::new();
         let mut blobs = Vec::from_iter(inventory.blobs().map(|file| file.digest));
-        blobs.extend(
-            inventory
-                .patches
-                .iter()
-                .flat_map(|patch| [patch.layer.digest, patch.base]),
-        );
+        blobs.extend(inventory.patches.iter().map(|patch| patch.layer.digest));
         for digest in blobs {
-            damaged.extend(self.registry.needs_repair(&digest).await?.then_some(digest));
+            damaged.extend(
+                self.registry
+                    .is_unreadable(&digest)
+                    .await?
+                    .then_some(digest),
+            );
+            tokio::task::coop::consume_budget().await;
+        }
+        // A base that is only out of reach calls for a retry, not for another snapshot.
+        for patch in &inventory.patches {
+            damaged.extend(
+                self.registry
+                    .needs_repair(&patch.base)
+                    .await?
+                    .then_some(patch.base),
+            );
             tokio::task::coop::consume_budget().await;
         }
         Ok(damaged)

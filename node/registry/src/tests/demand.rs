@@ -147,6 +147,8 @@ async fn a_blob_without_a_reachable_copy_is_absent_until_it_is_pushed_again() {
         !is_reported(&cluster, 3, &blob).await,
         "its holders are silent"
     );
+    let (far, digest) = (cluster.registry(3), sha256(&blob));
+    assert!(far.is_unreadable(&digest).await.unwrap() && !far.needs_repair(&digest).await.unwrap());
     cluster
         .log
         .apply(set_lost_regions(vec!["eu".to_owned()]).unwrap())
@@ -168,6 +170,7 @@ async fn a_blob_without_a_reachable_copy_is_absent_until_it_is_pushed_again() {
         .await
         .unwrap();
     put_image(&cluster, 3, &blob).await.unwrap();
+    assert!(!far.is_unreadable(&digest).await.unwrap());
     assert_eq!(
         read(cluster.registry(4), &repository(), &sha256(&blob))
             .await
