@@ -81,7 +81,7 @@ impl DirectoryBlobs {
     pub async fn trouble(&self) -> Option<String> {
         let what = match self.health().await {
             Ok(BlobHealth::Healthy | BlobHealth::Full) => return None,
-            Ok(BlobHealth::ReadOnly) => "is read-only".to_owned(),
+            Ok(BlobHealth::ReadOnly) => self.shelf.disk.read_only_reason(),
             Ok(BlobHealth::Failed) => {
                 "failed a write or was unmounted: fix the disk and restart this node".to_owned()
             }

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::space::Disk;
 use super::{quarantine, trash};
-use crate::error::BlobError;
+use crate::error::{BlobError, StorageError};
 use crate::failpoints;
 
 /// The time by which the kernel stamps files.
@@ -147,13 +147,23 @@ impl Files {
         let path = self.blob(digest);
         let parent = parent(&path);
         failpoints::hit("after_fsync_before_rename").map_err(BlobError::io("rename", staged))?;
+        let failed = |action, named: &Path, error| {
+            disk.note_not_created(&path, &error);
+            disk.write_failed(action, named, error)
+        };
         match std::fs::rename(staged, &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                create_directory(parent)?;
-                std::fs::rename(staged, &path)
-                    .map_err(|error| disk.write_failed("rename", staged, error))?;
+                crate::durable::create_dir(parent).map_err(|error| match error {
+                    StorageError::Io {
+                        action,
+                        path,
+                        source,
+                    } => failed(action, &path, source),
+                    error => error.into(),
+                })?;
+                std::fs::rename(staged, &path).map_err(|error| failed("rename", staged, error))?;
             }
-            renamed => renamed.map_err(|error| disk.write_failed("rename", staged, error))?,
+            renamed => renamed.map_err(|error| failed("rename", staged, error))?,
         }
         failpoints::hit("after_rename_before_dirsync")
             .map_err(|error| disk.sync_failed(parent, error))?;
@@ -186,6 +196,7 @@ pub(super) fn create_upload(path: &Path, disk: &Disk) -> Result<File, BlobError>
     }
     opened
         .map(File::from)
+        .inspect_err(|&error| disk.note_not_created(path, &error.into()))
         .map_err(|error| disk.write_failed("create", path, error.into()))
 }
 

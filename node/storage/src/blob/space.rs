@@ -28,6 +28,9 @@ const SAMPLE_MARGIN_INODES: u64 = 16_384;
 /// What an upload is charged. One that writes more asks the disk as it goes.
 const ADMITTED_BYTES: u64 = 1 << 20;
 
+/// The empty file that shows whether a directory takes writes again.
+const PROBE: &str = ".probe";
+
 /// How far one file system is from refusing writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Room {
@@ -63,6 +66,8 @@ pub(super) struct Disk {
     /// Where the index is, which may be another file system, and what uploads must leave there.
     index: (PathBuf, u64),
     failed: AtomicBool,
+    /// The directory that last refused a new file, for as long as it does.
+    refusing: Mutex<Option<PathBuf>>,
     /// When the disk last had plenty of room, and how many more uploads that admits.
     sample: Mutex<Option<(Instant, u64)>>,
 }
@@ -85,6 +90,7 @@ impl Disk {
             min_free_bytes: floor(directory)?,
             index: (index.to_owned(), floor(index)?),
             failed: AtomicBool::new(false),
+            refusing: Mutex::default(),
             sample: Mutex::default(),
         })
     }
@@ -130,13 +136,52 @@ impl Disk {
             return Ok(BlobHealth::Failed);
         }
         let stat = statvfs(&self.directory)?;
-        if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        if stat.f_flag.contains(StatVfsMountFlags::RDONLY) || self.still_refuses() {
             return Ok(BlobHealth::ReadOnly);
         }
         Ok(match self.check_room() {
             Err(BlobError::NoSpace) => BlobHealth::Full,
             room => room.map(|()| BlobHealth::Healthy)?,
         })
+    }
+
+    /// Notes that `path` could not be made. The mount's flags do not show a wrong owner or mode.
+    pub(super) fn note_not_created(&self, path: &Path, error: &io::Error) {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            let directory = path.ancestors().skip(1).find(|above| above.is_dir());
+            *self.refusing() = directory.map(Path::to_owned);
+        }
+    }
+
+    /// Tries a write where the last one was refused.
+    fn still_refuses(&self) -> bool {
+        let Some(directory) = self.refusing().clone() else {
+            return false;
+        };
+        let probe = directory.join(PROBE);
+        let created = std::fs::File::create_new(&probe);
+        if created.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+            return true;
+        }
+        // A concurrent check may have removed it.
+        drop(std::fs::remove_file(probe));
+        self.refusing().take_if(|last| *last == directory);
+        false
+    }
+
+    fn refusing(&self) -> MutexGuard<'_, Option<PathBuf>> {
+        self.refusing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Describes [`BlobHealth::ReadOnly`].
+    pub(super) fn read_only_reason(&self) -> String {
+        match &*self.refusing() {
+            Some(directory) => format!(
+                "is read-only: check the owner and mode of {}",
+                directory.display()
+            ),
+            None => "is read-only".to_owned(),
+        }
     }
 
     /// Refuses when a sync failed before.
