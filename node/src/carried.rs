@@ -17,6 +17,9 @@ pub(crate) trait Carried: Unpin + Send + 'static {
 
     /// Sees the length of each frame.
     fn count(&mut self, _bytes: usize) {}
+
+    /// Sees the error that ends the body.
+    fn fail(&mut self, _error: &axum::Error) {}
 }
 
 impl Carried for runtime::trace::Span {}
@@ -57,8 +60,10 @@ impl<C: Carried> HttpBody for Carrying<C> {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Carrying { body, carried } = &mut *self;
         let polled = carried.around(|| Pin::new(body).poll_frame(context));
-        if let Poll::Ready(Some(Ok(frame))) = &polled {
-            carried.count(frame.data_ref().map_or(0, Bytes::len));
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => carried.count(frame.data_ref().map_or(0, Bytes::len)),
+            Poll::Ready(Some(Err(error))) => carried.fail(error),
+            Poll::Ready(None) | Poll::Pending => {}
         }
         polled
     }

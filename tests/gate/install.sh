@@ -9,7 +9,7 @@ export PATH=$tools/python/bin:$tools/cargo/bin:$tools/notation/usr/bin:$PATH:/us
 install_packages() {
     local packages=(curl ca-certificates openssl skopeo podman buildah umoci haproxy nginx keepalived bind9
         bind9-dnsutils iproute2 busybox-static procps libfaketime apache2-utils slapd ldap-utils pebble
-        age zstd xz-utils bzip2 docker-registry chromium fonts-dejavu-core prometheus nftables)
+        age zstd xz-utils bzip2 docker-registry chromium fonts-dejavu-core prometheus nftables e2fsprogs)
     command -v docker >/dev/null || packages+=(docker.io)
     docker compose version >/dev/null 2>&1 || packages+=(docker-compose)
     deploy/build/packages "${packages[@]}"

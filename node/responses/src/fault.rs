@@ -14,13 +14,13 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// For an error whose status is 5xx.
-    pub(crate) fn of(error: &RegistryError) -> Option<Fault> {
+    /// For an error whose status is 5xx, or that ends a download.
+    pub fn of(error: &RegistryError) -> Option<Fault> {
         let cause = match error {
             RegistryError::NoSpace => "too few nodes have free space",
             RegistryError::Unwritable => "this node's blob directory takes no writes",
             RegistryError::TooFewCopies { .. } => {
-                "too few holders can be reached for the required copies"
+                "too few holders are reachable and writable for the required copies"
             }
             RegistryError::NodesDown(_) => "nodes that must hold a copy are down",
             RegistryError::OwnerUnreachable => {

@@ -1,5 +1,6 @@
 //! One request from its head to its last byte, for the access log and for the list of recent requests.
 
+use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use axum::response::Response;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderValue, Method, Request, StatusCode};
 use proto::admin::RecentRequest;
-use responses::HttpError;
+use registry::error::RegistryError;
+use responses::{Fault, HttpError};
 use runtime::Age as _;
 use runtime::{RequestScope, Visit};
 
@@ -69,6 +71,15 @@ impl Carried for Exchange {
     fn count(&mut self, bytes: usize) {
         self.sent_bytes += bytes as u64;
     }
+
+    /// An upstream's download fails with another type of error, and is no fault of the cluster.
+    fn fail(&mut self, error: &axum::Error) {
+        let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+        if let Some(cause) = causes.find_map(|cause| cause.downcast_ref::<RegistryError>()) {
+            self.outcome.error = self.reason().map(|reason| format!("{reason}: {cause}"));
+            self.note_fault(Fault::of(cause));
+        }
+    }
 }
 
 impl Exchange {
@@ -99,16 +110,16 @@ impl Exchange {
         trace::log_error(error);
         self.outcome.refusal = error.refusal().map(str::to_owned);
         self.outcome.error = Some(error.internal().unwrap_or(error.message()).to_owned());
-        self.note_fault(error);
+        self.note_fault(error.fault().copied());
     }
 
-    fn note_fault(&self, error: &HttpError) {
+    fn note_fault(&self, fault: Option<Fault>) {
         let caller = &self.head.caller;
         // `health` reports a lost quorum by itself, and a client can ask for a state that no node has.
         let is_excused = !self.front.registry.has_quorum()
             || caller.min_revision.is_some()
             || caller.wish.is_some();
-        let Some(mut fault) = error.fault().copied().filter(|_| !is_excused) else {
+        let Some(mut fault) = fault.filter(|_| !is_excused) else {
             return;
         };
         let blob = self.head.parts.uri.path().rsplit_once("/blobs/");
@@ -142,9 +153,6 @@ impl Exchange {
             response
                 .headers_mut()
                 .insert(headers::ARGOSY_NODE, node.clone());
-        }
-        if let Some(outcomes) = self.front.outcomes.get() {
-            outcomes.succeeded(response.status(), || self.target());
         }
         let announced = headers::text(response.headers(), CONTENT_LENGTH);
         let length = announced.and_then(|length| length.parse().ok());
@@ -300,6 +308,11 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
+        if let (Some(outcomes), Some(status)) = (self.front.outcomes.get(), self.outcome.status)
+            && self.sent_bytes >= self.outcome.length_bytes
+        {
+            outcomes.succeeded(status, || self.target());
+        }
         match (&self.front.gate, &self.scope) {
             (Some(gate), Some(scope)) => scope.enter(|| self.record(gate)),
             (Some(gate), None) => self.record(gate),

@@ -62,7 +62,7 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
         format!("nodes {one} and {other} are both running, and cannot reach each other")
     }));
     warnings.extend(registry.blocked_peers().into_iter().flatten().map(|peer| {
-        format!("the link from node {node} to node {peer} passes pings but no data, and counts as cut; check its MTU")
+        format!("the link from node {node} to node {peer} passes pings but no data, and counts as cut; check its MTU in both directions")
     }));
     warnings.extend(
         registry.awaits_offer().await.then(|| {
