@@ -105,7 +105,7 @@ impl Registry {
     }
 
     /// Stores a blob that [`Registry::lost_blobs`] lists on this node, and counts it. False, without a look at `body`, when
-    /// there is nothing to do: a live node holds it, or the state does not know it.
+    /// there is nothing to do: a present node holds it, or the state does not know it.
     ///
     /// # Errors
     /// [`GcError`]; of bytes that are not the blob's, [`BlobError::DigestMismatch`].
@@ -121,7 +121,7 @@ impl Registry {
             return Ok(false);
         };
         let lacks_object = self.gc_look(|view| metadata::bucket::is_damaged(view, &digest))?;
-        if topology.live_copies(&blob.holders) > 0
+        if topology.present_copies(&blob.holders) > 0
             && !lacks_object
             && !self.is_damaged(&digest).await
         {

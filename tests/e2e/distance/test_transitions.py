@@ -136,7 +136,7 @@ def test_a_site_behind_a_tunnel_that_drops_full_packets_counts_as_lost(world):
     wait_survives(first)
 
 
-@pytest.mark.parametrize("source", ["upstream", "snapshot"])
+@pytest.mark.parametrize("source", ["upstream", "snapshot", "backup"])
 def test_layers_that_only_a_lost_region_has_come_from_their_source_again(world, tmp_path, monkeypatch, source):
     monkeypatch.chdir(tmp_path)
     eu, _, asia = world.grow("eu us asia")
@@ -156,10 +156,14 @@ def test_layers_that_only_a_lost_region_has_come_from_their_source_again(world, 
             eu.admin("snapshot", "keygen", "--out", "key")
             eu.admin("snapshot", "trust", "add", "own", "key.pub")
             eu.admin("snapshot", "export", "--key", "key", "--to", "all.tar", "--repos", "far/*")
+            eu.admin("backup", "create", "--to", tmp_path / "backups")
         assert eu.admin("status")["nodes"][2]["blobs"], "asia holds nothing, so its loss would prove nothing"
         asia.kill()
         wait_for(lambda: (health(eu)["survival"] or {}).get("lost_regions") == ["asia"], "asia is lost", 60, 1)
+        eu.says("image far/app", "health")
         if source == "snapshot":
             eu.admin("snapshot", "import", "all.tar")
+        elif source == "backup":
+            eu.admin("backup", "fill", "--from", tmp_path / "backups")
         world.copy("src", f"docker://{eu.host}/far/app:v1", "oci:after:v1")
     assert layout_digest(tmp_path / "after") == digest

@@ -64,7 +64,7 @@ pub(super) async fn run(
     }
 }
 
-/// A blob is listed as lost only once its holders are marked down.
+/// A blob is listed as lost only once its holders are marked down, or their region is lost.
 async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandError> {
     let (_, rows) = crate::overview::look(endpoints).await?;
     let nodes = Vec::from_iter(

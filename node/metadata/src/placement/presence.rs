@@ -69,6 +69,11 @@ impl Topology {
         nodes.iter().copied().filter(is_present).collect()
     }
 
+    /// How many copies of a blob can be read now.
+    pub fn present_copies(&self, holders: &[NodeId]) -> u32 {
+        self.live_copies(&self.present(holders))
+    }
+
     /// Those of the holders whose copies count as durable: all that are not down.
     pub(crate) fn live(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let is_live = |node: &NodeId| self.presence(*node) != Presence::Down;

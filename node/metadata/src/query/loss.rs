@@ -18,7 +18,7 @@ use crate::{bucket, codec};
 pub struct Loss {
     /// No node holds a copy, or its object is missing or corrupt.
     pub lost_blobs: u64,
-    /// Only nodes that are down hold one.
+    /// Only nodes that are down, or in a lost region, hold one.
     pub unavailable_blobs: u64,
 }
 
@@ -35,7 +35,7 @@ pub fn loss(view: &dyn MetadataView) -> Result<Loss, ViewError> {
     for group in blob_groups(view)? {
         if group.holders.is_empty() {
             loss.lost_blobs += group.held.blobs;
-        } else if topology.live_copies(&group.holders) == 0 {
+        } else if topology.present_copies(&group.holders) == 0 {
             loss.unavailable_blobs += group.held.blobs;
         }
     }
@@ -52,7 +52,7 @@ pub fn blobs_without_live_copy(
     limit: usize,
 ) -> Result<Vec<Digest>, ViewError> {
     blobs_of_groups_after(view, after, limit, |topology, group| {
-        topology.live_copies(&group.holders) == 0
+        topology.present_copies(&group.holders) == 0
     })
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use metadata::bucket;
 use metadata::ids::NodeId;
+use metadata::placement::Topology;
 use metadata::query::{self, ImageName};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
@@ -20,7 +21,7 @@ const PAGE_IMAGES: usize = 2_000;
 pub enum LossKind {
     /// No node holds a copy.
     Lost,
-    /// Only nodes that are down hold one.
+    /// Only nodes that are down, or in a lost region, hold one.
     Unavailable,
     /// Its last copy is on this node, and corrupt.
     Damaged,
@@ -107,6 +108,7 @@ fn page(
         after.as_ref(),
         PAGE_BLOBS + 1,
     )?);
+    let topology = Topology::load(view)?;
     let (mut page, mut images_named) = (LossPage::default(), 0);
     for (position, digest) in digests.iter().enumerate() {
         if position == PAGE_BLOBS || images_named >= PAGE_IMAGES {
@@ -118,7 +120,7 @@ fn page(
         };
         let kind = if blob.holders.is_empty() || bucket::is_damaged(view, digest)? {
             LossKind::Lost
-        } else if query::live_holders(view, &blob.holders)?.is_empty() {
+        } else if topology.present(&blob.holders).is_empty() {
             LossKind::Unavailable
         } else {
             LossKind::Damaged
