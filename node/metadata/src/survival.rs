@@ -197,7 +197,7 @@ impl Layout<'_> {
             risks.push(Risk { text, is_chosen });
         };
         if impact.stops_quorum {
-            note("stops the quorum", &self.quorum_remedy(), false);
+            note("stops the quorum", &self.quorum_remedy(region), false);
         }
         let more_holders = self.remedy("they need more holders with free space in the other regions, or a weaker placement rule");
         let (stops, loses) = ("stops pushes to", "can lose the latest pushes to");
@@ -240,9 +240,14 @@ impl Layout<'_> {
         }
     }
 
-    fn quorum_remedy(&self) -> String {
+    fn quorum_remedy(&self, region: &str) -> String {
         let present = self.topology.present(self.voters);
-        match self.voters.iter().find(|voter| !present.contains(voter)) {
+        let is_elsewhere = |voter: &&NodeId| {
+            let known = self.topology.nodes.get(*voter);
+            known.is_none_or(|known| known.profile.region != region)
+        };
+        let mut remaining = self.voters.iter().filter(is_elsewhere);
+        match remaining.find(|voter| !present.contains(voter)) {
             Some(voter) => format!("voter {voter} does not respond, so start or replace it"),
             None => self
                 .remedy("autopilot spreads the votes, if it is on and every region has a node that all others reach")

@@ -162,6 +162,9 @@ fn a_silent_voter_is_a_new_risk_beside_those_that_were_chosen() {
     };
     let resident = with_rule(topology("eu us asia eu"), &["eu"]);
     assert_eq!(unexpected(&resident), [""; 0]);
+    let alone = unexpected(&resident.clone().seen_by(|node| node == NodeId(1)));
+    let blames_the_other = |risk: &String| risk.contains("us stops the quorum; voter 3 ");
+    assert!(alone.iter().any(blames_the_other), "{alone:?}");
     let mut silent = resident.seen_by(|node| node != NodeId(3));
     assert_eq!(
         unexpected(&silent)[0],
