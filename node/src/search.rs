@@ -13,8 +13,8 @@ use metadata::ids::NodeId;
 use metadata::lineage::{self, Lineage};
 use metadata::log::{self, MetadataLog as _, Ownership};
 use metadata::profile::BlobDuty;
-use metadata::query;
 use metadata::view::MetadataView;
+use metadata::{former_members, query};
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{IdentifyRequest, Identity};
 use registry::Registry;
@@ -23,12 +23,13 @@ use tokio::sync::watch;
 use trust::{ANY_NODE, Dialer, LiveCredentials};
 
 pub(crate) use self::verdict::Finding;
-use self::verdict::{Answer, conclude, find_recovery, others};
+use self::verdict::{Answer, conclude, find_recovery, find_rival, others};
 use crate::config::Config;
 use crate::{remedy, seeds};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const FORMER_INTERVAL: Duration = Duration::from_secs(15);
 /// Enough for a new connection over a satellite link.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -80,12 +81,17 @@ pub(crate) fn start(
     let (finding, receiver) = watch::channel(None);
     let mut job = Job::new(work, "peer-search", "search for peers", IDLE_INTERVAL);
     work.background("search for peers", async move {
+        let (mut rival, mut rival_due) = (None, runtime::now());
         loop {
             let look = async {
                 let found = if search.is_due() {
                     search.round().await
                 } else {
-                    None
+                    if runtime::now() >= rival_due {
+                        rival = search.ask_former_members().await;
+                        rival_due = runtime::now() + FORMER_INTERVAL;
+                    }
+                    rival.clone()
                 };
                 if finding.send_replace(found.clone()) != found {
                     found.iter().for_each(|found| search.report(found));
@@ -129,12 +135,31 @@ impl Search {
             && matches!(log::read(&*self.raft, bucket::in_use), Ok(Some(_)))
     }
 
+    fn dialer(&self) -> Option<Dialer> {
+        match &self.credentials.get().secret {
+            Some(secret) => seeds::dialer(secret, self.credentials.network()).ok(),
+            None => Some(Dialer::live(&self.credentials)),
+        }
+    }
+
+    /// It fences nothing: a disk that is recovered weeks later must not stop the cluster that has served since.
+    async fn ask_former_members(&self) -> Option<Finding> {
+        let former = log::read(&*self.raft, former_members::to_watch).ok()?;
+        if former.is_empty() {
+            return None;
+        }
+        let own = log::read(&*self.raft, lineage::of).ok()??;
+        let dialer = &self.dialer()?;
+        let calls = former.into_iter().map(|member| async move {
+            let answer = identify(dialer, &member.grpc_address).await;
+            (Some(NodeId(member.node_id)), answer)
+        });
+        find_rival(&own, &join_all(calls).await)
+    }
+
     async fn round(&self) -> Option<Finding> {
         let own = log::read(&*self.raft, lineage::of).ok()??;
-        let dialer = match &self.credentials.get().secret {
-            Some(secret) => seeds::dialer(secret, self.credentials.network()).ok()?,
-            None => Dialer::live(&self.credentials),
-        };
+        let dialer = self.dialer()?;
         // A member that has moved is known at its registered address only once it has responded there.
         let registered = log::read(&*self.raft, query::nodes).ok()?.into_iter();
         let mut members = Vec::from_iter(

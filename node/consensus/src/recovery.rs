@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use metadata::command::{Command, RecoverCluster};
 use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::former_members::{self, Former};
 use metadata::ids::{LogIndex, NodeId};
 use metadata::lineage::{self, Lineages};
 use metadata::log::{self, MetadataLog as _};
@@ -172,10 +173,15 @@ impl RaftNode {
             if let Some(parent) = lineage.ancestors.last_mut() {
                 parent.was_recovered = true;
             }
-            let put = resource::put::<Lineages>(SINGLETON, lineage, None);
-            let put = put.map_err(|error| MembershipError::Invalid(error.to_string()))?;
-            self.decided_for(metadata::entry::OPERATOR, put, deadline)
-                .await?;
+            let former = log::read(self, former_members::record)?;
+            for put in [
+                resource::put::<Former>(SINGLETON, former, None),
+                resource::put::<Lineages>(SINGLETON, lineage, None),
+            ] {
+                let put = put.map_err(|error| MembershipError::Invalid(error.to_string()))?;
+                self.decided_for(metadata::entry::OPERATOR, put, deadline)
+                    .await?;
+            }
         }
         let command = Command::RecoverCluster(RecoverCluster {
             cluster_id: cluster_id.clone(),

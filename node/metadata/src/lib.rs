@@ -17,7 +17,7 @@
 //! | commands at work | [`apply`] |
 //! | questions services ask | [`query`], [`age`] |
 //! | bytes on disk and on the wire | [`codec`] |
-//! | what a backup keeps of it; the clusters of one registry | [`backup`], [`lineage`] |
+//! | what a backup keeps of it; the clusters of one registry | [`backup`], [`lineage`], [`former_members`] |
 //! | what must always hold | [`invariants`], [`fingerprint`], [`history`] |
 //! | the seam to consensus | [`log`]; in memory for tests: [`memory`] |
 //! | random commands for tests, with the feature `testing` | `testing` |
@@ -42,6 +42,7 @@ pub mod event;
 pub mod feature_level;
 pub mod fingerprint;
 pub mod floors;
+pub mod former_members;
 pub mod history;
 pub mod ids;
 pub mod imageset;

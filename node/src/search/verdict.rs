@@ -144,6 +144,13 @@ pub(super) fn find_recovery(
     Some(Finding::Successor(winner.cluster_id.clone()))
 }
 
+/// A cluster that a recovery has set against this one, whichever would win. A restore drill is none.
+pub(super) fn find_rival(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
+    let (node, rival) =
+        others(own, answers).find(|(_, other)| outranks(other, own) || outranks(own, other))?;
+    Some(Finding::Rival(node, rival.cluster_id.clone()))
+}
+
 #[cfg(test)]
 mod tests {
     use metadata::lineage::{self, Ancestor};

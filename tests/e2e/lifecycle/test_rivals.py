@@ -94,6 +94,27 @@ def test_of_two_recoveries_exactly_one_stays(fleet):
 
 
 @pytest.mark.full
+def test_two_recoveries_that_have_removed_each_other_both_fail_health(fleet):
+    first, second, _ = fleet.three()
+    for node in fleet.nodes:
+        node.kill()
+    for node, without in ((first, "2,3"), (second, "1,3")):
+        node.argosy("recover", f"--without={without}")
+        node.start()
+        node.wait_ready()
+        for old in without.split(","):
+            node.admin("member", "remove", old, "--force")
+        node.kill()
+    first.start()
+    second.start()
+    for node, rival in ((first, second), (second, first)):
+        node.says(f"runs at the address of node {rival.id}", "health")
+        assert node.attempt("health").returncode == 1
+    second.kill()
+    first.says("the cluster is healthy", "health")
+
+
+@pytest.mark.full
 def test_a_drill_at_a_members_address_fences_nothing_when_the_quorum_is_lost(fleet, tmp_path):
     first, second, drill = fleet.three()
     first.admin("autopilot", "disable")
