@@ -58,6 +58,11 @@ pub(crate) fn with_quorum<'a>(first: &'a StatusReply, rows: &'a [Row]) -> Option
     replies.find(|reply| reply.cluster_id == first.cluster_id && has_quorum(reply))
 }
 
+/// Whether a node lacks the quorum that another has, so that its view of the cluster is outdated.
+pub(crate) fn is_cut_off(reply: &StatusReply, rows: &[Row]) -> bool {
+    !has_quorum(reply) && with_quorum(reply, rows).is_some()
+}
+
 /// The leader, if it has a quorum.
 pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
     with_quorum(first, rows)?.leader_id

@@ -72,8 +72,16 @@ fn as_json(replies: &[RepairStatusReply], broken: &BrokenImages) -> Value {
     json!({ "nodes": nodes.collect::<Vec<_>>(), "broken": broken.as_json() })
 }
 
+/// The replies that speak for the cluster: those of nodes with a quorum, if there are any.
+fn current(replies: &[RepairStatusReply]) -> impl Iterator<Item = &RepairStatusReply> {
+    let all_lack = replies.iter().all(|reply| reply.lacks_quorum);
+    replies
+        .iter()
+        .filter(move |reply| all_lack || !reply.lacks_quorum)
+}
+
 fn print_tables(replies: &[RepairStatusReply]) {
-    if let Some(first) = replies.first() {
+    if let Some(first) = current(replies).next() {
         println!(
             "under-replicated blobs {}   missing copies {}   lost blobs {}   blobs only on nodes that are down {}\n",
             first.under_replicated_blobs,
@@ -125,7 +133,7 @@ fn print_tables(replies: &[RepairStatusReply]) {
 
 /// One line for each node that is not up, or silent. Only the leader knows for how long.
 fn describe_absent(replies: &[RepairStatusReply]) -> Vec<String> {
-    let mut nodes = Vec::from_iter(replies.iter().flat_map(|reply| &reply.nodes));
+    let mut nodes = Vec::from_iter(current(replies).flat_map(|reply| &reply.nodes));
     nodes.retain(|node| node.silent_ms.is_some() || node.state != "up");
     nodes.sort_by_key(|node| (node.node_id, node.silent_ms.is_none()));
     nodes.dedup_by_key(|node| node.node_id);
@@ -176,7 +184,7 @@ fn describe_bad_copies(reply: &RepairStatusReply) -> Option<String> {
 }
 
 fn state_of(node_id: u64, replies: &[RepairStatusReply]) -> String {
-    let mut states = replies.iter().flat_map(|reply| &reply.nodes);
+    let mut states = current(replies).flat_map(|reply| &reply.nodes);
     let known = states.find(|node| node.node_id == node_id);
     known.map_or_else(|| "-".to_owned(), |node| node.state.clone())
 }
@@ -238,5 +246,11 @@ mod tests {
             ["node 3 is down, unreachable for 37 s"]
         );
         assert_eq!(describe_absent(&replies[..1]), ["node 3 is down"]);
+
+        let mut deposed = reply(Some(5_000));
+        deposed.lacks_quorum = true;
+        let replies = [deposed, RepairStatusReply::default()];
+        assert_eq!(describe_absent(&replies), [""; 0]);
+        assert_eq!(describe_absent(&replies[..1]).len(), 1);
     }
 }

@@ -166,7 +166,8 @@ fn held_back_by(status: &StatusReply) -> (u32, Vec<u64>) {
 /// What the cluster thinks of a node. Only its leader knows who is suspect.
 fn state<'a>(member: &'a Member, rows: &[Row]) -> &'a str {
     let replies = rows.iter().filter_map(|row| row.reply.as_ref());
-    let mut seen = replies.flat_map(|reply| &reply.members);
+    let current = replies.filter(|reply| !overview::is_cut_off(reply, rows));
+    let mut seen = current.flat_map(|reply| &reply.members);
     let is_silent = seen.any(|seen| seen.id == member.id && seen.silent_ms.is_some());
     match member.state.as_str() {
         "up" if is_silent => "suspect",
@@ -361,6 +362,9 @@ fn table(rows: &[Row]) -> Table {
             let free_percent =
                 u128::from(disk.free_bytes) * 100 / u128::from(disk.total_bytes.max(1));
             cells[2].clone_from(&reply.role);
+            if reply.role == "leader" && overview::is_cut_off(reply, rows) {
+                cells[2] = "deposed".into();
+            }
             cells[4] = if reply.ready { "yes" } else { "no" }.into();
             cells.extend([
                 lag(reply, rows).to_string(),
@@ -429,6 +433,15 @@ mod tests {
             table.lines().all(|line| line.chars().count() <= 100),
             "{table}"
         );
+    }
+
+    #[test]
+    fn a_deposed_leader_makes_nobody_suspect() {
+        let mut rows = rows();
+        rows[0].reply.as_mut().unwrap().role = "leader".to_owned();
+        rows[1].reply.get_or_insert_default().has_quorum = Some(true);
+        assert_eq!(state(&rows[1].member, &rows), "up");
+        assert!(table(&rows).to_string().contains("deposed"));
     }
 
     #[test]

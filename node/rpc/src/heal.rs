@@ -118,6 +118,7 @@ impl Heal for HealFront {
             next_check_ms: milliseconds(status.next_check_in),
             lost_blobs: status.loss.lost_blobs,
             unavailable_blobs: status.loss.unavailable_blobs,
+            lacks_quorum: !self.registry.has_quorum(),
         }))
     }
 
