@@ -165,10 +165,9 @@ impl Cluster {
         if principal.authorize().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
             // They name placement rules.
-            map.health
-                .survival
-                .iter_mut()
-                .for_each(|survival| survival.risks.clear());
+            if let Some(survival) = &mut map.health.survival {
+                (survival.risks, survival.unexpected_risks) = Default::default();
+            }
             for report in map.nodes.iter_mut().flat_map(|node| &mut node.report) {
                 (report.reason, report.http_address) = Default::default();
             }
@@ -234,5 +233,33 @@ fn report(status: &StatusReply, committed: u64) -> NodeReport {
         copies: status.local_blobs,
         repairs_running: status.repairs_running,
         cache: status.cache,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[async_trait]
+    impl Nodes for StatusReply {
+        async fn statuses(&self) -> Result<(StatusReply, Vec<StatusReply>)> {
+            Ok((self.clone(), Vec::new()))
+        }
+
+        async fn collect_on_leader(&self) -> Result<GcRound> {
+            Ok(GcRound::default())
+        }
+    }
+
+    #[tokio::test]
+    async fn only_administrators_learn_the_rules_that_risks_name() {
+        let mut status = StatusReply::default();
+        let survival = status.survival.get_or_insert_default();
+        survival.risks = vec!["pushes to merger/* fail now".to_owned()];
+        survival.unexpected_risks = survival.risks.clone();
+        let cluster = Cluster::new(Arc::new(status));
+        let verdict = cluster.health(&Principal::Anybody).await.unwrap();
+        assert!(verdict.survival.is_some());
+        assert!(!format!("{verdict:?}").contains("merger"), "{verdict:?}");
     }
 }
