@@ -63,6 +63,17 @@ pub(crate) fn is_cut_off(reply: &StatusReply, rows: &[Row]) -> bool {
     !has_quorum(reply) && with_quorum(reply, rows).is_some()
 }
 
+/// Replaces the first node's view of the cluster, also in `rows`, if only another node has a quorum.
+pub(crate) fn prefer_quorum(first: StatusReply, rows: &mut [Row]) -> StatusReply {
+    let newest = with_quorum(&first, rows).cloned().unwrap_or(first);
+    for row in rows {
+        if let Some(member) = newest.members.iter().find(|one| one.id == row.member.id) {
+            row.member = member.clone();
+        }
+    }
+    newest
+}
+
 /// The leader, if it has a quorum.
 pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
     with_quorum(first, rows)?.leader_id

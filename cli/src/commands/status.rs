@@ -86,7 +86,8 @@ pub(super) async fn document(endpoints: &Endpoints) -> Result<(Vec<Member>, Valu
 async fn look_with_loss(
     endpoints: &Endpoints,
 ) -> Result<(StatusReply, Vec<Row>, BrokenImages), CommandError> {
-    let (first, rows) = look(endpoints).await?;
+    let (first, mut rows) = look(endpoints).await?;
+    let first = overview::prefer_quorum(first, &mut rows);
     let broken = overview::broken_images(endpoints, &first, &rows).await;
     Ok((first, rows, broken))
 }
@@ -442,6 +443,9 @@ mod tests {
         rows[1].reply.get_or_insert_default().has_quorum = Some(true);
         assert_eq!(state(&rows[1].member, &rows), "up");
         assert!(table(&rows).to_string().contains("deposed"));
+        let deposed = rows[0].reply.clone().unwrap();
+        let shown = overview::prefer_quorum(deposed, &mut rows);
+        assert_eq!(Some(shown), rows[1].reply);
     }
 
     #[test]

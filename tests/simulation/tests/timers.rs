@@ -266,3 +266,20 @@ fn health_fails_while_pushes_do_and_passes_again_without_traffic() -> Result<()>
         Ok(())
     })
 }
+
+#[test]
+fn a_new_leader_suspects_the_one_that_it_has_replaced() -> Result<()> {
+    on_cluster(holders(3), &[], async |cluster| {
+        let old = cluster.node_id(0);
+        cluster.act(&Action::Kill(0)).await?;
+        sleep(Duration::from_secs(45)).await;
+        let mut suspects = Vec::new();
+        for machine in [1, 2] {
+            let members = cluster.operator(machine).status().await?.members;
+            let silent = members.iter().filter(|member| member.silent_ms.is_some());
+            suspects.extend(silent.map(|member| Some(member.id)));
+        }
+        ensure!(suspects == [old], "{suspects:?}");
+        Ok(())
+    })
+}

@@ -98,11 +98,15 @@ impl Registry {
             })
             .collect();
         let options = &self.options.heal;
+        // Raft knows nothing of a node that has never responded to this leader, such as the one that it replaced.
+        let ping_silence = |node| Some(self.peers.contact(node)?.silence());
         let changes = {
             let mut memory = self.heal.memory();
             memory.silent = nodes
                 .iter()
-                .filter_map(|seen| Some((seen.node, seen.silence?)))
+                .filter_map(|seen| {
+                    Some((seen.node, seen.silence.or_else(|| ping_silence(seen.node))?))
+                })
                 .filter(|(_, silence)| *silence >= options.suspect_after)
                 .collect();
             memory
