@@ -351,7 +351,18 @@ impl Registry {
         let reachable = self.peers.reachable().into_iter();
         let inside = reachable
             .filter(|node| topology.is_lasting(&rules, *node) && !self.peers.refuses_copies(*node));
-        let mut inside: Vec<NodeId> = inside.collect();
+        // Only a preference: during an election all lack a quorum. A node behind a detour does not report at all.
+        let doubt = |node: NodeId| {
+            (
+                self.peers.lacks_quorum(node),
+                topology.presence(node),
+                self.peers.round_trip_us(node).is_none(),
+            )
+        };
+        let mut doubts = Vec::from_iter(inside.map(|node| (doubt(node), node)));
+        let least = doubts.iter().map(|(doubt, _)| *doubt).min();
+        doubts.retain(|(doubt, _)| Some(*doubt) == least);
+        let mut inside = Vec::from_iter(doubts.into_iter().map(|(_, node)| node));
         let nearest = inside.iter().copied();
         let nearest = nearest
             .min_by_key(|node| self.peers.round_trip_us(*node).unwrap_or(u64::MAX))

@@ -166,7 +166,7 @@ impl Replication {
         }
         nodes.retain(|node| {
             let is_unwritable = self.peers.refuses_copies(*node) || self.peers.is_full(*node);
-            !is_unwritable && !asked.contains(node)
+            !is_unwritable && !self.peers.lacks_quorum(*node) && !asked.contains(node)
         });
         let order = placement::order(&digest.to_key(), &topology, &nodes);
         let makers = topology.choose_for_manifest(rule, holders, is_in_use, &order);

@@ -299,6 +299,12 @@ pub trait BlobPeers: Send + Sync + 'static {
         self.contact(node).is_some_and(|contact| contact.is_full())
     }
 
+    /// Whether another node said lately that it has no quorum, so that work which ends in a commit is better done elsewhere.
+    fn lacks_quorum(&self, node: NodeId) -> bool {
+        self.contact(node)
+            .is_some_and(|contact| contact.is_current() && contact.report().lacks_quorum)
+    }
+
     /// A transfer has stalled, so the link is worth a probe.
     fn suspect_link(&self, _node: NodeId) {}
 

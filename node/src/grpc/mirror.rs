@@ -92,7 +92,10 @@ impl MirrorPeers {
 #[async_trait::async_trait]
 impl Peers for MirrorPeers {
     fn reachable(&self) -> Vec<NodeId> {
-        self.health.reachable()
+        let mut nodes = self.health.reachable();
+        // Such a node could not store what it fetches.
+        nodes.retain(|node| !self.health.lacks_quorum(*node));
+        nodes
     }
 
     async fn manifest(&self, node: NodeId, request: FetchRequest) -> Option<FetchedManifest> {

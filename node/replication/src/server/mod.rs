@@ -416,6 +416,10 @@ impl BlobService for BlobServer {
         let padding_bytes = request.get_ref().reply_padding_bytes.min(PADDING_MAX_BYTES);
         Ok(Response::new(wire::PingReply {
             relays_calls: true,
+            lacks_quorum: self
+                .0
+                .replication()
+                .is_some_and(|own| !own.log.has_quorum()),
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
             downloads: self
