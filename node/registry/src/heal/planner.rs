@@ -66,6 +66,8 @@ struct Known {
     not_before: Duration,
     /// Live copies at the last look.
     live: usize,
+    /// Holders that were reachable at the last look.
+    sources: usize,
 }
 
 /// What was seen missing, and what failed.
@@ -93,18 +95,20 @@ impl Planner {
         let makers: Vec<NodeId> = up.filter(is_able).collect();
         let mut due: Vec<Due> = Vec::new();
         for blob in missing {
+            let is_source = |node: &&NodeId| situation.peers.contains(node);
             let new = Known {
                 since: now,
                 failures: 0,
                 not_before: now + SETTLE,
                 live: blob.live,
+                sources: blob.holders.iter().filter(is_source).count(),
             };
             let known = self.known.entry(blob.digest).or_insert(new);
             // What failed for want of a source says nothing of the one that has come or come back: its copy may be the last.
-            if known.failures > 0 && blob.live > known.live {
+            if known.failures > 0 && (new.live > known.live || new.sources > known.sources) {
                 *known = new;
             }
-            known.live = blob.live;
+            (known.live, known.sources) = (new.live, new.sources);
             let known = *known;
             if known.not_before > now {
                 continue;
@@ -127,6 +131,21 @@ impl Planner {
     pub(super) fn retry(&mut self, digest: &Digest) {
         if let Some(known) = self.known.get_mut(digest) {
             known.not_before = Duration::ZERO;
+        }
+    }
+
+    /// Cuts every back-off to the first pause, because a cause of failures has gone. A blob that fails again goes on doubling.
+    pub(super) fn retry_all(&mut self, now: Duration) {
+        for known in self.known.values_mut() {
+            known.not_before = known.not_before.min(now + FIRST_PAUSE);
+        }
+    }
+
+    /// Pauses a blob after a failure of this node, such as a full disk, which says nothing about the blob.
+    pub(super) fn postpone(&mut self, digest: &Digest, now: Duration) {
+        if let Some(known) = self.known.get_mut(digest) {
+            known.not_before = now + FIRST_PAUSE;
+            known.failures = known.failures.max(1);
         }
     }
 
@@ -211,224 +230,4 @@ fn passed_over(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use metadata::placement::Standing;
-    use oci::Algorithm;
-
-    fn digest(number: u32) -> Digest {
-        Digest::of(Algorithm::Sha256, &number.to_be_bytes())
-    }
-
-    fn nodes(ids: &[u64]) -> Vec<NodeId> {
-        ids.iter().copied().map(NodeId).collect()
-    }
-
-    fn missing(number: u32, holders: &[u64]) -> Missing {
-        Missing {
-            digest: digest(number),
-            size_bytes: 1,
-            rules: vec![RuleId::DEFAULT],
-            holders: nodes(holders),
-            live: holders.len(),
-            is_referenced: true,
-        }
-    }
-
-    fn situation(me: u64, up: &[u64], silent: &[u64], copies: u32) -> Situation {
-        let others = nodes(up).into_iter().filter(|node| node.0 != me);
-        let mut topology = Topology::default();
-        topology.copies = copies;
-        let standing = |node| (node, Standing::default());
-        topology.nodes = nodes(up).into_iter().map(standing).collect();
-        Situation {
-            me: NodeId(me),
-            topology,
-            peers: others.filter(|node| !silent.contains(&node.0)).collect(),
-        }
-    }
-
-    fn seconds(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    /// What each of the nodes fetches at `at`, when all have seen it missing since 0.
-    fn fetched_by(blob: &Missing, up: &[u64], silent: &[u64], copies: u32, at: u64) -> Vec<u64> {
-        up.iter()
-            .copied()
-            .filter(|me| {
-                let mut planner = Planner::default();
-                let situation = situation(*me, up, silent, copies);
-                planner.plan(vec![blob.clone()], &situation, seconds(0));
-                !planner
-                    .plan(vec![blob.clone()], &situation, seconds(at))
-                    .is_empty()
-            })
-            .collect()
-    }
-
-    #[test]
-    fn each_missing_copy_has_one_node_that_makes_it() {
-        for number in 0..100 {
-            let one = fetched_by(&missing(number, &[1, 2]), &[1, 2, 3, 4, 5], &[], 3, 10);
-            assert_eq!(one.len(), 1);
-            assert!(one[0] > 2, "a holder does not fetch");
-            let two = fetched_by(&missing(number, &[1]), &[1, 2, 3, 4, 5], &[], 3, 10);
-            assert_eq!(two.len(), 2);
-        }
-    }
-
-    #[test]
-    fn nothing_is_fetched_at_first_sight_nor_when_there_are_enough() {
-        let blob = missing(1, &[1, 2]);
-        assert!(fetched_by(&blob, &[1, 2, 3], &[], 3, 1).is_empty());
-        assert_eq!(fetched_by(&blob, &[1, 2, 3], &[], 3, 10), [3]);
-        assert!(fetched_by(&blob, &[1, 2, 3], &[], 2, 10).is_empty());
-        // With node 3 down there is no place for a third copy.
-        assert!(fetched_by(&blob, &[1, 2], &[], 2, 10).is_empty());
-    }
-
-    #[test]
-    fn a_copy_that_came_and_is_lost_again_settles_anew() {
-        let situation = situation(3, &[1, 2, 3], &[], 3);
-        let (lost, other) = (missing(1, &[1, 2]), missing(2, &[1, 2]));
-        let mut planner = Planner::default();
-        planner.plan(vec![lost.clone()], &situation, seconds(0));
-        planner.plan(vec![], &situation, seconds(1));
-        let both = vec![lost, other];
-        assert!(
-            planner
-                .plan(both.clone(), &situation, seconds(100))
-                .is_empty()
-        );
-        assert_eq!(planner.plan(both, &situation, seconds(105)).len(), 2);
-    }
-
-    #[test]
-    fn a_silent_node_is_passed_over_and_an_idle_one_after_a_while() {
-        for number in 0..20 {
-            let blob = missing(number, &[1, 2]);
-            let up = [1, 2, 3, 4];
-            let first = fetched_by(&blob, &up, &[], 3, 10)[0];
-            let other = if first == 3 { 4 } else { 3 };
-            let seen = fetched_by(&blob, &up, &[first], 3, 10);
-            assert!(seen.contains(&other));
-            assert_eq!(fetched_by(&blob, &up, &[], 3, 70).len(), 2);
-        }
-    }
-
-    #[test]
-    fn a_large_copy_has_the_time_of_a_slow_transfer() {
-        let mut blob = missing(1, &[1, 2]);
-        blob.size_bytes = 600 * SLOW_BYTES_PER_SECOND;
-        let makers = |at| fetched_by(&blob, &[1, 2, 3, 4, 5], &[], 3, at).len();
-        assert_eq!([10, 659, 660, 1_320].map(makers), [1, 1, 2, 3]);
-    }
-
-    /// Nodes that are busy for long do not all make the same copies.
-    #[test]
-    fn own_copies_come_first_and_those_of_others_from_their_end() {
-        let up = [1, 2, 3, 4, 5];
-        let blobs: Vec<Missing> = (0..60).map(|number| missing(number, &[1, 2])).collect();
-        let planned = |me, at| -> Vec<Digest> {
-            let (mut planner, situation) = (Planner::default(), situation(me, &up, &[], 3));
-            planner.plan(blobs.clone(), &situation, seconds(0));
-            let plan = planner.plan(blobs.clone(), &situation, seconds(at));
-            plan.into_iter().map(|blob| blob.digest).collect()
-        };
-        let mut helped = Vec::new();
-        for me in [3, 4, 5] {
-            let (own, all) = (planned(me, 10), planned(me, 70));
-            let (first, others) = all.split_at(own.len());
-            assert_eq!(first, own);
-            assert!(others.is_sorted_by(|one, next| one > next));
-            helped.extend_from_slice(others);
-        }
-        helped.sort();
-        let mut all: Vec<Digest> = blobs.iter().map(|blob| blob.digest).collect();
-        all.sort();
-        assert_eq!(helped, all, "each has one helper");
-    }
-
-    #[test]
-    fn the_most_endangered_come_first() {
-        let situation = situation(9, &[1, 2, 9], &[], 3);
-        let mut unreferenced = missing(3, &[1]);
-        unreferenced.is_referenced = false;
-        let blobs = vec![missing(1, &[1, 2]), unreferenced, missing(2, &[1])];
-        let mut planner = Planner::default();
-        planner.plan(blobs.clone(), &situation, seconds(0));
-        let order: Vec<Digest> = planner
-            .plan(blobs, &situation, seconds(10))
-            .into_iter()
-            .map(|blob| blob.digest)
-            .collect();
-        assert_eq!(order, [digest(2), digest(3), digest(1)]);
-    }
-
-    #[test]
-    fn failures_wait_ever_longer_up_to_64_minutes_and_a_success_forgets_them() {
-        let situation = situation(3, &[1, 2, 3], &[], 3);
-        let blob = missing(1, &[1, 2]);
-        let mut planner = Planner::default();
-        let mut now = seconds(0);
-        planner.plan(vec![blob.clone()], &situation, now);
-        now += SETTLE;
-        for pause in [60, 120, 240, 480, 960, 1_920, 3_840, 3_840] {
-            assert_eq!(planner.plan(vec![blob.clone()], &situation, now).len(), 1);
-            planner.failed(&blob.digest, now);
-            assert_eq!(planner.backed_off(now), 1);
-            let early = now + seconds(pause) - Duration::from_millis(1);
-            assert!(
-                planner
-                    .plan(vec![blob.clone()], &situation, early)
-                    .is_empty()
-            );
-            now += seconds(pause);
-        }
-        planner.succeeded(&blob.digest);
-        assert_eq!(planner.backed_off(now), 0);
-    }
-
-    #[test]
-    fn a_copy_that_comes_back_is_not_kept_waiting_by_failures_without_it() {
-        let situation = situation(3, &[1, 2, 3], &[], 3);
-        let mut planner = Planner::default();
-        let mut plan = |blob: Missing, at: u64, fails: bool| {
-            let planned = planner.plan(vec![blob.clone()], &situation, seconds(at));
-            if fails {
-                planner.failed(&blob.digest, seconds(at));
-            }
-            planned.len()
-        };
-        let (gone, back) = (missing(1, &[]), missing(1, &[1]));
-        assert_eq!(plan(gone.clone(), 0, false), 0);
-        for at in [5, 65, 185] {
-            assert_eq!(plan(gone.clone(), at, true), 1);
-        }
-        assert_eq!(plan(gone, 190, false), 0, "it waits until 425");
-        assert_eq!(plan(back.clone(), 200, false), 0);
-        assert_eq!(plan(back.clone(), 205, true), 1);
-        assert_eq!(plan(back, 210, false), 0, "that was no want of a source");
-    }
-
-    #[test]
-    fn memory_is_bounded() {
-        let situation = situation(3, &[1, 2, 3], &[], 3);
-        let mut planner = Planner::default();
-        // What failed is remembered, but not all of it.
-        for page in 0..5 {
-            let now = seconds(u64::from(page));
-            let blobs: Vec<Missing> = (0..4_096)
-                .map(|number| missing(page * 4_096 + number, &[1]))
-                .collect();
-            planner.plan(blobs.clone(), &situation, now);
-            for blob in &blobs {
-                planner.failed(&blob.digest, now);
-            }
-        }
-        assert_eq!(planner.known.len(), REMEMBERED);
-        planner.plan(vec![missing(0, &[1])], &situation, seconds(10));
-        assert!(planner.known.len() <= REMEMBERED);
-    }
-}
+mod tests;

@@ -116,7 +116,9 @@ impl Registry {
         let mut memory = self.heal.memory();
         let is_over =
             |failure: &mut Failure| missing.iter().all(|blob| blob.digest != failure.digest);
-        memory.failed_repair.take_if(is_over);
+        if memory.failed_repair.take_if(is_over).is_some() {
+            memory.planner.retry_all(self.heal_clock());
+        }
         let is_due = |failure: &&mut Failure| {
             self.heal_clock().saturating_sub(failure.tried) >= RETRY_INTERVAL
         };
@@ -130,14 +132,16 @@ impl Registry {
     async fn repair(self: &Arc<Self>, blob: &Missing) -> Repaired {
         self.heal.memory().running.insert(blob.digest);
         let made = self.make_copy(blob).await;
-        let now = self.heal_clock();
+        let (now, has_quorum) = (self.heal_clock(), self.has_quorum());
         let mut memory = self.heal.memory();
         memory.running.remove(&blob.digest);
         match made {
             Ok(Made::Nothing) => memory.planner.succeeded(&blob.digest),
             Ok(Made::Copied) => {
                 memory.planner.succeeded(&blob.digest);
-                memory.failed_repair = None;
+                if memory.failed_repair.take().is_some() {
+                    memory.planner.retry_all(now);
+                }
                 memory.counts.repaired += 1;
                 memory.counts.repaired_bytes += blob.size_bytes;
             }
@@ -151,7 +155,11 @@ impl Registry {
                 memory.counts.failed += 1;
             }
             Err(error) => {
-                memory.planner.failed(&blob.digest, now);
+                if has_quorum && !is_fault_of_node(&error) {
+                    memory.planner.failed(&blob.digest, now);
+                } else {
+                    memory.planner.postpone(&blob.digest, now);
+                }
                 memory.counts.failed += 1;
                 tracing::info!(digest = %blob.digest, error = %error, "failed to repair a missing copy");
                 if matches!(error, RegistryError::NoSpace) {
@@ -284,6 +292,14 @@ impl Registry {
             }
         }
     }
+}
+
+/// Failures that any other blob would have met too.
+fn is_fault_of_node(error: &RegistryError) -> bool {
+    matches!(
+        error,
+        RegistryError::NoSpace | RegistryError::Unwritable | RegistryError::Unavailable(_)
+    )
 }
 
 /// How much one node does at once.
