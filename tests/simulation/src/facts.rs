@@ -120,6 +120,13 @@ impl Facts {
             .is_some_and(|member| self.voter_sets.iter().any(|set| set.contains(&member.id)))
     }
 
+    pub(crate) fn has_wiped_voter(&self) -> bool {
+        let voters = self.voter_sets.concat();
+        let is_wiped_voter =
+            |member: &Member| member.machine.is_none() && voters.contains(&member.id);
+        self.members.iter().any(is_wiped_voter)
+    }
+
     pub(crate) fn is_quorum(&self, machines: &[usize]) -> bool {
         let ids = Vec::from_iter(
             machines

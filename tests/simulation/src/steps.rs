@@ -270,6 +270,13 @@ impl Cluster {
         let Some(id) = self.node_id(machine).filter(|_| can_drain) else {
             return false;
         };
+        // Autopilot needs a spare for the vote of a wiped node.
+        if Facts::gather(self)
+            .await
+            .is_some_and(|facts| facts.has_wiped_voter())
+        {
+            return false;
+        }
         lock(&self.history).drained.insert(machine, id);
         let drained = self.command(|operator| async move { operator.drain(id, true).await });
         self.note_command("drains", drained.await);
