@@ -84,15 +84,18 @@ pub(crate) fn start(
         let (mut rival, mut rival_due) = (None, runtime::now());
         loop {
             let look = async {
-                let found = if search.is_due() {
+                let mut found = if search.is_due() {
                     search.round().await
                 } else {
+                    None
+                };
+                if found.is_none() && search.raft.has_quorum() {
                     if runtime::now() >= rival_due {
                         rival = search.ask_former_members().await;
                         rival_due = runtime::now() + FORMER_INTERVAL;
                     }
-                    rival.clone()
-                };
+                    found.clone_from(&rival);
+                }
                 if finding.send_replace(found.clone()) != found {
                     found.iter().for_each(|found| search.report(found));
                 }

@@ -49,3 +49,6 @@ pub fn to_watch(view: &dyn MetadataView) -> Result<Vec<FormerMember>, ViewError>
     });
     Ok(members)
 }
+
+#[cfg(test)]
+mod tests;

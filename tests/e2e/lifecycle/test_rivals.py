@@ -113,6 +113,14 @@ def test_two_recoveries_that_have_removed_each_other_both_fail_health(fleet):
     second.kill()
     first.says("the cluster is healthy", "health")
 
+    # A member that is unreachable must not hide the rival.
+    first.admin("autopilot", "disable")
+    spare = fleet.join()
+    spare.kill()
+    wait_for(lambda: f"node {spare.id}" in first.attempt("health").stdout, "the spare is missed", 30)
+    second.start()
+    first.says(f"runs at the address of node {second.id}", "health")
+
 
 @pytest.mark.full
 def test_a_drill_at_a_members_address_fences_nothing_when_the_quorum_is_lost(fleet, tmp_path):
