@@ -114,11 +114,8 @@ impl Exchange {
     }
 
     fn note_fault(&self, fault: Option<Fault>) {
-        let caller = &self.head.caller;
         // `health` reports a lost quorum by itself, and a client can ask for a state that no node has.
-        let is_excused = !self.front.registry.has_quorum()
-            || caller.min_revision.is_some()
-            || caller.wish.is_some();
+        let is_excused = !self.front.registry.has_quorum() || self.head.asks_for_consistency();
         let Some(mut fault) = fault.filter(|_| !is_excused) else {
             return;
         };

@@ -82,6 +82,11 @@ impl Head {
         Ok(())
     }
 
+    /// True if the client chose a revision or a read level. The node also sets a revision itself, after it has filled a cache.
+    pub(super) fn asks_for_consistency(&self) -> bool {
+        self.parts.headers.contains_key(ARGOSY_MIN_REVISION) || self.caller.wish.is_some()
+    }
+
     /// Whether the caller has `role` on `repository`, or on all repositories.
     pub(super) fn may(&self, repository: Option<&RepositoryName>, role: Role) -> bool {
         self.session
@@ -204,4 +209,18 @@ pub(super) fn drain(mut body: Body) {
         // Out of time is as good as done: the connection is closed then.
         let _ = tokio::time::timeout(DRAIN_TIME, all).await;
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_clients_own_revision_asks_for_consistency() {
+        let mut head = Head::new(http::Request::new(()).into_parts().0, Duration::ZERO);
+        head.caller.min_revision = Some(LogIndex(7));
+        assert!(!head.asks_for_consistency());
+        head.parts.headers.insert(ARGOSY_MIN_REVISION, 7.into());
+        assert!(head.asks_for_consistency());
+    }
 }
