@@ -45,7 +45,8 @@ impl<'w> FormatFields<'w> for EscapedFields {
         mut writer: Writer<'w>,
         fields: R,
     ) -> std::fmt::Result {
-        let mut text = String::new();
+        // Every request formats its span's fields, which fit in this.
+        let mut text = String::with_capacity(128);
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&input::printable(&text))
     }

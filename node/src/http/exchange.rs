@@ -248,13 +248,23 @@ impl Exchange {
         }
     }
 
-    fn record(&self, gate: &Gate) {
-        let (parts, duration) = (&self.head.parts, self.started.age());
+    /// Most requests leave no record, and need not enter their span for it.
+    fn finish(&self, gate: &Gate) {
+        let duration = self.started.age();
         let kind = self.kind(duration);
         let is_logged = self.is_logged(gate, kind);
         if !is_logged && kind.is_none() {
             return;
         }
+        let record = || self.record(gate, kind, is_logged, duration);
+        match &self.scope {
+            Some(scope) => scope.enter(record),
+            None => record(),
+        }
+    }
+
+    fn record(&self, gate: &Gate, kind: Option<Kind>, is_logged: bool, duration: Duration) {
+        let parts = &self.head.parts;
         let status = self
             .outcome
             .status
@@ -310,10 +320,8 @@ impl Drop for Exchange {
         {
             outcomes.succeeded(status, || self.target());
         }
-        match (&self.front.gate, &self.scope) {
-            (Some(gate), Some(scope)) => scope.enter(|| self.record(gate)),
-            (Some(gate), None) => self.record(gate),
-            (None, _) => {}
+        if let Some(gate) = &self.front.gate {
+            self.finish(gate);
         }
     }
 }

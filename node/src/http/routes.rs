@@ -54,11 +54,11 @@ impl Routes {
         Box::pin(async move {
             let mut response =
                 trace::around(request, |request| distribution(State(front), request)).await;
-            if let Some(length) = response.size_hint().exact() {
-                response
-                    .headers_mut()
-                    .entry(CONTENT_LENGTH)
-                    .or_insert_with(|| length.into());
+            // A pull's header map is full by now, and `entry` would grow it.
+            if !response.headers().contains_key(CONTENT_LENGTH)
+                && let Some(length) = response.size_hint().exact()
+            {
+                response.headers_mut().insert(CONTENT_LENGTH, length.into());
             }
             if is_head {
                 *response.body_mut() = Body::empty();
