@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
-use crate::health::verdict;
+use crate::health::{authority, verdict};
 use crate::{Principal, Result};
 
 /// However many browsers watch, the nodes are asked at most this often.
@@ -178,9 +178,7 @@ impl Cluster {
 
 fn combine(own: &StatusReply, others: &[StatusReply]) -> ClusterMap {
     let all = || others.iter().chain([own]);
-    let newest = all()
-        .max_by_key(|status| status.applied_index)
-        .unwrap_or(own);
+    let newest = all().max_by_key(|status| authority(status)).unwrap_or(own);
     let committed = all()
         .map(|status| status.committed_index)
         .max()

@@ -33,7 +33,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         .any(|status| status.has_quorum.unwrap_or(status.ready));
     let newest = ours
         .filter(|status| status.findings.is_some())
-        .max_by_key(|status| status.applied_index)
+        .max_by_key(|status| authority(status))
         .unwrap_or(own);
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
@@ -43,6 +43,9 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         unready.map(|status| format!("node {} is not ready: {}", status.node_id, status.reason)),
     );
     let (mut warnings, mut jobs) = (differing_settings(own, &all), Vec::new());
+    if !has_quorum {
+        warnings.extend(unseen_quorum(own, &all));
+    }
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
     warnings.extend(newest.survival.iter().flat_map(super::survival::warnings));
@@ -89,6 +92,25 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         warnings,
         jobs,
     }
+}
+
+/// Ranks the nodes that could speak for the cluster. A node with cut links can have the newest state, and still miss its peers.
+pub(crate) fn authority(status: &StatusReply) -> (bool, bool, u64) {
+    let has_quorum = status.has_quorum.unwrap_or(status.ready);
+    let is_leader = has_quorum && status.leader_id == Some(status.node_id);
+    (is_leader, has_quorum, status.applied_index)
+}
+
+/// A node cannot tell a lost majority from being cut off, and a needless recovery splits the cluster.
+fn unseen_quorum(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
+    let voters = &own.voter_sets.last()?.nodes;
+    let is_silent = |id: &&u64| all.iter().all(|status| status.node_id != **id);
+    (voters.iter().filter(is_silent).count() > voters.len() / 2).then(|| {
+        format!(
+            "node {} may only be cut off from the other voters; ask one of them before you recover the cluster",
+            own.node_id
+        )
+    })
 }
 
 fn deduplicate(lines: &mut Vec<String>) {
@@ -309,6 +331,40 @@ mod tests {
             assert_eq!((verdict.healthy, verdict.warnings.len()), (true, warnings));
             assert_eq!(verdict.survival.unwrap().risks, ["eu"]);
         }
+    }
+
+    #[test]
+    fn the_leader_speaks_for_the_cluster_unless_it_has_lost_its_quorum() {
+        let node = |id: u64, has_quorum| StatusReply {
+            has_quorum: Some(has_quorum),
+            leader_id: Some(1),
+            applied_index: id,
+            survival: Some(proto::admin::Survival {
+                risks: vec![id.to_string()],
+                ..Default::default()
+            }),
+            ..status(id, Findings::default())
+        };
+        for (leader_has_quorum, speaker) in [(true, "1"), (false, "2")] {
+            let others = [node(1, leader_has_quorum), node(2, true)];
+            assert_eq!(
+                verdict(&node(3, false), &others).survival.unwrap().risks,
+                [speaker]
+            );
+        }
+    }
+
+    #[test]
+    fn a_node_that_misses_a_majority_says_that_it_may_be_cut_off() {
+        let node = |id| {
+            let mut node = status(id, Findings::default());
+            node.has_quorum = Some(false);
+            node.voter_sets.resize_with(1, Default::default);
+            node.voter_sets[0].nodes = vec![1, 2, 3];
+            node
+        };
+        assert!(verdict(&node(1), &[]).warnings[0].starts_with("node 1 may only be cut off"));
+        assert!(verdict(&node(1), &[node(2)]).warnings.is_empty());
     }
 
     #[test]
