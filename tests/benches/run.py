@@ -33,6 +33,7 @@ import members
 import mirrors
 import patches
 import policies
+import previous
 import sites
 import space
 import table
@@ -46,7 +47,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS}
+             **space.PARTS, **previous.PARTS}
 
 
 class Bench:
@@ -178,9 +179,9 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
-    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous-reads`, `regions`, `failover` and `stores`")
+    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `regions`, `failover` and `stores`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
-    parser.add_argument("--rounds", type=int, default=3, help="of `table`")
+    parser.add_argument("--rounds", type=int, default=3, help="of `table` and `previous`")
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000), "

@@ -1,7 +1,6 @@
-"""What `clusterctl usage` costs in a large state, and small reads beside the last release."""
+"""What `clusterctl usage` costs in a large state."""
 
 import concurrent.futures
-import contextlib
 import statistics
 import subprocess
 import time
@@ -10,15 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from benches.large import QUIET, memory_mib
-from benches.logins import TARGET, rate
+from benches.logins import TARGET
 from benches.tending import argosy, ask, say
 from benches.web import milliseconds
 from harness.http_raw import Client
-from harness.registry import Registry, sha256
+from harness.registry import Registry
 
 IMAGES = 100_000
 ROUNDS = 7
-LAYER = bytes(1000)
 
 
 def with_image(server: Any) -> Registry:
@@ -55,24 +53,4 @@ def usage(bench: Any) -> None:
             say(f"  manifest GET {title}", f"p99 {p99:.1f} ms, the slowest {max(times):.0f} ms")
 
 
-def previous_reads(bench: Any) -> None:
-    with contextlib.ExitStack() as stack:
-        old, new = (stack.enter_context(argosy(bench, 1, program=one)) for one in (bench.options.previous, None))
-        for server in old, new:
-            with_image(server).image("bench/app", "v2", [LAYER])
-
-        def heads(server: Any) -> float:
-            path = f"/v2/bench/app/blobs/{sha256(LAYER)}"
-            return float(bench.load(server, "heads", path=path, clients=32, count=10**7, seconds=2)["ops"])
-
-        measures: dict[str, Callable[[Any], float]] = {
-            "manifest GETs": lambda server: rate(server.endpoints, None),
-            "blob HEADs": heads,
-        }
-        for title, measure in measures.items():
-            rounds = [(measure(old), measure(new)) for _ in range(ROUNDS)]
-            ratio = statistics.median(now / before for before, now in rounds)
-            say(title, f"{statistics.median(now for _, now in rounds):,.0f}/s, {ratio:.2f}x the last release")
-
-
-PARTS: dict[str, Callable[[Any], None]] = {"usage": usage, "previous-reads": previous_reads}
+PARTS: dict[str, Callable[[Any], None]] = {"usage": usage}

@@ -1,0 +1,52 @@
+"""Work per CPU second beside the last release. Both clusters are loaded at once, so a noisy machine slows both."""
+
+import concurrent.futures
+import statistics
+from collections.abc import Callable
+from typing import Any
+
+from benches.table import ACCEPT, MIB, Column, settle
+from benches.tending import argosy, say
+
+
+def one_round(bench: Any, servers: list[Any]) -> dict[str, float]:
+    """The first server's CPU time for each operation, divided by the second's."""
+    ratios = {}
+
+    def compare(title: str, scenario: str, **keys: object) -> str:
+        def cost(server: Any) -> tuple[float, str]:
+            before = server.cpu_seconds()
+            result = bench.load(server, scenario, seed=1, **keys)
+            settle(Column(title, server))
+            return server.cpu_seconds() - before, result["digest"]
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            (old, digest), (new, _) = pool.map(cost, servers)
+        ratios[title] = old / new
+        return digest
+
+    digest = compare("push 128 MiB", "push", count=1, size=128 * MIB, repository="bench/large")
+    blob = f"/v2/bench/large/blobs/{digest}"
+    compare("pull 128 MiB", "pull", clients=8, count=48, path=blob)
+    compare("push small images", "images", clients=8, count=120, repository="bench/images")
+    compare("pull small images", "pull-images", clients=8, count=120, repository="bench/images")
+    compare("blob HEAD", "heads", clients=32, count=15_000, path=blob)
+    for server in servers:
+        bench.load(server, "tags", count=1, repository="bench/tags")
+    tag = "/v2/bench/tags/manifests/tag-000000"
+    compare("manifest GET", "manifests", clients=32, count=15_000, accept=ACCEPT, path=tag)
+    return ratios
+
+
+def previous(bench: Any) -> None:
+    rounds = []
+    # New clusters for each round, so that no choice of leader or of memory pages decides the result.
+    for _ in range(bench.options.rounds):
+        with argosy(bench, 3, program=bench.options.previous) as old, argosy(bench, 3) as new:
+            rounds.append(one_round(bench, [old, new]))
+    for title in rounds[0]:
+        ratios = [one[title] for one in rounds]
+        say(title, f"{statistics.median(ratios):.2f}x the last release ({min(ratios):.2f} to {max(ratios):.2f})")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"previous": previous}
