@@ -27,10 +27,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         .iter()
         .copied()
         .filter(|status| status.cluster_id == own.cluster_id);
-    // Version 0.1.0 only reports whether it is ready.
-    let has_quorum = ours
-        .clone()
-        .any(|status| status.has_quorum.unwrap_or(status.ready));
+    let has_quorum = ours.clone().any(reaches_quorum);
     let newest = ours
         .filter(|status| status.findings.is_some())
         .max_by_key(|status| authority(status))
@@ -94,9 +91,14 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
 }
 
+/// Version 0.1.0 only reports whether it is ready.
+fn reaches_quorum(status: &StatusReply) -> bool {
+    status.has_quorum.unwrap_or(status.ready)
+}
+
 /// Ranks the nodes that could speak for the cluster. A node with cut links can have the newest state, and still miss its peers.
 pub(crate) fn authority(status: &StatusReply) -> (bool, bool, u64) {
-    let has_quorum = status.has_quorum.unwrap_or(status.ready);
+    let has_quorum = reaches_quorum(status);
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
 }
