@@ -53,6 +53,9 @@ pub(crate) const DELETED_TAGS_LEVEL: u32 = 6;
 /// From this level on a manifest needs a copy of each blob outside the lost regions.
 pub(crate) const PRESENT_COPY_LEVEL: u32 = 6;
 
+/// From this level on a machine that has rejoined under a new ID counts once towards a rule's write copies.
+pub(crate) const REJOINED_HOLDER_LEVEL: u32 = 6;
+
 /// From this level on `apply` records the gaps of the history.
 pub(crate) const HISTORY_GAPS_LEVEL: u32 = 6;
 

@@ -19,7 +19,7 @@ use oci::RepositoryName;
 
 use crate::codec::Record;
 use crate::command::NodeState;
-use crate::feature_level::{PRESENT_COPY_LEVEL, SURVIVAL_LEVEL};
+use crate::feature_level::{PRESENT_COPY_LEVEL, REJOINED_HOLDER_LEVEL, SURVIVAL_LEVEL};
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
 use crate::profile::{BlobDuty, NodeProfile};
@@ -58,6 +58,8 @@ pub struct Topology {
     pub caps_write_copies: bool,
     /// From [`PRESENT_COPY_LEVEL`] on.
     needs_present_copy: bool,
+    /// Pairs of IDs that are registered at one address, from [`REJOINED_HOLDER_LEVEL`] on.
+    rejoined: Vec<[NodeId; 2]>,
     silent: Vec<NodeId>,
     default: PlacementTerms,
 }
@@ -131,6 +133,9 @@ impl Topology {
     ) -> Result<Topology, ViewError> {
         let (copies, write_copies) =
             cluster.map_or((1, 1), |cluster| (cluster.copies, cluster.write_copies));
+        let level = cluster.map_or(0, |cluster| cluster.feature_level);
+        let mut addresses = BTreeMap::new();
+        let mut rejoined = Vec::new();
         let nodes = scan::page(
             view,
             &key::table(Table::Node),
@@ -141,12 +146,18 @@ impl Topology {
                     node,
                     state,
                     profile,
+                    grpc_address,
                     ..
                 } = Record::decode(key, value)?;
+                if level >= REJOINED_HOLDER_LEVEL
+                    && !profile.region.is_empty()
+                    && let Some(other) = addresses.insert(grpc_address, node)
+                {
+                    rejoined.push([other, node]);
+                }
                 Ok(Some((node, Standing { state, profile })))
             },
         )?;
-        let level = cluster.map_or(0, |cluster| cluster.feature_level);
         let mut topology = Topology {
             copies,
             write_copies,
@@ -158,6 +169,7 @@ impl Topology {
             lost_regions: Vec::new(),
             caps_write_copies: level >= SURVIVAL_LEVEL,
             needs_present_copy: level >= PRESENT_COPY_LEVEL,
+            rejoined,
             silent: Vec::new(),
         };
         if topology.regions().len() > 1 {

@@ -190,10 +190,21 @@ impl Topology {
     fn write_copies_of(&self, terms: &PlacementTerms) -> u32 {
         let copies = self.write_copies.min(self.copies_of(terms));
         if self.caps_write_copies && !terms.regions.is_empty() {
-            copies.min(count(self.holders_of(terms).count().max(FLOOR)))
+            copies.min(count(self.machines_of(terms).max(FLOOR)))
         } else {
             copies
         }
+    }
+
+    /// The rule's holders, less the IDs that wiped machines have left behind. Those would ask for a copy that nobody can make.
+    fn machines_of(&self, terms: &PlacementTerms) -> usize {
+        let holder = |id: NodeId| self.nodes.get(&id).filter(|node| node.serves(terms));
+        let is_one_machine = |pair: &&[NodeId; 2]| match pair.map(holder) {
+            // Two nodes that swap addresses share one for a moment, and both stay up.
+            [Some(one), Some(other)] => !one.takes_copies() || !other.takes_copies(),
+            _ => false,
+        };
+        self.holders_of(terms).count() - self.rejoined.iter().filter(is_one_machine).count()
     }
 
     /// Why the registered nodes cannot satisfy a rule, even when all of them are up.

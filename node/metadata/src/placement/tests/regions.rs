@@ -158,6 +158,37 @@ fn voters_elsewhere_do_not_stop_the_pushes_under_a_rule() {
 }
 
 #[test]
+fn a_machine_that_rejoins_counts_once_towards_the_write_copies() {
+    use crate::command::Command;
+    use crate::testing::{World, only_in, register_in, set_state};
+
+    for (level, address, is_down, wanted) in [
+        (6, 2, true, 2),
+        (6, 2, false, 3),
+        (6, 4, true, 3),
+        (5, 2, true, 3),
+    ] {
+        let mut world = World::at_level(level);
+        for (id, address) in [(1, 1), (2, 2), (4, address)] {
+            let mut command = register_in(id, "eu", "");
+            if let Command::RegisterNode(node) = &mut command {
+                node.grpc_address = format!("node-{address}:5100");
+                node.profile.feature_level = level;
+            }
+            world.done(command);
+        }
+        let rules = [world.set_rules(&[("eu/*", only_in(&["eu"]))]).rules[0].id];
+        if is_down {
+            world.done(set_state(2, DOWN));
+        }
+        let mut topology = Topology::load(&world.view).unwrap();
+        topology.write_copies = 3;
+        assert_eq!(topology.least_copies(&rules), wanted);
+        assert_eq!(topology.is_settled(&rules, &ids([1, 4])), wanted == 2);
+    }
+}
+
+#[test]
 fn presence_goes_by_the_worst_that_is_known_of_a_node() {
     let mut topology = spanning("eu eu us asia asia", 2, &[]).leaving(NodeId(5));
     topology.lost_regions = vec!["eu".to_owned()];
