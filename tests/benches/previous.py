@@ -5,7 +5,7 @@ import statistics
 from collections.abc import Callable
 from typing import Any
 
-from benches.table import ACCEPT, MIB, Column, settle
+from benches.table import ACCEPT, MIB, settle
 from benches.tending import argosy, say
 
 
@@ -17,7 +17,7 @@ def one_round(bench: Any, servers: list[Any]) -> dict[str, float]:
         def cost(server: Any) -> tuple[float, str]:
             before = server.cpu_seconds()
             result = bench.load(server, scenario, seed=1, **keys)
-            settle(Column(title, server))
+            settle(server)
             return server.cpu_seconds() - before, result["digest"]
 
         with concurrent.futures.ThreadPoolExecutor() as pool:

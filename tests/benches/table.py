@@ -109,12 +109,12 @@ def machine_limits(home: Path) -> tuple[float, float]:
     return LARGE / 1e6 / (written - started), LARGE / 1e6 / (hashed - written)
 
 
-def settle(column: Column) -> None:
+def settle(server: Any) -> None:
     """Waits until the server is idle, so that third copies are paid for by their own column."""
     for _ in range(100):
-        before = column.server.cpu_seconds()
+        before = server.cpu_seconds()
         time.sleep(0.2)
-        if column.server.cpu_seconds() - before < 0.03:
+        if server.cpu_seconds() - before < 0.03:
             break
     os.sync()
 
@@ -122,7 +122,7 @@ def settle(column: Column) -> None:
 def one_round(bench: Any, column: Column, number: int) -> dict[str, float]:
     def load(scenario: str, **keys: object) -> Any:
         result = bench.load(column.server, scenario, **column.keys, **keys)
-        settle(column)
+        settle(column.server)
         return result
 
     figures = {}
