@@ -1,5 +1,7 @@
 //! Documents, and the policies that act on images.
 
+mod scans;
+
 use std::sync::Arc;
 
 use access::Role;
@@ -12,9 +14,7 @@ use oci::{Reference, RepositoryName};
 use policy::Policies;
 use policy::retention::Retentions;
 use policy::scan::Scans;
-use proto::admin::{
-    AffectedImages, AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict,
-};
+use proto::admin::{AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict};
 use registry::Registry;
 use tokio::sync::Semaphore;
 
@@ -237,79 +237,6 @@ impl Governance {
     ) -> Result<ImageVerdict> {
         let (name, reference) = (RepositoryName::parse(name)?, Reference::parse(reference)?);
         principal.require(&name, Role::Pull)?;
-        Ok(Box::pin(self.policies.inspect(&name, &reference)).await?)
-    }
-
-    /// Whether [`Governance::request_scan`] would be accepted.
-    pub fn may_scan(&self, principal: &Principal, name: &RepositoryName) -> bool {
-        self.policies.has_scanner() && principal.require_restore(name).is_ok()
-    }
-
-    /// Queues a scan.
-    pub async fn request_scan(
-        &self,
-        principal: &Principal,
-        name: &str,
-        reference: &str,
-    ) -> Result<ImageVerdict> {
-        let repository = RepositoryName::parse(name)?;
-        principal.require_restore(&repository)?;
-        self.policies
-            .request_scan(&repository, &Reference::parse(reference)?)
-            .await?;
-        self.inspect(principal, name, reference).await
-    }
-
-    /// Queues a scan of an image whose last scan failed, or that has no result and no rule that would scan it.
-    pub async fn ensure_scan(
-        &self,
-        principal: &Principal,
-        name: &str,
-        reference: &str,
-    ) -> Result<ImageVerdict> {
-        let repository = RepositoryName::parse(name)?;
-        principal.require(&repository, Role::Push)?;
-        let verdict = self.inspect(principal, name, reference).await?;
-        let is_covered = self
-            .admin
-            .look(|view| Ok(!metadata::policy::matching::<Scans>(view, &repository)?.is_empty()))?;
-        let has = |state| verdict.scans.iter().any(|scan| scan.state == state);
-        // The cause of a failure may be gone.
-        if !has("failed") && (!has("none") || (is_covered && self.policies.has_scanner())) {
-            return Ok(verdict);
-        }
-        self.policies
-            .request_scan(&repository, &Reference::parse(&verdict.digest)?)
-            .await?;
-        self.inspect(principal, name, &verdict.digest).await
-    }
-
-    /// A page of the images with a finding of this ID or package, among those that the principal may pull.
-    pub async fn find_vulnerability(
-        &self,
-        principal: &Principal,
-        id: &str,
-        after: &str,
-    ) -> Result<AffectedImages> {
-        principal.require_catalog()?;
-        self.admin.read_unchecked(|_| Ok(())).await?;
-        let (admin, principal, id, after) = (
-            self.admin.clone(),
-            principal.clone(),
-            id.trim().to_owned(),
-            after.to_owned(),
-        );
-        blocking(move || {
-            admin.look(|view| {
-                Ok(policy::scan::affected_at(
-                    view,
-                    &id,
-                    &after,
-                    admin.now_ms(),
-                    |name| principal.require(name, Role::Pull).is_ok(),
-                )?)
-            })
-        })
-        .await
+        Ok(Box::pin(self.policies.inspect_with_queue(&name, &reference)).await?)
     }
 }

@@ -1,10 +1,13 @@
 //! Rules by repository pattern, and the kinds of resources that apply itself reads or writes.
 
+mod copies;
+
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::resource::{
     Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult,
 };
 
+pub use self::copies::repositories_with;
 use crate::ids::LogIndex;
 use crate::resource::{self, Invalid, Kind, Stored};
 use crate::view::{MetadataView, ViewError};

@@ -183,6 +183,9 @@ fn show(format: Format, verdict: &ImageVerdict) {
                 output::moment(scan.database_unix_ms)
             );
         }
+        if scan.state == "queued" {
+            println!("a scan is queued, and will replace this result");
+        }
         if !scan.error.is_empty() {
             println!("the last scan failed: {}", output::printable(&scan.error));
         }

@@ -1,33 +1,36 @@
 //! Vulnerability scans. Only what the scanner wrote to the state counts; its reports in the repository are for other tools.
 
 mod overview;
+mod pending;
 mod report;
+mod results;
+#[cfg(test)]
+mod tests;
 mod trivy;
 mod worker;
 
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use metadata::command::{ChangeResources, Command};
-use metadata::policy::{ScanResults, image_name, parse_image_name};
-use metadata::query;
+use metadata::policy::image_name;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
-use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{AffectedImage, AffectedImages, ImageScan, ShownFinding};
 use proto::resource::{Finding, ScanDatabase, ScanRequest, ScanResult, ScanRule, Severity};
 
 use self::overview::tags_above;
-pub use self::overview::{counts_of, overview, severity_counts};
+pub use self::overview::{overview, severity_counts};
+pub use self::results::counts_of;
+use self::results::{result, visit_scanned};
 use crate::platforms::Platform;
-use crate::{Policies, Pull, gate};
+use crate::{Pull, gate};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
 /// The names of [`Severity`], by its number.
 pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
-const RESULTS_AT_ONCE: usize = 64;
 const AFFECTED_PAGE: usize = 500;
 /// Leaves room for a database that crosses an air gap once a week.
 const STALE_DATABASE_MS: u64 = 14 * DAY_MS;
@@ -96,25 +99,6 @@ pub fn parse_severity(text: &str) -> Option<Severity> {
     Severity::from_str_name(&format!("SEVERITY_{}", text.trim().to_uppercase()))
 }
 
-/// The image's own result, or until it has one that of the same image in another repository: a promotion needs no wait.
-fn result(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-) -> Read<Option<ScanResult>> {
-    let own =
-        resource::get::<ScanResults>(view, &image_name(name, digest))?.map(|stored| stored.body);
-    if own.is_some() {
-        return Ok(own);
-    }
-    let others = resource::list::<ScanResults>(view, &format!("{digest} "), None, 8)?
-        .into_iter()
-        .map(|stored| stored.body);
-    Ok(others
-        .filter(|other| other.scanned_unix_ms > 0)
-        .max_by_key(|other| other.scanned_unix_ms))
-}
-
 pub(crate) fn refusal(
     view: &dyn MetadataView,
     pull: &Pull<'_>,
@@ -122,7 +106,7 @@ pub(crate) fn refusal(
     rules: &[&Stored<ScanRule>],
     now_ms: u64,
 ) -> Read<Option<String>> {
-    let result = result(view, pull.repository, &platform.digest)?.unwrap_or_default();
+    let result = result(view, pull.repository, &platform.digest)?;
     if result.scanned_unix_ms == 0 && !platform.needs_scan {
         return Ok(None);
     }
@@ -208,7 +192,7 @@ pub(crate) fn show(
     now_ms: u64,
 ) -> Read<ImageScan> {
     let rules = metadata::policy::matching::<Scans>(view, name)?;
-    let result = result(view, name, digest)?.unwrap_or_default();
+    let result = result(view, name, digest)?;
     let state = match (
         resource::get::<Requests>(view, &image_name(name, digest))?,
         result.scanned_unix_ms,
@@ -269,81 +253,32 @@ pub fn affected_at(
     now_ms: u64,
     is_visible: impl Fn(&RepositoryName) -> bool,
 ) -> Read<AffectedImages> {
-    let mut page = AffectedImages {
-        images: Vec::new(),
-        next: after.to_owned(),
-    };
-    while page.images.len() < AFFECTED_PAGE {
-        let results =
-            resource::list::<ScanResults>(view, "", Some(page.next.as_str()), RESULTS_AT_ONCE)?;
-        page.next.clear();
-        for Stored { name, body, .. } in &results {
-            let Some((repository, digest)) =
-                parse_image_name(name).filter(|(repository, _)| is_visible(repository))
-            else {
-                continue;
-            };
-            let finding = body.findings.iter().find(|finding| {
-                [&finding.id, &finding.package]
-                    .iter()
-                    .any(|text| text.eq_ignore_ascii_case(id))
-            });
-            if (finding.is_none() && body.omitted.is_none())
-                || query::manifest(view, &repository, &digest)?.is_none()
-            {
-                continue;
-            }
-            let tags = tags_above(view, &repository, digest)?;
+    let mut page = AffectedImages::default();
+    visit_scanned(view, after, |repository, digest| {
+        if !is_visible(&repository) {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let result = result(view, &repository, &digest)?;
+        let finding = result.findings.into_iter().find(|finding| {
+            [&finding.id, &finding.package]
+                .iter()
+                .any(|text| text.eq_ignore_ascii_case(id))
+        });
+        if finding.is_some() || result.omitted.is_some() {
             let rules = metadata::policy::matching::<Scans>(view, &repository)?;
             page.images.push(AffectedImage {
                 repository: repository.to_string(),
                 digest: digest.to_string(),
-                tags,
-                finding: finding.map(|one| shown(one.clone(), &rules, now_ms)),
+                tags: tags_above(view, &repository, digest)?,
+                finding: finding.map(|one| shown(one, &rules, now_ms)),
             });
-            // The cursor is shown, so it must name a visible image.
-            if page.images.len() == AFFECTED_PAGE {
-                return Ok(AffectedImages {
-                    next: name.clone(),
-                    ..page
-                });
-            }
         }
-        let Some(last) = results.last() else { break };
-        page.next.clone_from(&last.name);
-    }
+        if page.images.len() < AFFECTED_PAGE {
+            return Ok(ControlFlow::Continue(()));
+        }
+        // The cursor is shown, so it must name a visible image.
+        page.next = image_name(&repository, &digest);
+        Ok(ControlFlow::Break(()))
+    })?;
     Ok(page)
-}
-
-impl Policies {
-    /// Has the leader scan an image, or the platforms of an index, whether or not a rule covers it.
-    pub async fn request_scan(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-    ) -> Result<()> {
-        let images = self
-            .images(repository, self.local.resolve(repository, reference).await?)
-            .await?;
-        if self.options.scanner.is_none() {
-            return Err(MirrorError::Invalid(
-                "no scanner is configured; set scan.trivy on every node".to_owned(),
-            ));
-        } else if images.is_empty() {
-            return Err(MirrorError::Invalid(format!(
-                "{reference} is no container image, and lists none that is stored here; a cache fetches a platform at its first pull"
-            )));
-        }
-        let puts = images.iter().map(|digest| {
-            resource::put_command::<Requests>(&image_name(repository, digest), ScanRequest {}, None)
-        });
-        let command = ChangeResources {
-            puts: puts.collect::<std::result::Result<_, _>>()?,
-            deletes: Vec::new(),
-        };
-        self.local
-            .propose(Command::ChangeResources(command))
-            .await
-            .map(drop)
-    }
 }

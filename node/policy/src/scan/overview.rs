@@ -2,22 +2,18 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
-use metadata::policy::{image_name, parse_image_name};
 use metadata::query::{self, browse};
-use metadata::resource::{self, Stored};
+use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ScanOverview, ScannedImage, SeverityCounts};
-use proto::resource::ScanCounts;
+
+use super::results::{counts_of, visit_scanned};
 
 const PAGE: usize = 50;
 const RANKED_MAX: usize = 10_000;
-const RESULTS_AT_ONCE: usize = 1000;
-
-metadata::plain_kind! {
-    Counts(ScanCounts) = "scan-result"
-}
 
 /// From counts by the number of their severity.
 pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
@@ -30,21 +26,6 @@ pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
         low,
         unknown,
     }
-}
-
-/// Of the result that the scan rules go by: the image's own, or else the newest in another repository.
-pub fn counts_of(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-) -> Result<Option<Stored<ScanCounts>>, ViewError> {
-    if let Some(own) = resource::get::<Counts>(view, &image_name(name, digest))? {
-        return Ok(Some(own));
-    }
-    let others = resource::list::<Counts>(view, &format!("{digest} "), None, 8)?.into_iter();
-    Ok(others
-        .filter(|other| other.body.scanned_unix_ms > 0)
-        .max_by_key(|other| other.body.scanned_unix_ms))
 }
 
 /// The first tags of an image and of its indexes.
@@ -73,25 +54,14 @@ pub fn overview(
     skip: usize,
     is_wanted: impl Fn(&RepositoryName) -> bool,
 ) -> Result<ScanOverview, ViewError> {
-    let (mut page, mut worst, mut ranked, mut after) = (
-        ScanOverview::default(),
-        [0; 5],
-        BTreeSet::new(),
-        String::new(),
-    );
+    let mut page = ScanOverview::default();
+    let mut worst = [0; 5];
+    let mut ranked = BTreeSet::new();
     let end = skip.saturating_add(PAGE).min(RANKED_MAX);
-    while let results @ [.., last] =
-        &resource::list::<Counts>(view, "", Some(&after), RESULTS_AT_ONCE)?[..]
-    {
-        for Stored { name, body, .. } in results {
-            let Some((repository, digest)) =
-                parse_image_name(name).filter(|(repository, _)| is_wanted(repository))
-            else {
-                continue;
-            };
-            if query::manifest(view, &repository, &digest)?.is_none() {
-                continue;
-            }
+    visit_scanned(view, "", |repository, digest| {
+        if is_wanted(&repository)
+            && let Some(Stored { body, .. }) = counts_of(view, &repository, &digest)?
+        {
             match body
                 .counts
                 .iter()
@@ -116,8 +86,8 @@ pub fn overview(
                 page.next = (end < RANKED_MAX).then_some(end as u64);
             }
         }
-        after.clone_from(&last.name);
-    }
+        Ok(ControlFlow::Continue(()))
+    })?;
     for (Reverse(findings), repository, digest, scanned_unix_ms) in ranked.into_iter().skip(skip) {
         page.images.push(ScannedImage {
             tags: tags_above(view, &repository, digest)?,
@@ -135,7 +105,8 @@ pub fn overview(
 
 #[cfg(test)]
 mod tests {
-    use metadata::policy::ScanResults;
+    use metadata::policy::{ScanResults, image_name};
+    use metadata::resource;
     use metadata::testing::images::Images;
     use proto::resource::ScanResult;
 

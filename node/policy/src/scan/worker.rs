@@ -20,6 +20,7 @@ use runtime::Age as _;
 use runtime::{Job, Shutdown};
 use serde_json::json;
 
+use super::pending::is_outdated;
 use super::trivy::{Reports, ScanError, Trivy};
 use super::{Database, Requests, STALE_DATABASE_MS, Scans};
 use crate::class::Class;
@@ -29,8 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ROUND_RETRY: Duration = Duration::from_secs(5);
 /// Between two walks over all images, unless a rule's interval is shorter.
 const WALK_INTERVAL: Duration = Duration::from_secs(300);
-/// A failed scan is tried again after this long.
-const RETRY_MS: u64 = 300_000;
 const BATCH: usize = 64;
 const REPORT_TYPE: &str = "application/vnd.aquasec.trivy.report+json";
 const SBOM_TYPE: &str = "application/vnd.cyclonedx+json";
@@ -257,17 +256,8 @@ impl Policies {
             });
             return Ok(class == Ok(Some(Class::Image)));
         };
-        let (rules, age_ms) = (
-            self.rules(repository)?,
-            self.clock
-                .unix_ms()
-                .saturating_sub(result.attempted_unix_ms),
-        );
-        Ok((!result.error.is_empty() && age_ms >= RETRY_MS)
-            || rules
-                .scans
-                .iter()
-                .any(|rule| (1..=age_ms).contains(&rule.body.interval_ms)))
+        let rules = self.rules(repository)?;
+        Ok(is_outdated(&result, &rules.scans, self.clock.unix_ms()))
     }
 
     /// An error here is the cluster's. That of a scan is recorded, next to the findings of the last one that succeeded.

@@ -1,0 +1,78 @@
+//! Requests for scans, and the search of their findings.
+
+use access::Role;
+use oci::{Digest, Reference, RepositoryName};
+use proto::admin::{AffectedImages, ImageVerdict};
+
+use super::Governance;
+use crate::{Principal, Result, blocking};
+
+impl Governance {
+    /// Whether [`Governance::request_scan`] would be accepted.
+    pub fn may_scan(&self, principal: &Principal, name: &RepositoryName) -> bool {
+        self.policies.has_scanner() && principal.require_restore(name).is_ok()
+    }
+
+    /// Queues a scan.
+    pub async fn request_scan(
+        &self,
+        principal: &Principal,
+        name: &str,
+        reference: &str,
+    ) -> Result<ImageVerdict> {
+        let repository = RepositoryName::parse(name)?;
+        principal.require_restore(&repository)?;
+        self.policies
+            .request_scan(&repository, &Reference::parse(reference)?)
+            .await?;
+        self.inspect(principal, name, reference).await
+    }
+
+    /// Queues a scan of an image whose last scan failed, whose rescan is due, or that has no result and no rule that would scan it.
+    pub async fn ensure_scan(
+        &self,
+        principal: &Principal,
+        name: &str,
+        reference: &str,
+    ) -> Result<ImageVerdict> {
+        let repository = RepositoryName::parse(name)?;
+        principal.require(&repository, Role::Push)?;
+        let verdict = self.inspect(principal, name, reference).await?;
+        // The verdict on an attachment depends on its tag, so it must not be repeated by digest.
+        if verdict.scans.is_empty() {
+            return Ok(verdict);
+        }
+        let digest = Digest::parse(&verdict.digest)?;
+        Box::pin(self.policies.ensure_scan(&repository, digest)).await?;
+        self.inspect(principal, name, &verdict.digest).await
+    }
+
+    /// A page of the images with a finding of this ID or package, among those that the principal may pull.
+    pub async fn find_vulnerability(
+        &self,
+        principal: &Principal,
+        id: &str,
+        after: &str,
+    ) -> Result<AffectedImages> {
+        principal.require_catalog()?;
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        let (admin, principal, id, after) = (
+            self.admin.clone(),
+            principal.clone(),
+            id.trim().to_owned(),
+            after.to_owned(),
+        );
+        blocking(move || {
+            admin.look(|view| {
+                Ok(policy::scan::affected_at(
+                    view,
+                    &id,
+                    &after,
+                    admin.now_ms(),
+                    |name| principal.require(name, Role::Pull).is_ok(),
+                )?)
+            })
+        })
+        .await
+    }
+}
