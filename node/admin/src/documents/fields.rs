@@ -12,6 +12,8 @@ pub(super) type Parsed<T> = Result<T, Invalid>;
 
 const DAY_MS: u64 = 86_400_000;
 const ITEMS_MAX: usize = 1000;
+/// The lists that select everything when they have no item.
+const SELECTORS: [&str; 2] = ["repositories", "tags"];
 
 /// Every value may also be a string, as forms and command lines have it.
 pub(crate) struct Fields(pub(crate) Map<String, Value>);
@@ -29,10 +31,38 @@ fn scalar(key: &str, value: Value) -> Parsed<String> {
     }
 }
 
+/// Whether a value, or an item of a list in either form, is empty or blank. JSON's `null` means omitted.
+fn has_empty(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.split(',').any(|item| item.trim().is_empty()),
+        Value::Array(items) => items.iter().any(|item| item.is_null() || has_empty(item)),
+        _ => false,
+    }
+}
+
 impl Fields {
+    /// A warning for each empty value, as from an unset variable, which the other methods take for an omitted one.
+    pub(super) fn empty_values(&self) -> Vec<String> {
+        let selects_all = |key: &str, value: &Value| {
+            SELECTORS.contains(&key) && value.as_array().is_some_and(Vec::is_empty)
+        };
+        self.0
+            .iter()
+            .filter(|(key, _)| *key != "description")
+            .filter(|(key, value)| has_empty(value) || selects_all(key, value))
+            .map(|(key, _)| format!("has an empty value in {key}, which counts as left out"))
+            .collect()
+    }
+
+    /// `None` if it is missing, but not if it is empty.
+    pub(crate) fn optional(&mut self, key: &str) -> Parsed<Option<String>> {
+        let value = self.0.remove(key).filter(|value| !value.is_null());
+        value.map(|value| scalar(key, value)).transpose()
+    }
+
     /// Empty if it is missing.
     pub(crate) fn text(&mut self, key: &str) -> Parsed<String> {
-        scalar(key, self.0.remove(key).unwrap_or_default())
+        Ok(self.optional(key)?.unwrap_or_default())
     }
 
     pub(crate) fn required(&mut self, key: &str) -> Parsed<String> {

@@ -255,7 +255,10 @@ fn plan<K: Described>(
     let (mut named, mut added) = (BTreeSet::new(), 0_usize);
     for entry in entries {
         let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());
+        let empty = entry.fields.empty_values();
         let (name, mut body) = entry.read(K::read)?;
+        let about = |text: String| diff::about::<K>(&name, &text);
+        changes.warnings.extend(empty.into_iter().map(about));
         if !named.insert(name.clone()) {
             return Err(Invalid(format!("{place}: the {} {name} is listed twice", K::NAME)).into());
         }
@@ -282,12 +285,8 @@ fn plan<K: Described>(
         let crossing = (is_owners && authority.is_admin()).then(|| {
             "is by_owner, so this may undo what its owners have done; `get --mine` leaves such entries out".to_owned()
         });
-        changes.warnings.extend(
-            doubt
-                .into_iter()
-                .chain(crossing)
-                .map(|text| diff::about::<K>(&name, &text)),
-        );
+        let doubts = doubt.into_iter().chain(crossing);
+        changes.warnings.extend(doubts.map(about));
         added += usize::from(stored.is_none());
         changes.note::<K>(&name, if stored.is_some() { "update" } else { "create" });
         changes.command.puts.push(put);

@@ -246,6 +246,48 @@ fn a_quota_without_a_unit_draws_a_warning() {
     }
 }
 
+fn warnings_of(state: &Images, text: &str) -> Vec<String> {
+    let lists = parse::resources(&[("", text)]).unwrap();
+    let planned = changes(&state.log.snapshot(), &Authority::Admin, lists, false);
+    planned.unwrap().warnings
+}
+
+#[test]
+fn an_empty_value_draws_a_warning_even_if_nothing_changes() {
+    let sync = "name='a', from='https://a.test', repositories='a'";
+    for (kind, rest, key, value) in [
+        ("immutable", "repositories='a'", "tags", "''"),
+        ("retention", "repositories='a', keep_last=1", "tags", "' '"),
+        ("retention", "repositories='a'", "keep_tags", "['v*', '']"),
+        ("retention", "repositories='a'", "keep_tags", "'v*,'"),
+        ("scan", "repositories='a'", "block", "''"),
+        ("robot", "name='ci'", "team", "''"),
+        ("sync", sync, "tags", "[]"),
+    ] {
+        let state = Images::new("a");
+        let text = format!("{kind} = [{{{rest}, {key}={value}}}]");
+        let first = warnings_of(&state, &text);
+        assert!(first.len() == 1 && first[0].contains(key), "{text}");
+        apply(&state, &Authority::Admin, &text, false).unwrap();
+        assert_eq!(warnings_of(&state, &text), first);
+
+        let listed = get(&state.log.snapshot(), &Authority::Admin, &[], false).unwrap();
+        let printed = format!(r#"{{"{kind}": [{}]}}"#, listed[0].json);
+        assert_eq!(warnings_of(&state, &printed), [""; 0]);
+    }
+}
+
+#[test]
+fn what_clusterctl_sends_for_omitted_flags_draws_no_warning() {
+    let text = r#"{
+        "retention": [{"repositories": "a", "tags": "*", "keep_last": 1, "pushed_within": null, "keep_tags": []}],
+        "scan": [{"repositories": "a", "every": null, "block": null, "allow": []}],
+        "imageset": [{"name": "a", "images": ["a:v1"], "platforms": [], "regions": []}],
+        "robot": [{"name": "ci", "description": ""}]
+    }"#;
+    assert_eq!(warnings_of(&Images::new("a"), text), [""; 0]);
+}
+
 proptest::proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(36), cases: 1000, ..Config::default() })]
 

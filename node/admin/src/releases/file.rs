@@ -62,13 +62,15 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
             let tag = tag.ok_or_else(|| {
                 Invalid("target: expected a tag that no other entry has".to_owned())
             })?;
-            let expected = match fields.text("expect")?.to_lowercase().as_str() {
-                "" => None,
-                "absent" => Some(None),
-                digest => Some(Some(Digest::parse(digest).map_err(|_| {
-                    Invalid("expect: expected a digest, or absent".to_owned())
-                })?)),
-            };
+            let expect = fields.optional("expect")?.map(|text| text.to_lowercase());
+            let expected =
+                match expect.as_deref() {
+                    None => None,
+                    Some("absent") => Some(None),
+                    Some(digest) => Some(Some(Digest::parse(digest).map_err(|_| {
+                        Invalid("expect: expected a digest, or absent".to_owned())
+                    })?)),
+                };
             Ok(Move {
                 place,
                 source,
@@ -78,4 +80,22 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
         })?);
     }
     Ok((name, moves))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_precondition_is_not_an_omitted_one() {
+        let expected = |line: &str| {
+            let text = format!("name = 'r1'\n[[tag]]\nsource = 'a:rc'\ntarget = 'a:live'\n{line}");
+            parse(&text).map(|(_, moves)| moves[0].expected)
+        };
+        assert_eq!(expected(""), Ok(None));
+        assert_eq!(expected("expect = 'absent'"), Ok(Some(None)));
+        for line in ["expect = ''", "expect = ' '"] {
+            assert!(expected(line).unwrap_err().0.contains("expect: "), "{line}");
+        }
+    }
 }

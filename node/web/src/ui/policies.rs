@@ -236,7 +236,9 @@ async fn add_rule(
     let own = draft
         .0
         .iter()
-        .filter(|(key, _)| key != "edit" && key != "preview" && !confirm::is_own(key));
+        .filter(|(key, _)| key != "edit" && key != "preview" && !confirm::is_own(key))
+        // A form sends what was left blank, and a document warns of that.
+        .filter(|(_, text)| !text.trim().is_empty());
     let entry = Map::from_iter(own.map(|(key, text)| (key.clone(), text.as_str().into())));
     let request = ApplyRequest {
         document: json!({ tab.kind(): [entry] }).to_string(),
