@@ -2,59 +2,12 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use proto::operations::Operation;
 
-/// Each must make its change through `plan::submit`.
-const COMMANDS: &[&str] = &[
-    "apply",
-    "auth password-policy",
-    "grant add",
-    "grant remove",
-    "group add",
-    "group remove",
-    "imageset apply",
-    "imageset remove",
-    "immutable add",
-    "immutable remove",
-    "manifest delete",
-    "manifest restore",
-    "quota remove",
-    "quota set",
-    "release apply",
-    "release rewind",
-    "release rollback",
-    "repo delete",
-    "retention add",
-    "retention remove",
-    "retention run",
-    "robot add",
-    "robot disable",
-    "robot enable",
-    "robot remove",
-    "route add",
-    "route remove",
-    "scan remove",
-    "scan set",
-    "signature remove",
-    "signature set",
-    "snapshot trust add",
-    "snapshot trust remove",
-    "sync add",
-    "sync remove",
-    "tag delete",
-    "tag restore",
-    "token revoke",
-    "upstream add",
-    "upstream remove",
-    "user disable",
-    "user enable",
-    "user remove",
-    "user unbind",
-    "user unlock",
-    "webhook add",
-    "webhook allow",
-    "webhook disallow",
-    "webhook remove",
-];
+/// Such a command must make its change through `plan::submit`.
+fn has_plan(path: &str) -> bool {
+    Operation::of_command(path).is_some_and(Operation::has_plan)
+}
 
 /// The values of the flags.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +26,7 @@ impl Review {
             path.push(name);
             matches = inner;
         }
-        if !COMMANDS.contains(&path.join(" ").as_str()) {
+        if !has_plan(&path.join(" ")) {
             return Review::default();
         }
         Review {
@@ -86,7 +39,7 @@ impl Review {
 
 /// Adds the flags to the command at `path`, if it has a plan.
 pub(crate) fn with_flags(command: Command, path: &str) -> Command {
-    if !COMMANDS.contains(&path) {
+    if !has_plan(path) {
         return command;
     }
     let flag = |id: &'static str, long: &'static str, help: &'static str| {
@@ -111,4 +64,36 @@ pub(crate) fn with_flags(command: Command, path: &str) -> Command {
         .value_name("ID")
         .value_parser(NonEmptyStringValueParser::new()),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proto::operations::{LOCAL_COMMANDS, OPERATIONS};
+
+    use super::*;
+
+    fn collect_leaves(parent: &Command, prefix: &str, leaves: &mut BTreeSet<String>) {
+        for command in parent.get_subcommands() {
+            let path = format!("{prefix}{}", command.get_name());
+            if command.has_subcommands() {
+                collect_leaves(command, &format!("{path} "), leaves);
+            } else {
+                leaves.insert(path);
+            }
+        }
+    }
+
+    #[test]
+    fn the_table_of_operations_has_every_command_once() {
+        let mut unlisted = BTreeSet::new();
+        collect_leaves(&crate::program(), "", &mut unlisted);
+        let listed = OPERATIONS.iter().flat_map(|one| one.commands);
+        for path in listed.chain(LOCAL_COMMANDS) {
+            let is_known = unlisted.remove(*path);
+            assert!(is_known, "{path} does not exist, or is listed twice");
+        }
+        assert!(unlisted.is_empty(), "not in the table: {unlisted:?}");
+    }
 }

@@ -70,6 +70,7 @@ schema! {
     admin, "argosy.admin.v1.rs"
 }
 
+pub mod operations;
 mod plan;
 
 /// Where the registry's port serves calls of `clusterctl` as gRPC-Web.

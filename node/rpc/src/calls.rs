@@ -1,97 +1,60 @@
-//! The calls that have a plan, and those that a login may make. Every other call has neither.
+//! The calls that have a plan, and those that a login may make, by [`proto::operations`].
 
 use admin::Principal;
+use proto::operations::Operation;
 use tonic::Status;
 
-/// They delete, move a tag or change a rule.
-const PLANNED: &[&str] = &[
-    "Access/AddGrants",
-    "Access/AddMembers",
-    "Access/AddRobot",
-    "Access/RemoveAccount",
-    "Access/RemoveGrants",
-    "Access/RemoveMembers",
-    "Access/RevokeToken",
-    "Content/DeleteManifest",
-    "Content/DeleteRepository",
-    "Content/DeleteTag",
-    "Content/DeleteUntagged",
-    "Events/AddWebhook",
-    "Events/RemoveWebhook",
-    "Gc/RestoreManifest",
-    "Gc/RestoreTag",
-    "Policies/Apply",
-    "Policies/ApplyRelease",
-    "Policies/Remove",
-    "Policies/Retain",
-    "Policies/Rewind",
-    "Policies/RollBackRelease",
-    "Remotes/AddSync",
-    "Remotes/AddUpstream",
-    "Remotes/RemoveSync",
-    "Remotes/RemoveUpstream",
-    "Sites/ApplyImageSet",
-    "Snapshot/DistrustKey",
-    "Snapshot/TrustKey",
-];
-
-/// All are unary, and each adapter passes the caller to a service that authorizes it.
-const OPEN: &[&str] = &[
-    "Access/AddGrants",
-    "Access/AddRobot",
-    "Access/CreateToken",
-    "Access/List",
-    "Access/Login",
-    "Access/Logout",
-    "Access/RemoveAccount",
-    "Access/RemoveGrants",
-    "Access/RevokeToken",
-    "Access/WhoAmI",
-    "Audit/List",
-    "Content/DeleteManifest",
-    "Content/DeleteRepository",
-    "Content/DeleteTag",
-    "Content/DeleteUntagged",
-    "Content/GetRepository",
-    "Content/ListManifests",
-    "Content/ListRepositories",
-    "Content/ListTags",
-    "Content/SetDescription",
-    "Content/Usage",
-    "Events/AddWebhook",
-    "Events/ListWebhooks",
-    "Events/RemoveWebhook",
-    "Gc/DeletedManifests",
-    "Gc/RestoreManifest",
-    "Gc/RestoreTag",
-    "Gc/TagHistory",
-    "Health/Check",
-    "Health/ListRequests",
-    "Plans/Run",
-    "Policies/Apply",
-    "Policies/ApplyRelease",
-    "Policies/EnsureScan",
-    "Policies/FindVulnerability",
-    "Policies/Get",
-    "Policies/Inspect",
-    "Policies/ListReleases",
-    "Policies/Remove",
-    "Policies/RequestScan",
-    "Policies/Retain",
-    "Policies/Rewind",
-    "Policies/RollBackRelease",
-    "Sites/ApplyImageSet",
-    "Sites/ListImageSets",
-];
-
 pub(crate) fn is_planned(call: &str) -> bool {
-    PLANNED.contains(&call)
+    Operation::of_call(call).is_some_and(Operation::has_plan)
 }
 
 /// Refuses everybody but operators, unless the call is open.
 pub(crate) fn admit(principal: &Principal, call: &str) -> Result<(), Status> {
-    if matches!(principal, Principal::Operator) || OPEN.contains(&call) {
+    if matches!(principal, Principal::Operator)
+        || Operation::of_call(call).is_some_and(Operation::is_open)
+    {
         return Ok(());
     }
     Err(Status::permission_denied(proto::OPERATORS_ONLY))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proto::operations::OPERATIONS;
+
+    /// Each call of the schema, and whether it streams.
+    fn declared() -> BTreeMap<String, bool> {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/admin/v1");
+        let mut calls = BTreeMap::new();
+        for file in std::fs::read_dir(directory).unwrap() {
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let mut service = "";
+            for line in text.lines() {
+                let words = Vec::from_iter(line.trim().split([' ', '(']));
+                match words[..] {
+                    ["service", name, ..] => service = name,
+                    ["rpc", name, ..] => {
+                        calls.insert(format!("{service}/{name}"), words.contains(&"stream"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        calls
+    }
+
+    #[test]
+    fn the_table_of_operations_has_every_call_once() {
+        let mut unlisted = declared();
+        for one in OPERATIONS {
+            let Some(streams) = unlisted.remove(one.call) else {
+                panic!("{} does not exist, or is listed twice", one.call);
+            };
+            let needs_unary = one.is_open() || one.has_plan();
+            assert!(!(streams && needs_unary), "{} must be unary", one.call);
+        }
+        assert!(unlisted.is_empty(), "not in the table: {unlisted:?}");
+    }
 }

@@ -1,7 +1,7 @@
 //! The gRPC adapters of administration: they translate between `clusterctl` and the services.
 //!
-//! The calls that `calls.rs` lists as open act as their caller. The others act as the operator, so the server must let only
-//! operators and nodes reach them.
+//! The calls that [`proto::operations`] lists as open act as their caller. The others act as the operator, so the server must let
+//! only operators and nodes reach them.
 //!
 //! This crate must not know listeners, configuration or certificates' files.
 

@@ -133,6 +133,14 @@ def test_a_call_is_closed_to_every_role_unless_it_is_listed(node, shop):
         assert status(wrapped)[0] == DENIED, path
 
 
+def test_the_table_of_operations_has_the_roles_that_are_tried_here():
+    table = (Path(__file__).parents[3] / "proto/src/operations.rs").read_text()
+    rows = re.findall(r'row\("(\S+)", +(\w+),', table)
+    declared = {call: role.lower().replace("account", "stranger") for call, role in rows if role != "Operator"}
+    tried = {call: role for call, (role, _) in (OPEN | LISTS).items()}
+    assert declared == tried | dict.fromkeys(ELSEWHERE, "stranger")
+
+
 @pytest.mark.parametrize("call", OPEN)
 def test_an_open_call_needs_its_role(node, shop, call):
     (least, command), (tokens, words) = OPEN[call], shop

@@ -1,4 +1,4 @@
-//! Dry runs and plans for every operation alike. What each takes is read from its OpenAPI declaration.
+//! Dry runs and plans for every operation alike. [`proto::operations`] says which has a plan, and its OpenAPI declaration what it takes.
 
 use admin::{AdminError, Held, Review, ReviewOptions};
 use axum::Json;
@@ -10,6 +10,7 @@ use http::{HeaderName, StatusCode};
 use input::Limits;
 use metadata::resource::Invalid;
 use proto::admin::Plan;
+use proto::operations::{self, Planning};
 use responses::{HttpError, headers};
 use serde_json::{Map, Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
@@ -17,26 +18,6 @@ use utoipa::{PartialSchema as _, ToSchema as _};
 use super::stray;
 use crate::error::Result;
 
-/// The operations without a plan: they neither delete, move a tag nor change a rule. Garbage collection has its own dry run.
-const UNPLANNED: [&str; 8] = [
-    "add_user",
-    "create_token",
-    "pause_gc",
-    "request_scan",
-    "resume_gc",
-    "run_gc",
-    "set_description",
-    "set_password",
-];
-/// Those with a plan that delete nothing.
-const ADDING: [&str; 6] = [
-    "add_grant",
-    "add_membership",
-    "add_robot",
-    "add_webhook",
-    "restore_image",
-    "roll_back_tag",
-];
 /// With their type and description.
 const CONTROLS: [(&str, &str, &str); 3] = [
     (
@@ -61,7 +42,7 @@ const WARNING_HEADERS_MAX: usize = 5;
 
 /// An operation that changes something.
 pub(crate) struct Operation {
-    id: String,
+    planning: Planning,
     method: String,
     path: String,
     query: Vec<String>,
@@ -203,11 +184,10 @@ impl Operation {
             None if content.is_null() => Body::None,
             None => Body::Document,
         };
+        let id = declared["operationId"].as_str().unwrap_or_default();
         Operation {
-            id: declared["operationId"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            planning: operations::Operation::of_route(id)
+                .map_or(Planning::NoPlan, |one| one.planning),
             method: method.to_ascii_uppercase(),
             path: path.to_owned(),
             query: parameters
@@ -218,7 +198,7 @@ impl Operation {
     }
 
     fn is_planned(&self) -> bool {
-        !UNPLANNED.contains(&self.id.as_str())
+        self.planning != Planning::NoPlan
     }
 
     /// A repository's name must be one segment already.
@@ -248,7 +228,7 @@ impl Operation {
                 .filter(|name| stray::names_dry_run(name)),
         );
         self.refuse_unread_selection(request, &mut reading);
-        let is_destructive = self.is_planned() && !ADDING.contains(&self.id.as_str());
+        let is_destructive = self.planning == Planning::Deletes;
         for name in std::mem::take(&mut reading.stray) {
             let shown = format!("{:?}", format!("{name:.64}"));
             if stray::resembles_dry_run(&name) {

@@ -1,0 +1,258 @@
+//! Every administrative operation, with its gRPC call, REST routes, commands, role and plan.
+//!
+//! Tests in `rpc`, `web` and `cli` fail unless each call, route and command is here exactly once.
+
+use Planning::{Adds, Deletes, NoPlan};
+use Role::{Account, Admin, Maintain, Operator, Owner, Pull, Push};
+
+/// One row of [`OPERATIONS`].
+#[derive(Clone, Copy, Debug)]
+pub struct Operation {
+    /// The gRPC call, as [`admin_path`](crate::admin_path) takes it.
+    pub call: &'static str,
+    /// Applies to the call. A REST route is open to logins even if its call is not.
+    pub role: Role,
+    /// Applies to the call, the routes and the commands alike.
+    pub planning: Planning,
+    /// The OpenAPI operation IDs of the REST routes that do the same.
+    pub routes: &'static [&'static str],
+    /// The `clusterctl` commands for which this is the main call.
+    pub commands: &'static [&'static str],
+}
+
+/// The least role with which a login can use a call. The server only checks for [`Role::Operator`]: any other call must be
+/// unary, and its adapter must pass the caller to a service that authorizes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Any account.
+    Account,
+    /// `pull` on the repository.
+    Pull,
+    /// `push` on the repository.
+    Push,
+    /// `maintain` on the repository.
+    Maintain,
+    /// `owner` of the namespace.
+    Owner,
+    /// `admin` on `*`.
+    Admin,
+    /// No login: the call needs a certificate of the cluster.
+    Operator,
+}
+
+/// An operation that deletes, moves a tag or changes a rule has a plan, and so a dry run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planning {
+    /// Dry runs are refused.
+    NoPlan,
+    /// It has a plan, and deletes nothing.
+    Adds,
+    /// It has a plan, and may delete. REST refuses an unknown input that looks like a selection.
+    Deletes,
+}
+
+impl Operation {
+    /// The operation of a gRPC call, such as `Content/DeleteTag`.
+    pub fn of_call(call: &str) -> Option<&'static Operation> {
+        OPERATIONS.iter().find(|one| one.call == call)
+    }
+
+    /// The operation of a REST route, such as `delete_tag`.
+    pub fn of_route(id: &str) -> Option<&'static Operation> {
+        OPERATIONS.iter().find(|one| one.routes.contains(&id))
+    }
+
+    /// The operation of a command, such as `tag delete`.
+    pub fn of_command(path: &str) -> Option<&'static Operation> {
+        OPERATIONS.iter().find(|one| one.commands.contains(&path))
+    }
+
+    /// True if it takes a dry run, strictness and a plan ID.
+    pub fn has_plan(&self) -> bool {
+        self.planning != NoPlan
+    }
+
+    /// True if a login may make the call.
+    pub fn is_open(&self) -> bool {
+        self.role != Operator
+    }
+}
+
+const fn row(
+    call: &'static str,
+    role: Role,
+    planning: Planning,
+    routes: &'static [&'static str],
+    commands: &'static [&'static str],
+) -> Operation {
+    Operation {
+        call,
+        role,
+        planning,
+        routes,
+        commands,
+    }
+}
+
+/// One row for each call of `argosy.admin.v1`.
+#[rustfmt::skip]
+pub const OPERATIONS: &[Operation] = &[
+    row("Access/AddGrants",           Owner,    Adds,    &["add_grant"],           &["grant add"]),
+    row("Access/AddMembers",          Operator, Adds,    &["add_membership"],      &["group add"]),
+    row("Access/AddRobot",            Owner,    Adds,    &["add_robot"],           &["robot add"]),
+    row("Access/AwaitRevision",       Operator, NoPlan,  &[],                      &[]),
+    row("Access/CanI",                Operator, NoPlan,  &[],                      &["auth can-i"]),
+    row("Access/CreateToken",         Owner,    NoPlan,  &["create_token"],        &["token create"]),
+    row("Access/GetAuth",             Operator, NoPlan,  &[],                      &["auth status"]),
+    row("Access/ImportUsers",         Operator, NoPlan,  &[],                      &["user import"]),
+    row("Access/List",                Admin,    NoPlan,  &["list_grants", "list_memberships", "list_robots", "list_tokens", "list_users"], &[
+        "grant list", "group list", "robot list", "token list", "user list",
+    ]),
+    row("Access/Login",               Account,  NoPlan,  &[],                      &["login"]),
+    row("Access/Logout",              Account,  NoPlan,  &[],                      &["logout"]),
+    row("Access/PutUser",             Operator, NoPlan,  &["add_user", "set_password"], &["user add", "user passwd"]),
+    row("Access/RemoveAccount",       Owner,    Deletes, &["remove_robot", "remove_user"], &["robot remove", "user remove"]),
+    row("Access/RemoveGrants",        Owner,    Deletes, &["remove_grant"],        &["grant remove"]),
+    row("Access/RemoveMembers",       Operator, Deletes, &["remove_membership"],   &["group remove"]),
+    row("Access/RevokeToken",         Owner,    Deletes, &["revoke_token"],        &["token revoke"]),
+    row("Access/RotateTokenKey",      Operator, NoPlan,  &[],                      &["auth rotate-key"]),
+    row("Access/SetAuth",             Operator, NoPlan,  &[],                      &["auth disable", "auth enable"]),
+    row("Access/WhoAmI",              Account,  NoPlan,  &["get_caller"],          &["whoami"]),
+    row("Admin/AddMember",            Operator, NoPlan,  &[],                      &["member add", "member replace"]),
+    row("Admin/ChangeVote",           Operator, NoPlan,  &[],                      &["member demote", "member promote"]),
+    row("Admin/Check",                Operator, NoPlan,  &[],                      &["check"]),
+    row("Admin/Drain",                Operator, NoPlan,  &[],                      &["member drain"]),
+    row("Admin/Init",                 Operator, NoPlan,  &[],                      &["init"]),
+    row("Admin/IssueJoinToken",       Operator, NoPlan,  &[],                      &[]),
+    row("Admin/RemoveMember",         Operator, NoPlan,  &[],                      &["member remove"]),
+    row("Admin/ReplaceSecret",        Operator, NoPlan,  &[],                      &["certs rotate"]),
+    row("Admin/Status",               Operator, NoPlan,  &["get_cluster"],         &["certs status", "edge list", "member list", "status"]),
+    row("Admin/TransferLeader",       Operator, NoPlan,  &[],                      &["leader transfer"]),
+    row("Audit/List",                 Owner,    NoPlan,  &["list_audit_events"],   &["audit list"]),
+    row("Audit/Retention",            Operator, NoPlan,  &[],                      &["audit retention"]),
+    row("Audit/Verify",               Operator, NoPlan,  &[],                      &["audit verify"]),
+    row("Autopilot/Configure",        Operator, NoPlan,  &[],                      &["autopilot disable", "autopilot enable"]),
+    row("Autopilot/Status",           Operator, NoPlan,  &[],                      &["autopilot status"]),
+    row("Backup/AdoptSecrets",        Operator, NoPlan,  &[],                      &[]),
+    row("Backup/CheckState",          Operator, NoPlan,  &[],                      &["backup verify"]),
+    row("Backup/CloseHold",           Operator, NoPlan,  &[],                      &[]),
+    row("Backup/GetSchedule",         Operator, NoPlan,  &[],                      &["backup schedule status"]),
+    row("Backup/LocateBlobs",         Operator, NoPlan,  &[],                      &[]),
+    row("Backup/OpenHold",            Operator, NoPlan,  &[],                      &[]),
+    row("Backup/PrepareRestore",      Operator, NoPlan,  &[],                      &[]),
+    row("Backup/ReadState",           Operator, NoPlan,  &[],                      &["backup create"]),
+    row("Backup/RenewHold",           Operator, NoPlan,  &[],                      &[]),
+    row("Backup/RestoreBlob",         Operator, NoPlan,  &[],                      &["backup fill"]),
+    row("Backup/RestoreState",        Operator, NoPlan,  &[],                      &["backup restore"]),
+    row("Backup/SetSchedule",         Operator, NoPlan,  &[],                      &["backup schedule remove", "backup schedule set"]),
+    row("Bucket/CheckObjects",        Operator, NoPlan,  &[],                      &[]),
+    row("Bucket/Claim",               Operator, NoPlan,  &[],                      &["bucket claim"]),
+    row("Bucket/Leave",               Operator, NoPlan,  &[],                      &["bucket leave"]),
+    row("Bucket/Restore",             Operator, NoPlan,  &[],                      &["bucket restore"]),
+    row("Bucket/Status",              Operator, NoPlan,  &[],                      &["bucket status"]),
+    row("Content/DeleteManifest",     Maintain, Deletes, &["delete_image"],        &["manifest delete"]),
+    row("Content/DeleteRepository",   Maintain, Deletes, &["delete_repository"],   &["repo delete"]),
+    row("Content/DeleteTag",          Maintain, Deletes, &["delete_tag"],          &["tag delete"]),
+    row("Content/DeleteUntagged",     Maintain, Deletes, &["delete_untagged_images"], &[]),
+    row("Content/GetRepository",      Pull,     NoPlan,  &["get_repository"],      &["repo show"]),
+    row("Content/ListManifests",      Pull,     NoPlan,  &["get_image", "list_images"], &["manifest list"]),
+    row("Content/ListRepositories",   Pull,     NoPlan,  &["list_repositories"],   &["repo list"]),
+    row("Content/ListTags",           Pull,     NoPlan,  &["list_tags"],           &["tag list"]),
+    row("Content/SetDescription",     Maintain, NoPlan,  &["set_description"],     &["repo describe"]),
+    row("Content/Usage",              Owner,    NoPlan,  &["get_usage"],           &["usage"]),
+    row("Diagnostics/ListRequests",   Operator, NoPlan,  &[],                      &[]),
+    row("Diagnostics/Report",         Operator, NoPlan,  &[],                      &["debug bundle"]),
+    row("Diagnostics/Usage",          Operator, NoPlan,  &[],                      &[]),
+    row("Edge/Resolve",               Operator, NoPlan,  &[],                      &[]),
+    row("Edge/Warm",                  Operator, NoPlan,  &[],                      &["edge warm"]),
+    row("Enrollment/Admit",           Operator, NoPlan,  &[],                      &[]),
+    row("Enrollment/AssignId",        Operator, NoPlan,  &[],                      &[]),
+    row("Enrollment/Authority",       Operator, NoPlan,  &[],                      &["certs ca"]),
+    row("Enrollment/Identify",        Operator, NoPlan,  &[],                      &[]),
+    row("Enrollment/Invite",          Operator, NoPlan,  &[],                      &["member token"]),
+    row("Events/AddWebhook",          Owner,    Adds,    &["add_webhook"],         &["webhook add"]),
+    row("Events/Feed",                Operator, NoPlan,  &["list_events"],         &["events"]),
+    row("Events/ListWebhooks",        Owner,    NoPlan,  &["list_webhooks"],       &["webhook list"]),
+    row("Events/RemoveWebhook",       Owner,    Deletes, &["remove_webhook"],      &["webhook remove"]),
+    row("Gc/DeletedManifests",        Maintain, NoPlan,  &["list_deleted_images"], &["manifest list-deleted"]),
+    row("Gc/DryRun",                  Operator, NoPlan,  &["dry_run_gc"],          &["gc dry-run"]),
+    row("Gc/Explain",                 Operator, NoPlan,  &["explain_gc"],          &["gc explain"]),
+    row("Gc/FreeSpace",               Operator, NoPlan,  &[],                      &[]),
+    row("Gc/ListUses",                Operator, NoPlan,  &[],                      &[]),
+    row("Gc/Pause",                   Operator, NoPlan,  &["pause_gc"],            &["gc pause"]),
+    row("Gc/RestoreManifest",         Maintain, Adds,    &["restore_image"],       &["manifest restore"]),
+    row("Gc/RestoreTag",              Maintain, Adds,    &["roll_back_tag"],       &["tag restore"]),
+    row("Gc/Resume",                  Operator, NoPlan,  &["resume_gc"],           &["gc resume"]),
+    row("Gc/Run",                     Operator, NoPlan,  &["run_gc"],              &["gc run"]),
+    row("Gc/RunNow",                  Operator, NoPlan,  &[],                      &[]),
+    row("Gc/Status",                  Operator, NoPlan,  &["get_gc"],              &["gc status"]),
+    row("Gc/TagHistory",              Pull,     NoPlan,  &["get_tag_history"],     &["tag history"]),
+    row("Heal/CountOutside",          Operator, NoPlan,  &[],                      &["recover"]),
+    row("Heal/ListLost",              Operator, NoPlan,  &[],                      &[]),
+    row("Heal/Rebalance",             Operator, NoPlan,  &[],                      &[
+        "rebalance start", "rebalance status", "rebalance stop",
+    ]),
+    row("Heal/RepairStatus",          Operator, NoPlan,  &[],                      &["repair status"]),
+    row("Heal/ScrubStatus",           Operator, NoPlan,  &[],                      &["scrub status"]),
+    row("Heal/StartScrub",            Operator, NoPlan,  &[],                      &["scrub start"]),
+    row("Health/Check",               Admin,    NoPlan,  &["get_health"],          &["health", "job list"]),
+    row("Health/ListRequests",        Admin,    NoPlan,  &["list_requests"],       &["requests"]),
+    row("Placement/Explain",          Operator, NoPlan,  &[],                      &["placement explain"]),
+    row("Placement/Goal",             Operator, NoPlan,  &[],                      &["placement goal"]),
+    row("Placement/SetRules",         Operator, NoPlan,  &[],                      &["placement set"]),
+    row("Placement/Status",           Operator, NoPlan,  &[],                      &["placement rules", "placement status"]),
+    row("Plans/Run",                  Account,  NoPlan,  &[],                      &["diff"]),
+    row("Policies/Apply",             Owner,    Deletes, &["apply_resources"],     &[
+        "apply", "auth password-policy", "immutable add", "quota set", "retention add", "robot disable", "route add", "scan set",
+        "signature set", "user disable", "webhook allow",
+    ]),
+    row("Policies/ApplyRelease",      Push,     Deletes, &["apply_release"],       &["release apply"]),
+    row("Policies/EnsureScan",        Push,     NoPlan,  &[],                      &["scan wait"]),
+    row("Policies/FindVulnerability", Pull,     NoPlan,  &["find_vulnerability", "list_vulnerable_images"], &["scan find"]),
+    row("Policies/Get",               Owner,    NoPlan,  &["list_resources"],      &[
+        "get", "immutable list", "quota list", "retention list", "route list", "scan list", "signature list", "snapshot trust list",
+    ]),
+    row("Policies/Inspect",           Pull,     NoPlan,  &["get_verdict"],         &["scan show", "signature verify"]),
+    row("Policies/ListReleases",      Owner,    NoPlan,  &["list_releases"],       &["release list"]),
+    row("Policies/Remove",            Owner,    Deletes, &["remove_resource"],     &[
+        "imageset remove", "immutable remove", "quota remove", "retention remove", "robot enable", "route remove", "scan remove",
+        "signature remove", "user enable", "user unbind", "user unlock", "webhook disallow",
+    ]),
+    row("Policies/RequestScan",       Maintain, NoPlan,  &["request_scan"],        &["scan run"]),
+    row("Policies/ResumeRetention",   Operator, NoPlan,  &[],                      &["retention resume"]),
+    row("Policies/Retain",            Owner,    Deletes, &["run_retention"],       &["retention run"]),
+    row("Policies/Rewind",            Owner,    Deletes, &["rewind"],              &["release rewind"]),
+    row("Policies/RollBackRelease",   Maintain, Deletes, &["roll_back_release"],   &["release rollback"]),
+    row("Remotes/AddSync",            Operator, Adds,    &[],                      &["sync add"]),
+    row("Remotes/AddUpstream",        Operator, Adds,    &[],                      &["upstream add"]),
+    row("Remotes/DismissSkipped",     Operator, NoPlan,  &[],                      &["skipped dismiss"]),
+    row("Remotes/ListSkipped",        Operator, NoPlan,  &[],                      &["skipped list"]),
+    row("Remotes/ListSyncs",          Operator, NoPlan,  &[],                      &["sync status"]),
+    row("Remotes/ListUpstreams",      Operator, NoPlan,  &[],                      &["upstream list"]),
+    row("Remotes/RemoveSync",         Operator, Deletes, &[],                      &["sync remove"]),
+    row("Remotes/RemoveUpstream",     Operator, Deletes, &[],                      &["upstream remove"]),
+    row("Remotes/ReportSkipped",      Operator, NoPlan,  &[],                      &[]),
+    row("Remotes/RunSync",            Operator, NoPlan,  &[],                      &["sync run"]),
+    row("Remotes/VerifySync",         Operator, NoPlan,  &[],                      &["sync verify"]),
+    row("Sites/ApplyImageSet",        Owner,    Deletes, &[],                      &["imageset apply"]),
+    row("Sites/ExplainRoute",         Operator, NoPlan,  &[],                      &["route explain"]),
+    row("Sites/ListImageSets",        Owner,    NoPlan,  &[],                      &["imageset list", "imageset status"]),
+    row("Sites/ListMirrors",          Operator, NoPlan,  &[],                      &["mirror-config"]),
+    row("Snapshot/DistrustKey",       Operator, Deletes, &[],                      &["snapshot trust remove"]),
+    row("Snapshot/Export",            Operator, NoPlan,  &[],                      &["snapshot export"]),
+    row("Snapshot/FinishExport",      Operator, NoPlan,  &[],                      &[]),
+    row("Snapshot/Import",            Operator, NoPlan,  &[],                      &["import", "snapshot import"]),
+    row("Snapshot/ListSnapshots",     Operator, NoPlan,  &["list_snapshots"],      &["snapshot list"]),
+    row("Snapshot/StageBlob",         Operator, NoPlan,  &[],                      &[]),
+    row("Snapshot/TrustKey",          Operator, Adds,    &[],                      &["snapshot trust add"]),
+    row("Upgrade/Finalize",           Operator, NoPlan,  &[],                      &["upgrade finalize"]),
+    row("Upgrade/Hold",               Operator, NoPlan,  &[],                      &["upgrade hold"]),
+    row("Upgrade/Status",             Operator, NoPlan,  &[],                      &["upgrade status"]),
+];
+
+/// The commands that make no call.
+#[rustfmt::skip]
+pub const LOCAL_COMMANDS: &[&str] = &[
+    "backup delete", "backup list", "backup rules", "certs new", "certs operator", "completions", "man", "snapshot inspect",
+    "snapshot keygen", "snapshot verify",
+];
