@@ -80,6 +80,7 @@ impl From<LogError> for AdminError {
     fn from(error: LogError) -> AdminError {
         match error {
             LogError::NotInForce { .. } => AdminError::Precondition(error.to_string()),
+            LogError::DryRun => AdminError::Internal(error.to_string()),
             LogError::Fatal(reason) => AdminError::Internal(reason),
             error => AdminError::Unavailable(error.to_string()),
         }

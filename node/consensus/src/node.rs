@@ -239,6 +239,9 @@ impl RaftNode {
         subject: &str,
         deadline: Instant,
     ) -> Result<Outcome, LogError> {
+        if runtime::DryRun::is_active() {
+            return Err(LogError::DryRun);
+        }
         if self.tasks.is_closing() {
             return Err(LogError::ShuttingDown);
         }

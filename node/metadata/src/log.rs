@@ -32,6 +32,9 @@ pub enum LogError {
         /// The level that the command needs.
         needed: u32,
     },
+    /// The request is a dry run, or its plan is not admitted yet. Nothing was proposed.
+    #[error("refused to make a change before its plan was admitted")]
+    DryRun,
     /// The command was proposed and may or may not be applied; the deadline passed.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
@@ -72,6 +75,7 @@ pub enum Behind {
 pub trait MetadataLog: Send + Sync + 'static {
     /// Returns once the command is applied **here**, so that a following [`MetadataLog::read`] sees it.
     /// Rejections are responses, not errors. Applied at most once. `subject` is written to the history.
+    /// Fails with [`LogError::DryRun`] while a `runtime::DryRun` is active.
     async fn propose(
         &self,
         command: Command,

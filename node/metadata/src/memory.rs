@@ -95,6 +95,7 @@ struct Shared {
     sequence: u64,
     failure: Option<LogError>,
     lost_outcomes: u32,
+    is_dry_run: fn() -> bool,
 }
 
 impl MemoryLog {
@@ -107,6 +108,7 @@ impl MemoryLog {
             sequence: 0,
             failure: None,
             lost_outcomes: 0,
+            is_dry_run: || false,
         };
         MemoryLog {
             node,
@@ -167,6 +169,11 @@ impl MemoryLog {
     /// From now on every proposal, barrier and wait fails like this and nothing is applied; `None` heals.
     pub fn set_failure(&self, failure: Option<LogError>) {
         self.shared().failure = failure;
+    }
+
+    /// Makes it refuse proposals like the real log. Pass `runtime::DryRun::is_active`, which this crate cannot import.
+    pub fn refuse_dry_runs(&self, is_dry_run: fn() -> bool) {
+        self.shared().is_dry_run = is_dry_run;
     }
 
     /// The next `count` proposals are applied and answered with [`LogError::OutcomeUnknown`].
@@ -276,6 +283,9 @@ impl MetadataLog for MemoryLog {
         _deadline: Instant,
     ) -> Result<Outcome, LogError> {
         let mut shared = self.shared();
+        if (shared.is_dry_run)() {
+            return Err(LogError::DryRun);
+        }
         shared.check()?;
         let outcome = shared.apply(self.node, subject, command)?;
         if shared.lost_outcomes > 0 {

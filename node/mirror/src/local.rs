@@ -33,10 +33,11 @@ pub struct Local {
 }
 
 impl Local {
-    /// The present by both clocks, before a deletion by age.
+    /// The present by both clocks, before a deletion by age. A dry run stores no offset.
     pub async fn now(&self, unix_ms: u64) -> Result<metadata::age::Now> {
         let now = self.look(|view| metadata::age::Now::read(view, unix_ms))?;
-        if let Some(command) = self.look(|view| now.record(view))?
+        if !runtime::DryRun::is_active()
+            && let Some(command) = self.look(|view| now.record(view))?
             && self.propose(command).await?.is_err()
         {
             // Another node has stored its offset meanwhile.

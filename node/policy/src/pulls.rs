@@ -16,7 +16,7 @@ use metadata::{query, resource};
 use mirror::{MirrorError, Result};
 use oci::{Digest, RepositoryName};
 use proto::resource::LastPull;
-use runtime::{Job, Shutdown};
+use runtime::{DryRun, Job, Shutdown};
 use tokio::sync::Notify;
 
 use crate::Policies;
@@ -191,11 +191,10 @@ impl Policies {
             count: 0,
             log_time_ms: Some(self.local.look(query::time)?.0.0),
         };
-        drop(
-            self.local
-                .propose(resource::put::<PullsSince>(SINGLETON, now, Some(ABSENT))?)
-                .await?,
-        );
+        if !DryRun::is_active() {
+            let put = resource::put::<PullsSince>(SINGLETON, now, Some(ABSENT))?;
+            drop(self.local.propose(put).await?);
+        }
         Ok(stamp(now))
     }
 

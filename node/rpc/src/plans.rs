@@ -12,6 +12,7 @@ use tower::ServiceExt as _;
 use crate::caller::Caller;
 use crate::calls;
 use crate::reply::Reply;
+use crate::status::of_admin;
 
 /// Before each gRPC message: a flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -71,16 +72,14 @@ impl Plans for PlansService {
             plan_id,
             ..ReviewOptions::default()
         });
-        let outcome = self
-            .dispatch(
-                &call,
-                request,
-                Caller {
-                    principal,
-                    review: review.clone(),
-                },
-            )
-            .await;
+        let caller = Caller {
+            principal,
+            review: review.clone(),
+        };
+        let outcome = review.guard(self.dispatch(&call, request, caller)).await;
+        if outcome.is_ok() {
+            review.require_plan().map_err(of_admin)?;
+        }
         let held = review.held();
         Ok(Response::new(PlannedReply {
             plan: review.plan(),
@@ -92,3 +91,6 @@ impl Plans for PlansService {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests;

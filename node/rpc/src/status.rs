@@ -171,7 +171,7 @@ pub fn of_log(error: &LogError, message: String) -> Status {
         | LogError::ShuttingDown => Status::unavailable(message),
         LogError::NotInForce { .. } => Status::failed_precondition(message),
         LogError::OutcomeUnknown => Status::unknown(message),
-        LogError::Fatal(_) => Status::internal(message),
+        LogError::DryRun | LogError::Fatal(_) => Status::internal(message),
     }
 }
 

@@ -3,12 +3,15 @@
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::DryRun;
+
 /// Runs `work` away from the async threads, to its end, whoever waits for it.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one way to a blocking thread"
 )]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let work = DryRun::inherit_blocking(work);
     #[cfg(feature = "simulation")]
     if inline::is_on() {
         return tokio::spawn(async move { work() });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tracing::{Instrument as _, Span};
 
+use crate::DryRun;
 use crate::trace::TraceContext;
 
 /// The header with the id of a request, in HTTP and between the nodes.
@@ -109,10 +110,10 @@ impl RequestScope {
             .in_scope(|| CURRENT.sync_scope(Some(self.clone()), work))
     }
 
-    /// Makes a future that will run elsewhere part of the request, or of the span, that is current here.
+    /// Makes a future that will run elsewhere part of the request, the span and the [`DryRun`] that are current here.
     pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
         CURRENT
-            .scope(RequestScope::current(), work)
+            .scope(RequestScope::current(), DryRun::inherit(work))
             .in_current_span()
     }
 }

@@ -2,8 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::Either;
 use metadata::resource::Invalid;
 use proto::admin::Plan;
+use runtime::DryRun;
 
 use crate::{AdminError, Result};
 
@@ -46,6 +48,8 @@ pub enum Held {
 pub struct Review {
     options: Arc<ReviewOptions>,
     outcome: Option<Arc<Mutex<Outcome>>>,
+    /// Ends when the gate admits a change.
+    dry_run: DryRun,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +71,36 @@ impl Review {
         Review {
             options: Arc::new(options),
             outcome: Some(Arc::default()),
+            dry_run: DryRun::default(),
         }
+    }
+
+    /// Runs the request's handler. If the review could stop the change, the log refuses the handler's proposals until the gate
+    /// has admitted a plan. So a handler that forgets the review fails, and changes nothing.
+    pub fn guard<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
+        if self.may_hold() {
+            Either::Left(self.dry_run.run(handler))
+        } else {
+            Either::Right(handler)
+        }
+    }
+
+    /// Lets a form that has no plan make its change. Refuses a dry run.
+    pub fn proceed_without_plan(&self) -> Result<()> {
+        if self.options.dry_run {
+            return Err(Invalid("this form has no preview".to_owned()).into());
+        }
+        self.dry_run.end();
+        Ok(())
+    }
+
+    /// Fails unless the operation has reached the gate. Call it before reporting the success of an operation with a plan.
+    pub fn require_plan(&self) -> Result<()> {
+        if self.outcome().is_some_and(|outcome| outcome.plan.is_some()) {
+            return Ok(());
+        }
+        let reason = "the operation ended without a plan";
+        Err(AdminError::Internal(reason.to_owned()))
     }
 
     /// As they were given.
@@ -135,6 +168,9 @@ impl Review {
                 plan: Some(plan),
                 held,
             };
+        }
+        if held.is_none() && !is_own_dry_run {
+            self.dry_run.end();
         }
         held.map_or(Ok(()), |held| Err(AdminError::Held(held)))
     }

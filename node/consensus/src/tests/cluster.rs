@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::log::MetadataLog;
+use metadata::log::{LogError, MetadataLog};
 use metadata::query;
 use metadata::response::Response;
 use runtime::Age as _;
@@ -200,4 +200,16 @@ async fn a_proposal_that_outlives_raft_pauses_between_its_attempts() {
     let (started, pause) = (runtime::now(), Duration::from_millis(50));
     node.cluster.leader_may_have_changed(pause).await;
     assert!(started.age() >= pause);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_cannot_propose_until_it_ends() {
+    let cluster = TestCluster::formed(1).await;
+    let node = cluster.node(1);
+    let dry_run = runtime::DryRun::default();
+    let refused = dry_run.run(put(node, "refused")).await;
+    assert!(matches!(refused, Err(LogError::DryRun)), "{refused:?}");
+    dry_run.end();
+    dry_run.run(put(node, "admitted")).await.unwrap();
+    assert!(has_tag(node, "admitted") && !has_tag(node, "refused"));
 }

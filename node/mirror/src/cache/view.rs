@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use oci::closure::{Links, Step, Walk};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use registry::Caller;
+use runtime::DryRun;
 
 use super::{Blob, Cache, Target};
 use crate::store::{ByteStream, Document, Source};
@@ -16,6 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const MANIFESTS_MAX: usize = 5000;
 
 /// Reads through the cache, so what it has read outlasts the upstream. It ignores the names that it is given.
+///
+/// A dry run fills the cache too: its plan needs the signatures, and pulls may be waiting for the same fetch.
 pub struct View<'a> {
     cache: &'a Arc<Cache>,
     target: &'a Target,
@@ -84,7 +87,7 @@ impl Cache {
         if optional(self.local.resolve(&target.local, reference).await)? == Some(document.digest) {
             return Ok(());
         }
-        self.store(target, reference, document).await
+        DryRun::exempt(self.store(target, reference, document)).await
     }
 
     /// Stores what the upstream has attached to a cached image, which no plain pull fetches.
@@ -178,15 +181,9 @@ impl Source for View<'_> {
     }
 
     async fn manifest(&self, _: &RepositoryName, reference: &Reference) -> Result<Document> {
-        let (info, body) = self
-            .cache
-            .manifest(
-                &Caller::until(runtime::now() + TIMEOUT),
-                self.target,
-                reference,
-            )
-            .await?
-            .value;
+        let caller = Caller::until(runtime::now() + TIMEOUT);
+        let fetch = self.cache.manifest(&caller, self.target, reference);
+        let (info, body) = DryRun::exempt(fetch).await?.value;
         Ok(Document {
             digest: info.digest,
             media_type: info.media_type,
@@ -207,7 +204,7 @@ impl Source for View<'_> {
     }
 
     async fn blob(&self, _: &RepositoryName, digest: &Digest) -> Result<ByteStream> {
-        match self.cache.blob(self.target, digest, false).await? {
+        match DryRun::exempt(self.cache.blob(self.target, digest, false)).await? {
             Blob::Arriving(_, bytes) => Ok(bytes),
             Blob::Stored(_) => self.cache.local.blob(&self.target.local, digest).await,
         }

@@ -31,7 +31,8 @@ impl Registry {
         }
         let registry = self.clone();
         Some(self.shutdown.spawn("inspect a copy", async move {
-            registry.inspect(&digest).await;
+            // A copy is repaired even if a dry run found the damage.
+            runtime::DryRun::exempt(registry.inspect(&digest)).await;
             registry.heal.memory().inspected.remove(&digest);
         }))
     }

@@ -304,7 +304,9 @@ impl Replication {
             let holders = holders.clone();
             let transfer = Transfer::new(replication, digest, size_bytes, holders, state, purpose);
             self.fetches.started.fetch_add(1, Ordering::Relaxed);
-            self.shutdown.spawn("blob fetch", transfer.run());
+            // All readers share the transfer, whichever request began it.
+            let transfer = runtime::DryRun::exempt(transfer.run());
+            self.shutdown.spawn("blob fetch", transfer);
         }
         let wanted = Wanted {
             replication: self.clone(),

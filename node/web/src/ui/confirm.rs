@@ -37,12 +37,10 @@ fn fields(body: &[u8]) -> Draft {
 
 pub(crate) fn review_of(body: &[u8]) -> Review {
     let form = fields(body);
-    let plan_id = if form.is("preview", true) {
-        ""
-    } else {
-        form.get(PLAN_FIELD)
-    };
+    let dry_run = form.is("preview", true);
+    let plan_id = if dry_run { "" } else { form.get(PLAN_FIELD) };
     Review::new(ReviewOptions {
+        dry_run,
         // No page may hold a password. The forms that have one only add.
         asks: plan_id.is_empty() && form.is("password", ""),
         plan_id: plan_id.to_owned(),

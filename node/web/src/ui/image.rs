@@ -219,6 +219,7 @@ async fn request_scan(
         oci::RepositoryName::parse(&name)?,
         oci::Reference::parse(&reference)?
     );
+    call.review.proceed_without_plan()?;
     let queued = call
         .services
         .governance

@@ -187,6 +187,7 @@ async fn change(
         (Object::Robot, _) => {
             let role = fields.robot_role.parse().map_err(AdminError::Invalid)?;
             let robot = robot_of(pattern, &name);
+            call.review.proceed_without_plan()?;
             let issued = admin.add_team_robot(who, pattern, role, token(&robot));
             return show_token(&call, &robot, issued.await, &back);
         }

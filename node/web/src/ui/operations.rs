@@ -147,6 +147,7 @@ async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Res
 }
 
 async fn run_gc(call: Extension<Call>) -> Result<Response> {
+    call.review.proceed_without_plan()?;
     let notice = call.services.gc.run(&call.who).await.map(|round| {
         let why = if round.copy_bytes == 0 {
             " A round leaves what can still be restored or is in its grace period. `clusterctl gc run --now` frees that too."
@@ -166,6 +167,7 @@ async fn run_gc(call: Extension<Call>) -> Result<Response> {
 }
 
 async fn pause_gc(call: Extension<Call>) -> Result<Response> {
+    call.review.proceed_without_plan()?;
     let paused = call
         .services
         .gc
@@ -179,6 +181,7 @@ async fn pause_gc(call: Extension<Call>) -> Result<Response> {
 }
 
 async fn resume_gc(call: Extension<Call>) -> Result<Response> {
+    call.review.proceed_without_plan()?;
     redirect(
         &call,
         "/ui/gc",

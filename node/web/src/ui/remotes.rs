@@ -146,10 +146,11 @@ async fn change_sync(call: Extension<Call>, Form(fields): Form<Fields>) -> Resul
             remotes.remove_sync(who, name).await,
             format!("Removed {name}."),
         ),
-        ("run", _) => remotes
-            .run_sync(who, name)
-            .await
-            .map(|_| format!("Started {name}.")),
+        ("run", _) => {
+            call.review.proceed_without_plan()?;
+            let started = remotes.run_sync(who, name).await;
+            started.map(|_| format!("Started {name}."))
+        }
         (_, Ok(request)) => described(
             remotes.add_sync(who, request).await,
             format!("Added {name}."),
