@@ -1,5 +1,6 @@
 //! Writes of one or more entries, readable before they are committed.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
@@ -15,7 +16,7 @@ pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// Several entries can be applied to one overlay and committed as one batch.
 pub struct Overlay<'a> {
     base: &'a dyn MetadataView,
-    changes: Changes,
+    changes: Cow<'a, Changes>,
     floors: Floors,
 }
 
@@ -24,32 +25,40 @@ impl<'a> Overlay<'a> {
     pub fn new(base: &'a dyn MetadataView) -> Self {
         Overlay {
             base,
-            changes: Changes::new(),
+            changes: Cow::default(),
             floors: Floors::default(),
+        }
+    }
+
+    /// An overlay that starts with the changes of an earlier one. Reading it copies nothing.
+    pub fn with_changes(base: &'a dyn MetadataView, changes: &'a Changes) -> Self {
+        Overlay {
+            changes: Cow::Borrowed(changes),
+            ..Overlay::new(base)
         }
     }
 
     /// Sets `key`.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.floors.lower(&key);
-        self.changes.insert(key, Some(value));
+        self.changes.to_mut().insert(key, Some(value));
     }
 
     /// Removes `key`.
     pub fn delete(&mut self, key: Vec<u8>) {
-        self.changes.insert(key, None);
+        self.changes.to_mut().insert(key, None);
     }
 
     /// Takes over the changes of an overlay on top of this one.
     pub fn extend(&mut self, mut changes: Changes) {
         // A merge in one pass: they can be hundreds of thousands.
-        self.changes.append(&mut changes);
+        self.changes.to_mut().append(&mut changes);
         self.floors = Floors::default();
     }
 
     /// The changes, to be committed as one batch.
     pub fn into_changes(self) -> Changes {
-        self.changes
+        self.changes.into_owned()
     }
 }
 

@@ -120,13 +120,15 @@ pub enum Command {
     ExpireTags(ExpireTags),
     /// Another command, which is rejected unless the resources are still at the revision that allowed it. Never nested.
     Authorized(crate::ids::LogIndex, Box<Command>),
+    /// Another command, with who is behind its deletes. Never nested.
+    Caused(crate::keep::Deleter, Box<Command>),
 }
 
 impl Command {
-    /// The change itself, without [`Command::Authorized`] around it.
+    /// The change itself, without [`Command::Authorized`] or [`Command::Caused`] around it.
     pub fn inner(&self) -> &Command {
         match self {
-            Command::Authorized(_, command) => command.inner(),
+            Command::Authorized(_, command) | Command::Caused(_, command) => command.inner(),
             command => command,
         }
     }

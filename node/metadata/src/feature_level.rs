@@ -59,6 +59,9 @@ pub(crate) const REJOINED_HOLDER_LEVEL: u32 = 6;
 /// From this level on `apply` records the gaps of the history.
 pub(crate) const HISTORY_GAPS_LEVEL: u32 = 6;
 
+/// From this level on an automatic delete carries its cause.
+pub(crate) const CAUSES_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",
@@ -126,6 +129,7 @@ impl Command {
             Command::RemoveLinks(_) | Command::LeaveBucket(_) => GUARDS_LEVEL,
             Command::ForgetTags(_) => HISTORY_LEVEL,
             Command::Authorized(_, command) => command.feature_level().max(GUARDS_LEVEL),
+            Command::Caused(_, command) => command.feature_level().max(CAUSES_LEVEL),
             Command::PutResource(put) => put.feature_level.max(RESOURCES_LEVEL),
             Command::ChangeResources(change) => {
                 let levels = change.puts.iter().map(|put| put.feature_level);

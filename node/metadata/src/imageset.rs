@@ -7,7 +7,7 @@ mod keeps;
 use oci::{Algorithm, Digest, Platforms, RepositoryName};
 use proto::resource::{ImageSet, SetKeep, SetMember, SetOrigin, SetProgress, SetReport};
 
-pub use self::keeps::{Keepers, any_keeper};
+pub use self::keeps::{Keepers, any_keeper, named};
 use crate::command::ChangeResources;
 use crate::feature_level::SITES_LEVEL;
 use crate::query::{self, Attachments};

@@ -14,6 +14,7 @@
 //! | what members of several versions may use | [`feature_level`] |
 //! | users, grants and other settings; the audit log | [`resource`], [`event`] |
 //! | immutable tags, quotas and other rules by repository | [`policy`] |
+//! | what keeps an image; what a trial has changed | [`keep`], [`difference`] |
 //! | commands at work | [`apply`] |
 //! | questions services ask | [`query`], [`age`] |
 //! | bytes on disk and on the wire | [`codec`] |
@@ -37,6 +38,7 @@ pub mod changes;
 pub mod codec;
 pub mod command;
 pub mod connectivity;
+pub mod difference;
 pub mod entry;
 pub mod event;
 pub mod feature_level;
@@ -47,6 +49,7 @@ pub mod history;
 pub mod ids;
 pub mod imageset;
 pub mod invariants;
+pub mod keep;
 pub mod key;
 pub mod lineage;
 pub mod log;

@@ -186,3 +186,35 @@ pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option
         .find(|name| glob_matches(patterns(name).1, tag.as_str()))
         .filter(|_| attachment(tag).is_none())
 }
+
+/// The first rule of a kind that `is_wanted`, among those that may share a repository with `pattern`. The literal start of one of two
+/// such patterns begins the other's, so the rules of other teams are not read.
+pub fn find_overlapping<K: Kind>(
+    view: &dyn MetadataView,
+    pattern: &str,
+    is_wanted: impl Fn(&Stored<K::Body>) -> bool,
+) -> Result<Option<Stored<K::Body>>, ViewError> {
+    const PAGE: usize = 16;
+    let start = pattern.split('*').next().unwrap_or_default();
+    let shorter = start
+        .char_indices()
+        .map(|(end, _)| format!("{}*", &start[..end]));
+    for prefix in shorter.chain([start.to_owned()]) {
+        let mut after = None;
+        loop {
+            let page = resource::list::<K>(view, &prefix, after.as_deref(), PAGE)?;
+            after = page.get(PAGE - 1).map(|last| last.name.clone());
+            let overlaps =
+                |rule: &Stored<K::Body>| oci::globs_overlap(pattern, patterns(&rule.name).0);
+            if let Some(found) = page
+                .into_iter()
+                .find(|rule| overlaps(rule) && is_wanted(rule))
+            {
+                return Ok(Some(found));
+            } else if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(None)
+}

@@ -120,7 +120,7 @@ pub fn repository_exists(
     Ok(repository(view, name)?.is_some())
 }
 
-fn repository(
+pub(crate) fn repository(
     view: &dyn MetadataView,
     name: &RepositoryName,
 ) -> Result<Option<RepositoryId>, ViewError> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use oci::Digest;
 
-use super::{Refusal, Scope, immutable, index, quota, review, ticket};
+use super::{Refusal, Scope, index, keep, quota, review, ticket};
 use crate::command::{CommitBlob, MountBlob, TicketKind, TouchBlob, UnlinkBlob};
 use crate::ids::{NodeId, RepositoryId, RuleId, TicketId};
 use crate::key;
@@ -159,7 +159,7 @@ pub(super) fn unlink(scope: &mut Scope<'_, '_>, command: &UnlinkBlob) -> Result<
     let repository = scope.known_repository(&command.repository)?;
     let link = check_linked(scope, repository, &command.digest)?;
     if let Some(manifest) = index::referencing_manifest(scope, repository, &command.digest)? {
-        immutable::check_manifest(scope, &command.repository, repository, manifest)?;
+        keep::check_change(scope, &command.repository, manifest)?;
         return Err(Rejection::BlobReferenced { manifest }.into());
     }
     index::put_link(scope, repository, &command.digest, Some(link), None);

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use oci::{Digest, RepositoryName, Tag};
 use proto::record::KeptEvent;
 
-use super::{ApplyError, Scope, resource, restore};
+use super::{ApplyError, Scope, keep, resource, restore};
 use crate::command::{Command, DeleteResource, ExpireTags, Publish, PutResource, SetNodeState};
 use crate::event::{self, Event, EventChain, EventRetention, TAG_EVENTS_MAX, kept};
 use crate::feature_level::{DELETED_TAGS_LEVEL, GUARDS_LEVEL, RESOURCES_LEVEL, SITES_LEVEL};
 use crate::ids::LogTime;
+use crate::keep::Deleter;
 use crate::key::{self, Table};
 use crate::record::RepositoryStateRecord;
 use crate::resource::{Kind as _, SINGLETON};
@@ -35,7 +36,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
             let deletes = c.deletes.iter().filter(|delete| !delete.is_bookkeeping);
             puts.chain(deletes.map(delete_resource)).collect()
         }
-        (Command::ExpireTags(c), _) => expired(c, &scope.entry.subject),
+        (Command::ExpireTags(c), _) => expired(c, keep::deleter(scope.entry)),
         _ => {
             Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
         }
@@ -193,11 +194,9 @@ fn content(action: &str, name: &RepositoryName, digest: Option<&Digest>, tags: &
     }
 }
 
-fn expired(command: &ExpireTags, subject: &str) -> Vec<Event> {
-    let (name, is_sync) = (
-        &command.repository,
-        subject.starts_with(event::SYNC_SUBJECT_PREFIX),
-    );
+fn expired(command: &ExpireTags, deleter: Deleter) -> Vec<Event> {
+    let name = &command.repository;
+    let is_sync = deleter == Deleter::Pruning;
     let tags = command
         .tags
         .chunks(1)
@@ -383,6 +382,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         // Audited by `record` and `of_content`.
         Command::Publish(_)
         | Command::Authorized(..)
+        | Command::Caused(..)
         | Command::ChangeResources(_)
         | Command::ExpireTags(_)
         | Command::CommitBlob(_)

@@ -2,10 +2,10 @@
 
 use oci::{Digest, Tag};
 
-use super::{ApplyError, Refusal, Scope, immutable, index, keep, manifest, tag};
+use super::{ApplyError, Refusal, Scope, index, keep, manifest, tag};
 use crate::command::ExpireTags;
 use crate::ids::RepositoryId;
-use crate::imageset::Keepers;
+use crate::keep::{Deleter, Reasons};
 use crate::record::DeleteReason;
 use crate::response::{Rejection, Response};
 use crate::{key, scan};
@@ -18,9 +18,9 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         return Err(Rejection::OutOfBounds.into());
     }
     let repository = scope.known_repository(&command.repository)?;
-    let keepers =
-        Keepers::of(scope.state, &command.repository)?.with_owners(!command.overrides_owners);
-    let has_keeps = !keepers.is_empty();
+    let reasons = Reasons::of(scope.state, &command.repository)?;
+    let deleter = deleter(scope, command);
+    let has_keeps = reasons.has_sets();
     for name in &command.tags {
         let record = tag::load(scope, repository, name)?.ok_or(Rejection::TagUnknown)?;
         if record.index > command.planned_at {
@@ -29,8 +29,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
             }
             .into());
         }
-        immutable::check_tag_by(scope, &command.repository, name, !command.overrides_owners)?;
-        keep::refuse(keepers.tag(name)?)?;
+        keep::refuse(reasons.protecting_tag(name, deleter)?)?;
     }
     for (digest, since) in &command.untagged {
         let stored =
@@ -38,7 +37,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         if stored.record.unneeded_since != Some(*since) {
             return Err(Rejection::PreconditionFailed { current: None }.into());
         }
-        keep::refuse(keepers.digest(*digest)?)?;
+        keep::refuse(reasons.protecting_digest(*digest, deleter)?)?;
     }
     for (digest, _) in &command.untagged {
         delete_unneeded(scope, repository, (None, *digest), (command, has_keeps))?;
@@ -57,6 +56,11 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
         }
     }
     Ok(Response::Done)
+}
+
+fn deleter(scope: &Scope<'_, '_>, command: &ExpireTags) -> Deleter {
+    let cause = scope.entry.command.cause();
+    cause.unwrap_or(Deleter::retention(command.overrides_owners))
 }
 
 /// A manifest and its children, as far as no tag, index, subject or image set needs them. Referrers go with their subject
@@ -90,9 +94,8 @@ fn delete_unneeded(
             || stored.record.pushed_at > command.planned_at
             || index::is_referenced(scope, repository, &digest)?
             || (has_keeps
-                && Keepers::of(scope.state, &command.repository)?
-                    .with_owners(!command.overrides_owners)
-                    .digest(digest)?
+                && Reasons::of(scope.state, &command.repository)?
+                    .protecting_digest(digest, deleter(scope, command))?
                     .is_some())
         {
             continue;

@@ -1,26 +1,56 @@
-//! What image sets name is safe from pruning and cache eviction. People may still delete it.
+//! Refuses the deletes and moves that a protection stops.
 
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{ApplyError, Refusal, Scope, review};
+use crate::entry::Entry;
 use crate::event::{CACHE_SUBJECT_PREFIX, SNAPSHOT_SUBJECT_PREFIX, SYNC_SUBJECT_PREFIX};
 use crate::ids::RepositoryId;
-use crate::imageset::Keepers;
+use crate::keep::{Deleter, Reason, Reasons};
 use crate::query;
 use crate::response::Rejection;
 
-fn is_automatic(scope: &Scope<'_, '_>) -> bool {
-    [
-        CACHE_SUBJECT_PREFIX,
-        SNAPSHOT_SUBJECT_PREFIX,
-        SYNC_SUBJECT_PREFIX,
-    ]
-    .iter()
-    .any(|prefix| scope.entry.subject.starts_with(prefix))
+/// Below feature level 6, only the subject of an entry shows that no person asked for it.
+pub(super) fn deleter(entry: &Entry) -> Deleter {
+    let has_prefix = |prefix| entry.subject.starts_with(prefix);
+    match entry.command.cause() {
+        Some(deleter) => deleter,
+        None if has_prefix(CACHE_SUBJECT_PREFIX) => Deleter::Eviction,
+        None if has_prefix(SNAPSHOT_SUBJECT_PREFIX) || has_prefix(SYNC_SUBJECT_PREFIX) => {
+            Deleter::Pruning
+        }
+        None => Deleter::Person,
+    }
 }
 
-pub(super) fn refuse(keeper: Option<String>) -> Result<(), Refusal> {
-    keeper.map_or(Ok(()), |set| Err(Rejection::Kept(set).into()))
+pub(super) fn refuse(protection: Option<Reason>) -> Result<(), Refusal> {
+    match protection {
+        Some(Reason::Immutable { rule, tag, .. }) => Err(Rejection::Immutable { tag, rule }.into()),
+        Some(Reason::Set { name, .. }) => Err(Rejection::Kept(name).into()),
+        Some(_) => Err(ApplyError::Broken {
+            law: "a protection is a rule or a set",
+        }
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// Sets let a tag move, whoever asks.
+pub(super) fn check_move(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    tag: &Tag,
+) -> Result<(), Refusal> {
+    refuse(Reasons::of(scope.state, name)?.protecting_tag(tag, Deleter::Person)?)
+}
+
+/// Before a manifest loses a blob, or gets another media type.
+pub(super) fn check_change(
+    scope: &Scope<'_, '_>,
+    name: &RepositoryName,
+    digest: Digest,
+) -> Result<(), Refusal> {
+    refuse(Reasons::of(scope.state, name)?.protecting_manifest(digest, Deleter::Person)?)
 }
 
 pub(super) fn check_tag(
@@ -28,10 +58,7 @@ pub(super) fn check_tag(
     name: &RepositoryName,
     tag: &Tag,
 ) -> Result<(), Refusal> {
-    if !is_automatic(scope) {
-        return Ok(());
-    }
-    refuse(Keepers::of(scope.state, name)?.tag(tag)?)
+    refuse(Reasons::of(scope.state, name)?.protecting_tag(tag, deleter(scope.entry))?)
 }
 
 pub(super) fn check_manifest(
@@ -39,15 +66,7 @@ pub(super) fn check_manifest(
     name: &RepositoryName,
     digest: Digest,
 ) -> Result<(), Refusal> {
-    if !is_automatic(scope) {
-        return Ok(());
-    }
-    let is_eviction = scope.entry.subject.starts_with(CACHE_SUBJECT_PREFIX);
-    refuse(
-        Keepers::of(scope.state, name)?
-            .with_attachments(is_eviction)
-            .manifest(digest)?,
-    )
+    refuse(Reasons::of(scope.state, name)?.protecting_manifest(digest, deleter(scope.entry))?)
 }
 
 /// Starts the time of an untagged manifest again if a set keeps it, so that it does not block the work list.
@@ -56,13 +75,13 @@ pub(super) fn postpones(
     repository: RepositoryId,
     digest: Digest,
 ) -> Result<bool, ApplyError> {
-    let name = query::repository_name(scope.state, repository)?;
-    let keeper = name
-        .map(|name| Keepers::of(scope.state, &name)?.digest(digest))
-        .transpose()?
-        .flatten();
-    if keeper.is_some() {
+    let Some(name) = query::repository_name(scope.state, repository)? else {
+        return Ok(false);
+    };
+    let reason =
+        Reasons::of(scope.state, &name)?.protecting_manifest(digest, Deleter::Collection)?;
+    if reason.is_some() {
         review::manifest_pushed(scope, repository, &digest)?;
     }
-    Ok(keeper.is_some())
+    Ok(reason.is_some())
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oci::{Digest, Tag};
 
-use super::{ApplyError, Refusal, Scope, immutable, index, quota, restore, review, rules, tag};
+use super::{ApplyError, Refusal, Scope, index, keep, quota, restore, review, rules, tag};
 use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifest};
 use crate::feature_level::{self, GUARDS_LEVEL};
 use crate::ids::RepositoryId;
+use crate::keep::find_tag_above;
 use crate::key::{self, Reader, Table};
 use crate::placement::Topology;
 use crate::record::{
@@ -25,10 +26,10 @@ pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Re
     let tags = check_tags(scope, known, command)?;
     let old = known.map(|known| load_stored(scope, known, &command.digest));
     let old = old.transpose()?.flatten();
-    if let Some((repository, old)) = known.zip(old.as_ref())
+    if let Some(old) = &old
         && old.record.media_type != command.media_type
     {
-        check_new_media_type(scope, repository, command)?;
+        check_new_media_type(scope, command)?;
     }
     let blobs = command.facts.blobs.iter();
     quota::check(
@@ -150,7 +151,7 @@ fn check_tags<'c>(
         };
         let moves = before.is_some_and(|before| before.digest != command.digest);
         if moves {
-            immutable::check_tag(scope, &command.repository, tag)?;
+            keep::check_move(scope, &command.repository, tag)?;
         }
         if moves && matches!(command.precondition, Precondition::CreateOnly(_)) {
             return Err(Rejection::OverwriteDenied(tag.clone()).into());
@@ -162,25 +163,16 @@ fn check_tags<'c>(
 }
 
 /// Another media type changes what the manifest's tags serve, and those of its indexes, so it counts as moving them.
-fn check_new_media_type(
-    scope: &Scope<'_, '_>,
-    repository: RepositoryId,
-    command: &PutManifest,
-) -> Result<(), Refusal> {
+fn check_new_media_type(scope: &Scope<'_, '_>, command: &PutManifest) -> Result<(), Refusal> {
     if !feature_level::is_active(scope.state, GUARDS_LEVEL)? {
         return Ok(());
     }
-    immutable::check_manifest(scope, &command.repository, repository, command.digest)?;
+    keep::check_change(scope, &command.repository, command.digest)?;
     if !matches!(command.precondition, Precondition::CreateOnly(_)) {
         return Ok(());
     }
-    immutable::each_tag_above(
-        scope,
-        &command.repository,
-        repository,
-        command.digest,
-        |tag| Err(Rejection::OverwriteDenied(tag).into()),
-    )
+    let tag = find_tag_above(scope.state, &command.repository, command.digest, Some)?;
+    tag.map_or(Ok(()), |tag| Err(Rejection::OverwriteDenied(tag).into()))
 }
 
 /// Everything stored of a manifest but its body and tags.
@@ -339,8 +331,7 @@ pub(super) fn delete(
     let repository = scope.known_repository(&command.repository)?;
     let stored =
         load_stored(scope, repository, &command.digest)?.ok_or(Rejection::ManifestUnknown)?;
-    immutable::check_manifest(scope, &command.repository, repository, command.digest)?;
-    super::keep::check_manifest(scope, &command.repository, command.digest)?;
+    keep::check_manifest(scope, &command.repository, command.digest)?;
     let by = scope.entry.subject.clone();
     let reason = DeleteReason::Asked { by };
     hide(scope, repository, &command.digest, stored, reason)?;

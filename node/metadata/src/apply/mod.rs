@@ -10,7 +10,6 @@ mod collect;
 mod event;
 mod expire;
 mod forget;
-mod immutable;
 mod index;
 mod join;
 mod keep;
@@ -54,7 +53,7 @@ pub use expire::MAX_EXPIRED_PER_COMMAND;
 pub use forget::MAX_FORGOTTEN_PER_COMMAND;
 pub use index::TAG_HISTORY_MAX;
 pub use placement::MAX_PLACEMENTS_PER_COMMAND;
-pub use quota::SCANNER;
+pub use quota::{SCANNER, full_quota};
 pub use remember::DELETED_TTL_MS;
 pub use rules::MAX_RECOUNT_BUDGET;
 pub use session::{ANSWERS_PER_SESSION, SESSION_TTL_MS};
@@ -136,17 +135,21 @@ pub fn apply_outcome(
 /// # Errors
 /// As [`apply`].
 pub fn try_out(view: &dyn MetadataView, command: Command) -> Result<Response, ApplyError> {
+    try_on(&mut Overlay::new(view), command)
+}
+
+/// [`try_out`] that leaves the changes in `state`.
+///
+/// # Errors
+/// As [`apply`].
+pub fn try_on(state: &mut Overlay<'_>, command: Command) -> Result<Response, ApplyError> {
     let entry = Entry {
         request: None,
         proposed_at: Default::default(),
         subject: "dry run".to_owned(),
         command,
     };
-    apply(
-        &mut Overlay::new(view),
-        LogIndex(view.applied().0 + 1),
-        &entry,
-    )
+    apply(state, LogIndex(state.applied().0 + 1), &entry)
 }
 
 fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal> {
@@ -198,6 +201,7 @@ fn run(scope: &mut Scope<'_, '_>, command: &Command) -> Result<Response, Refusal
             resource::check_revision(scope, *revision)?;
             run(scope, command)
         }
+        Command::Caused(_, command) => run(scope, command),
     }
 }
 

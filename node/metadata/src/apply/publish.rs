@@ -1,8 +1,11 @@
 //! `Publish`: many changes that become visible together.
 
-use super::{Refusal, Scope, immutable, index, manifest, resource, restore, review, tag};
+use oci::Reference;
+
+use super::{Refusal, Scope, index, keep, manifest, resource, restore, review, tag};
 use crate::command::{DeleteManifest, Publish, TagUpdates};
 use crate::ids::{LogIndex, RepositoryId};
+use crate::keep::Reasons;
 use crate::key;
 use crate::policy::Releases;
 
@@ -93,10 +96,14 @@ fn update_tags(
             return Err(Rejection::ReferencesUnknown(vec![*digest]).into());
         }
         if before.is_some_and(|before| Some(before.digest) != update.digest) {
-            immutable::check_tag(scope, &updates.repository, &update.tag)?;
+            keep::check_move(scope, &updates.repository, &update.tag)?;
         }
         if update.digest.is_none() {
-            super::keep::check_tag(scope, &updates.repository, &update.tag)?;
+            let reasons = Reasons::of(scope.state, &updates.repository)?;
+            let deleter = keep::deleter(scope.entry);
+            // An absent tag is not immutable.
+            let sets = reasons.sets_naming(&Reference::Tag(update.tag.clone()))?;
+            keep::refuse(sets.into_iter().find(|set| set.stops(deleter)))?;
         }
         index::put_tag(scope, repository, &update.tag, before, update.digest)?;
         index::date_tag(scope, repository, &update.tag, update.source_time)?;

@@ -18,6 +18,7 @@ use crate::record::{BlobRecord, EdgeKind, RepositoryStateRecord};
 use crate::resource::{self, Kind as _, Stored};
 use crate::response::{Rejection, Response};
 use crate::scan;
+use crate::view::MetadataView;
 
 /// The scanner's reports are stored even over quota.
 pub const SCANNER: &str = "scanner";
@@ -30,19 +31,49 @@ pub(super) fn check(
     name: &RepositoryName,
     blobs: impl IntoIterator<Item = (Digest, u64)>,
 ) -> Result<(), Refusal> {
-    let quotas = policy::matching::<Quotas>(scope.state, name)?;
-    if quotas.is_empty() || scope.entry.subject == SCANNER {
+    if scope.entry.subject == SCANNER {
+        return Ok(());
+    }
+    check_in(scope.state, name, blobs)
+}
+
+/// The rejection that any new blob would get in a repository.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn full_quota(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> Result<Option<Rejection>, ApplyError> {
+    match check_in(
+        view,
+        name,
+        [(Digest::of(oci::Algorithm::Sha512, b"a new blob"), 1)],
+    ) {
+        Ok(()) => Ok(None),
+        Err(Refusal::Rejected(rejection)) => Ok(Some(rejection)),
+        Err(Refusal::Fatal(error)) => Err(error),
+    }
+}
+
+fn check_in(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    blobs: impl IntoIterator<Item = (Digest, u64)>,
+) -> Result<(), Refusal> {
+    let quotas = policy::matching::<Quotas>(view, name)?;
+    if quotas.is_empty() {
         return Ok(());
     }
     let blobs: BTreeMap<Digest, u64> = blobs.into_iter().collect();
     for quota in quotas {
         let (id, mut needed_bytes) = (policy::quota_id(&quota), 0_u64);
         for (digest, size_bytes) in &blobs {
-            if !policy::is_counted(scope.state, &id, digest)? {
+            if !policy::is_counted(view, &id, digest)? {
                 needed_bytes = needed_bytes.saturating_add(*size_bytes);
             }
         }
-        require_room(quota, usage(scope, &id)?.used_bytes, needed_bytes)?;
+        require_room(quota, usage(view, &id)?.used_bytes, needed_bytes)?;
     }
     Ok(())
 }
@@ -95,13 +126,15 @@ pub(super) fn check_total(
     for name in names {
         for quota in policy::matching::<Quotas>(scope.state, name)? {
             let id = policy::quota_id(&quota);
-            let used_bytes = usage(scope, &id)?.used_bytes;
+            let used_bytes = usage(scope.state, &id)?.used_bytes;
             before.insert(id, (quota, used_bytes));
         }
     }
     change(scope)?;
     for (id, (quota, used_bytes)) in before {
-        let needed_bytes = usage(scope, &id)?.used_bytes.saturating_sub(used_bytes);
+        let needed_bytes = usage(scope.state, &id)?
+            .used_bytes
+            .saturating_sub(used_bytes);
         require_room(quota, used_bytes, needed_bytes)?;
     }
     Ok(())
@@ -122,7 +155,7 @@ pub(super) fn recount(
     )?;
     for quota in policy::matching::<Quotas>(scope.state, &state.name)? {
         let id = policy::quota_id(&quota);
-        let mut counted = usage(scope, &id)?;
+        let mut counted = usage(scope.state, &id)?;
         for digest in blobs {
             let is_named = is_named_as_blob(scope, repository, digest)?;
             count(scope, (&id, &mut counted), &state.name, digest, is_named)?;
@@ -250,8 +283,8 @@ fn is_named_as_blob(
     Ok(!found.is_empty())
 }
 
-fn usage(scope: &Scope<'_, '_>, id: &str) -> Result<QuotaUsage, ApplyError> {
-    let stored = resource::get::<QuotaUsages>(scope.state, id)?;
+fn usage(view: &dyn MetadataView, id: &str) -> Result<QuotaUsage, ApplyError> {
+    let stored = resource::get::<QuotaUsages>(view, id)?;
     stored.map(|stored| stored.body).ok_or(ApplyError::Broken {
         law: "every quota has a usage",
     })

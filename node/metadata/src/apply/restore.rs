@@ -3,7 +3,7 @@
 use oci::{Digest, Tag};
 
 use super::manifest::{self, Stored};
-use super::{ApplyError, Refusal, Scope, immutable, index, quota, remember, review};
+use super::{ApplyError, Refusal, Scope, index, keep, quota, remember, review};
 use crate::codec::Record;
 use crate::command::{RestoreManifest, RestoreTag};
 use crate::ids::{LogIndex, RepositoryId};
@@ -134,7 +134,7 @@ pub(super) fn tag(scope: &mut Scope<'_, '_>, command: &RestoreTag) -> Result<Res
     let digest = value(scope, repository, &command.tag, command.revision)?;
     let digest = digest.ok_or(Rejection::TagUnknown)?;
     if before.is_some_and(|before| before.digest != digest) {
-        immutable::check_tag(scope, &command.repository, &command.tag)?;
+        keep::check_move(scope, &command.repository, &command.tag)?;
     }
     let is_deleted = !scope.exists(&key::manifest(repository, &digest))?;
     if is_deleted {

@@ -2,7 +2,7 @@
 
 use oci::{Digest, Tag};
 
-use super::{Refusal, Scope, immutable, index};
+use super::{Refusal, Scope, index, keep};
 use crate::command::{DeleteTag, Precondition};
 use crate::ids::RepositoryId;
 use crate::key;
@@ -13,8 +13,7 @@ pub(super) fn delete(scope: &mut Scope<'_, '_>, command: &DeleteTag) -> Result<R
     let repository = scope.known_repository(&command.repository)?;
     let before = load(scope, repository, &command.tag)?.ok_or(Rejection::TagUnknown)?;
     check(&command.precondition, Some(before.digest))?;
-    immutable::check_tag(scope, &command.repository, &command.tag)?;
-    super::keep::check_tag(scope, &command.repository, &command.tag)?;
+    keep::check_tag(scope, &command.repository, &command.tag)?;
     index::put_tag(scope, repository, &command.tag, Some(before), None)?;
     Ok(Response::Done)
 }

@@ -80,7 +80,7 @@ pub(super) fn encode(command: &Command) -> Message {
         Command::RemoveLinks(c) => Message::RemoveLinks(gc::encode_remove_links(c)),
         Command::ForgetTags(c) => Message::ForgetTags(gc::encode_forget_tags(c)),
         Command::LeaveBucket(leaves) => Message::LeaveBucket(*leaves),
-        Command::Authorized(_, command) => encode(command),
+        Command::Authorized(_, command) | Command::Caused(_, command) => encode(command),
         Command::CountQuota(id) => Message::CountQuota(id.clone()),
         Command::ExpireTags(c) => Message::ExpireTags(policy::encode_expire(c)),
         Command::PutResource(c) => Message::PutResource(resource::encode_put(c)),

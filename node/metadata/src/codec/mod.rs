@@ -72,6 +72,10 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
             Command::Authorized(revision, _) => Some(revision.0),
             _ => None,
         },
+        cause: entry
+            .command
+            .cause()
+            .map(|deleter| policy::encode_cause(deleter).into()),
     };
     message.encode_to_vec().into()
 }
@@ -87,6 +91,10 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
             .command
             .ok_or(CodecError::Missing { field: "command" })?,
     )?;
+    let command = match message.cause {
+        Some(cause) => Command::Caused(policy::decode_cause(cause)?, Box::new(command)),
+        None => command,
+    };
     Ok(Entry {
         proposed_at: Timestamp(message.proposed_at_unix_ms),
         subject: message.subject,

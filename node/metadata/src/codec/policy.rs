@@ -5,6 +5,7 @@ use proto::log as pb;
 use super::{CodecError, repository, resource, tag};
 use crate::command::{ChangeResources, ExpireTags};
 use crate::ids::{LogIndex, LogTime};
+use crate::keep::Deleter;
 
 pub(super) fn encode_changes(command: &ChangeResources) -> pb::ChangeResources {
     pb::ChangeResources {
@@ -66,4 +67,21 @@ pub(super) fn decode_expire(message: &pb::ExpireTags) -> Result<ExpireTags, Code
             })
             .collect::<Result<_, CodecError>>()?,
     })
+}
+
+pub(super) fn encode_cause(deleter: Deleter) -> pb::Cause {
+    match deleter {
+        Deleter::Person => pb::Cause::Person,
+        Deleter::AdminRetention => pb::Cause::AdminRetention,
+        Deleter::OwnerRetention => pb::Cause::OwnerRetention,
+        Deleter::Pruning => pb::Cause::Pruning,
+        Deleter::Eviction => pb::Cause::Eviction,
+        Deleter::Collection => pb::Cause::Collection,
+    }
+}
+
+pub(super) fn decode_cause(cause: i32) -> Result<Deleter, CodecError> {
+    let mut all = Deleter::ALL.into_iter();
+    all.find(|deleter| i32::from(encode_cause(*deleter)) == cause)
+        .ok_or(CodecError::Invalid { field: "cause" })
 }

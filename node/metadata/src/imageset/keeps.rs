@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use oci::{Digest, RepositoryName, Tag};
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::resource::SetKeep;
 
 use super::Keeps;
 use crate::query::{self, browse};
@@ -18,7 +19,21 @@ pub fn any_keeper(view: &dyn MetadataView, prefix: &str) -> Found {
         .map(|keep| keep.body.set))
 }
 
+/// Every tag and digest that a set names in a repository, once for each image of the set that names it.
+pub fn named(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> Result<Vec<(Reference, SetKeep)>, ViewError> {
+    let keeps = resource::list::<Keeps>(view, &format!("{name} "), None, usize::MAX)?;
+    let named = keeps.into_iter().filter_map(|keep| {
+        let reference = Reference::parse(keep.name.split(' ').nth(1)?).ok()?;
+        Some((reference, keep.body))
+    });
+    Ok(named.collect())
+}
+
 /// The keeps of one repository. Each lookup returns the name of a set, and is free where there are none.
+/// A deleter asks [`crate::keep::Reasons`] instead.
 #[derive(Clone, Copy)]
 pub struct Keepers<'a> {
     view: &'a dyn MetadataView,
@@ -88,77 +103,71 @@ impl<'a> Keepers<'a> {
         }
     }
 
-    fn naming(&self, reference: &dyn std::fmt::Display) -> Found {
+    pub(crate) fn naming(
+        &self,
+        reference: &dyn std::fmt::Display,
+    ) -> Result<Vec<SetKeep>, ViewError> {
         if self.is_empty {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let keeps = resource::list::<Keeps>(
-            self.view,
-            &format!("{} {reference} ", self.name),
-            None,
-            usize::MAX,
-        )?;
-        let mut keeps = keeps
+        let prefix = format!("{} {reference} ", self.name);
+        let keeps = resource::list::<Keeps>(self.view, &prefix, None, usize::MAX)?;
+        let counts = |keep: &SetKeep| {
+            self.only.is_none_or(|set| keep.set == set)
+                && (self.with_owners || !keep.by_owner)
+                && keep.set != self.except
+        };
+        Ok(keeps
             .into_iter()
             .map(|keep| keep.body)
-            .filter(|keep| self.only.is_none_or(|set| keep.set == set));
-        Ok(keeps
-            .find(|keep| (self.with_owners || !keep.by_owner) && keep.set != self.except)
-            .map(|keep| keep.set))
+            .filter(counts)
+            .collect())
     }
 
     /// Wherever it points.
     pub fn tag(&self, tag: &Tag) -> Found {
-        self.naming(tag)
+        Ok(self.naming(tag)?.into_iter().next().map(|keep| keep.set))
     }
 
     /// A set that names the manifest or an index above it, by digest or by a tag.
     pub fn manifest(&self, digest: Digest) -> Found {
-        self.search(digest, true)
+        self.search(digest, true, |keep| Some(keep.set.clone()))
     }
 
     /// The same by digest alone, for a manifest whose tags are being decided.
     pub fn digest(&self, digest: Digest) -> Found {
-        self.search(digest, false)
+        self.search(digest, false, |keep| Some(keep.set.clone()))
     }
 
-    fn search(&self, digest: Digest, by_tags: bool) -> Found {
-        let (mut pending, mut seen) = (
-            Vec::from_iter((!self.is_empty).then_some(digest)),
-            BTreeSet::new(),
-        );
+    /// The first result of `find` for the keeps of a manifest and of what is above it.
+    pub(crate) fn search<T>(
+        &self,
+        digest: Digest,
+        by_tags: bool,
+        mut find: impl FnMut(&SetKeep) -> Option<T>,
+    ) -> Result<Option<T>, ViewError> {
+        let (view, name) = (self.view, self.name);
+        let mut pending = Vec::from_iter((!self.is_empty).then_some(digest));
+        let mut seen = BTreeSet::new();
         while let Some(digest) = pending.pop() {
             if !seen.insert(digest) {
                 continue;
-            } else if let Some(set) = self.naming(&digest)? {
-                return Ok(Some(set));
+            } else if let Some(found) = self.naming(&digest)?.iter().find_map(&mut find) {
+                return Ok(Some(found));
             }
-            for tag in browse::tags_of(
-                self.view,
-                self.name,
-                &digest,
-                if by_tags { usize::MAX } else { 0 },
-            )? {
-                if let Some(set) = self.naming(&tag)? {
-                    return Ok(Some(set));
+            let limit = if by_tags { usize::MAX } else { 0 };
+            for tag in browse::tags_of(view, name, &digest, limit)? {
+                if let Some(found) = self.naming(&tag)?.iter().find_map(&mut find) {
+                    return Ok(Some(found));
                 }
-                pending.extend(
-                    tag.attachment()
-                        .map(|(subject, _)| subject)
-                        .filter(|_| self.with_attachments),
-                );
+                if self.with_attachments {
+                    pending.extend(tag.attachment().map(|(subject, _)| subject));
+                }
             }
-            pending.extend(query::referencing(
-                self.view,
-                self.name,
-                &digest,
-                usize::MAX,
-            )?);
+            pending.extend(query::referencing(view, name, &digest, usize::MAX)?);
             if self.with_attachments {
-                pending.extend(
-                    query::manifest(self.view, self.name, &digest)?
-                        .and_then(|record| record.subject),
-                );
+                let record = query::manifest(view, name, &digest)?;
+                pending.extend(record.and_then(|record| record.subject));
             }
         }
         Ok(None)

@@ -8,7 +8,7 @@ use oci::{Digest, RepositoryName};
 use super::{BlobRecord, ManifestRecord, ReferencesRecord};
 use crate::codec::Record;
 use crate::ids::RepositoryId;
-use crate::imageset::Keepers;
+use crate::keep::{Deleter, Reasons};
 use crate::key::{self, Reader, Table};
 use crate::record::LinkRecord;
 use crate::scan;
@@ -123,9 +123,10 @@ impl Contents {
             kept.push(digest);
             Ok(())
         })?;
-        let keepers = Keepers::of(view, name)?;
-        for digest in self.nodes.keys().filter(|_| !keepers.is_empty()) {
-            kept.extend(keepers.digest(*digest)?.map(|_| *digest));
+        let reasons = Reasons::of(view, name)?;
+        for digest in self.nodes.keys().filter(|_| reasons.has_sets()) {
+            let set = reasons.protecting_manifest(*digest, Deleter::Collection)?;
+            kept.extend(set.map(|_| *digest));
         }
         self.mark(kept, Part::Tagged);
         self.mark(going, Part::Deleted);

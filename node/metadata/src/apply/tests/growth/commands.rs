@@ -234,7 +234,7 @@ pub(super) fn costs(state: &mut State) -> Vec<(String, Growth, u64)> {
         table
             .iter()
             .map(|(command, _)| command.name())
-            .chain(["Authorized".to_owned()]),
+            .chain(["Authorized", "Caused"].map(str::to_owned)),
     );
     assert_eq!(
         BTreeSet::from_iter(covered.iter().map(String::as_str)),

@@ -80,6 +80,10 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             "authorized",
             Command::Authorized(LogIndex(7), Box::new(Command::ResumeGc)),
         ),
+        (
+            "caused",
+            Command::Caused(crate::keep::Deleter::Eviction, Box::new(Command::ResumeGc)),
+        ),
         ("count_quota", Command::CountQuota("7".to_owned())),
         (
             "expire_tags",
