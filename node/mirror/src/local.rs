@@ -8,6 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::command::{Command, ManifestReference, MountBlob};
 use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::ids::LogIndex;
+use metadata::keep::Deleter;
 use metadata::log::{self, MetadataLog};
 use metadata::query;
 use metadata::response::{Rejection, Response};
@@ -98,6 +99,16 @@ impl Local {
             Response::Rejected(rejection) => Err(rejection),
             _ => Ok(outcome.index),
         })
+    }
+
+    /// [`Local::propose`] for a command that deletes tags or manifests. Without a cause it would count as a person's.
+    pub async fn delete(
+        &self,
+        deleter: Deleter,
+        command: Command,
+    ) -> Result<std::result::Result<LogIndex, Rejection>> {
+        let command = self.look(|view| command.caused_by(deleter, view))?;
+        self.propose(command).await
     }
 
     /// The log index from which the repository has the blob, if it does.

@@ -1,6 +1,8 @@
 //! Retention: a plan for each repository, from one view, carried out in bounded steps that the log checks again.
 
 mod age;
+mod freed;
+mod outlook;
 mod plan;
 #[cfg(test)]
 mod schedule_tests;
@@ -21,6 +23,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
 use runtime::{Job, Shutdown};
 
+pub use self::outlook::{Outlook, outlook, overruled};
 use self::plan::{Plan, Times, decide, plan};
 pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;
@@ -75,10 +78,12 @@ pub struct Deletions {
     pub manifests: Vec<String>,
     /// Listed or not.
     pub manifest_count: u64,
-    /// The first 10,000 indexes that go while a platform keeps a tag, with that platform.
+    /// The first 10,000 indexes that go while a platform stays, with that platform.
     pub unlisted: Vec<(RepositoryName, Digest, Digest)>,
     /// Tags that go by an administrator's rule, although an owner has made them immutable.
     pub overruled_tags: u64,
+    /// Untagged images that go by an administrator's rule, although an owner's set names them.
+    pub overruled_images: u64,
     /// A sentence for each of the first 10,000 images that only an image set keeps.
     pub kept_images: Vec<String>,
 }
@@ -119,6 +124,7 @@ impl Tally {
             .iter()
             .filter(|one| one.is_deleted && one.overrides_owners)
             .count() as u64;
+        deletions.overruled_images += plan.overruled_images;
         deletions.kept_images.extend(
             plan.kept_images
                 .iter()

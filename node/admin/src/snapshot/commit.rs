@@ -57,7 +57,7 @@ impl Snapshots {
             {
                 Ok(verdict.planned_at)
             } else {
-                self.publish(command, &verdict.subject()).await
+                self.publish(command, &verdict).await
             };
             match published {
                 Err(AdminError::Conflict) => {}
@@ -109,26 +109,27 @@ impl Snapshots {
                 planned_at,
                 ..Publish::default()
             };
-            revision = self
-                .publish(command, &verdict.subject())
-                .await
-                .map_err(|error| {
-                    AdminError::Unavailable(format!(
-                        "the tags are imported, but pruning failed: {error}"
-                    ))
-                })?;
+            revision = self.publish(command, &verdict).await.map_err(|error| {
+                AdminError::Unavailable(format!(
+                    "the tags are imported, but pruning failed: {error}"
+                ))
+            })?;
         }
         verdict.pruned = doomed;
         Ok((verdict, revision))
     }
 
-    pub(super) async fn publish(&self, command: Publish, subject: &str) -> Result<LogIndex> {
+    pub(super) async fn publish(&self, command: Publish, verdict: &Verdict) -> Result<LogIndex> {
         let manifests = command.manifests.clone();
-        let proposed = self.admin.log.propose(
-            Command::Publish(command),
-            subject,
-            runtime::now() + PUBLISH_TIMEOUT,
-        );
+        let command = Command::Publish(command);
+        let command = self
+            .admin
+            .look(|view| Ok(command.caused_by(verdict.deleter(), view)?))?;
+        let subject = verdict.subject();
+        let proposed = self
+            .admin
+            .log
+            .propose(command, &subject, runtime::now() + PUBLISH_TIMEOUT);
         let outcome = proposed.await?;
         match outcome.response {
             Response::Rejected(Rejection::TooFewCopies { .. }) => {

@@ -159,7 +159,7 @@ impl Snapshots {
         if let Some(status) = obstacle.filter(|status| *status != ImportStatus::Conflicts) {
             return self.report_repairs(&job, verdict, status, damaged).await;
         }
-        let (scope, subject) = (verdict.scope.clone(), verdict.subject());
+        let scope = verdict.scope.clone();
         let topology = self.admin.look(|view| Ok(Topology::load(view)?))?;
         let mut content = Content::new(&job.inventory, &scope, topology, damaged);
         let (commit, mut batch) = (commit && obstacle.is_none(), Batch::default());
@@ -180,7 +180,7 @@ impl Snapshots {
                     .filter(|_| commit && content.is_complete())
                     .is_some_and(|put| batch.push(put))
                 {
-                    self.publish(batch.take(), &subject).await?;
+                    self.publish(batch.take(), &verdict).await?;
                 }
                 tokio::task::coop::consume_budget().await;
             }

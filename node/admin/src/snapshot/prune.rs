@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::DeleteManifest;
 use metadata::event;
-use metadata::imageset::Keepers;
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName};
@@ -80,10 +80,12 @@ impl PrunePlan<'_> {
                 .filter_map(|tag| tag.wanted)
                 .filter(|digest| gone.contains(digest)),
         );
-        let keepers = Keepers::of(view, name)?.except(self.set.map_or("", |set| &set.name));
+        let reasons = Reasons::of(view, name)?.except_set(self.set.map_or("", |set| &set.name));
         let required = self.set.and_then(|set| set.required.get(name));
         for digest in &gone {
-            if let Some(set) = keepers.digest(*digest)? {
+            if let Some(Reason::Set { name: set, .. }) =
+                reasons.protecting_digest(*digest, Deleter::Pruning)?
+            {
                 pruning.in_sets.push((format!("{name}@{digest}"), set));
                 kept.push(*digest);
             } else if required.is_some_and(|required| required.contains(digest))

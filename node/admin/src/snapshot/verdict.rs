@@ -10,10 +10,11 @@ use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::imageset::Keepers;
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query;
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
-use oci::{RepositoryName, Tag};
+use oci::{Reference, RepositoryName, Tag};
 use proto::resource::SnapshotRecord;
 use trust::signing::PublicKey;
 
@@ -71,6 +72,15 @@ impl Verdict {
         self.signer.as_ref().map_or(OPERATOR.to_owned(), |signer| {
             format!("{SNAPSHOT_SUBJECT_PREFIX}{signer}")
         })
+    }
+
+    /// An import without a signer is the operator's own decision.
+    pub(super) fn deleter(&self) -> Deleter {
+        if self.signer.is_some() {
+            Deleter::Pruning
+        } else {
+            Deleter::Person
+        }
     }
 }
 
@@ -216,18 +226,22 @@ impl Job {
         let (mut spared, mut moved) = (Vec::new(), Vec::new());
         for change in std::mem::take(&mut verdict.tags) {
             let (name, tag) = (&change.repository, &change.tag);
-            match Keepers::of(view, name)?
-                .except(self.set_name())
-                .tag(tag)?
-                .filter(|_| change.is_applied)
-            {
-                Some(set) if change.wanted.is_none() && verdict.signer.is_some() => {
+            let reasons = Reasons::of(view, name)?.except_set(self.set_name());
+            let set = reasons
+                .sets_naming(&Reference::Tag(tag.clone()))?
+                .into_iter()
+                .next();
+            let is_stopped = set.as_ref().is_some_and(|set| set.stops(verdict.deleter()));
+            match set.filter(|_| change.is_applied) {
+                Some(Reason::Set { name: set, .. }) if change.wanted.is_none() && is_stopped => {
                     spared.push((format!("{name}:{tag}"), set));
                     continue;
                 }
-                Some(set) if query::tag(view, name, tag)?.is_some() => moved.push(format!(
-                    "this changes {name}:{tag}, which the image set {set} names"
-                )),
+                Some(Reason::Set { name: set, .. }) if query::tag(view, name, tag)?.is_some() => {
+                    moved.push(format!(
+                        "this changes {name}:{tag}, which the image set {set} names"
+                    ))
+                }
                 _ => {}
             }
             verdict.tags.push(change);

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
-use metadata::apply::try_out;
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::ids::LogTime;
-use metadata::imageset::{self, Keepers};
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
-use metadata::response::{Rejection, Response};
+use metadata::response::Rejection;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::admin::UpstreamStatus;
@@ -38,8 +37,8 @@ struct Item {
     idle_ms: u64,
     /// Of this manifest and all that were used later, each blob counted once.
     running_bytes: u64,
-    /// By an image set. It takes its room first.
-    is_kept: bool,
+    /// What cannot be evicted takes its room first.
+    protection: Option<Reason>,
 }
 
 /// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
@@ -60,19 +59,24 @@ fn items(
                 log_time: record.body.used_log_time_ms.map(LogTime),
             }),
             running_bytes: 0,
-            is_kept: false,
+            protection: None,
             record,
         })
     }));
-    if imageset::any_keeper(view, &format!("{upstream}/"))?.is_some() {
-        for item in &mut items {
-            item.is_kept = Keepers::of(view, &item.repository)?
-                .with_attachments(true)
-                .manifest(item.digest)?
-                .is_some();
+    for items in items.chunk_by_mut(|one, next| one.repository == next.repository) {
+        let name = items[0].repository.clone();
+        let reasons = Reasons::of(view, &name)?;
+        for item in items {
+            item.protection = reasons.protecting_manifest(item.digest, Deleter::Eviction)?;
         }
     }
-    items.sort_by_key(|item| (!item.is_kept, item.idle_ms, Reverse(item.record.revision)));
+    items.sort_by_key(|item| {
+        (
+            item.protection.is_none(),
+            item.idle_ms,
+            Reverse(item.record.revision),
+        )
+    });
     let (mut placed, mut counted, mut running_bytes) = (HashMap::new(), HashSet::new(), 0);
     for item in &items {
         let key = (item.repository.clone(), item.digest);
@@ -113,9 +117,13 @@ fn items(
 }
 
 impl Item {
+    fn is_in_set(&self) -> bool {
+        matches!(self.protection, Some(Reason::Set { .. }))
+    }
+
     fn exceeds(&self, limits: &Upstream) -> bool {
         let exceeds = |value: u64, limit: u64| limit > 0 && value > limit;
-        !self.is_kept
+        self.protection.is_none()
             && (exceeds(self.running_bytes, limits.max_bytes)
                 || exceeds(self.idle_ms, limits.max_idle_ms))
     }
@@ -140,7 +148,7 @@ impl Cache {
                 cached_manifests: items.len() as u64,
                 cached_bytes: items.last().map_or(0, |item| item.running_bytes),
                 is_configured: entry.revision.is_none(),
-                kept_manifests: items.iter().filter(|item| item.is_kept).count() as u64,
+                kept_manifests: items.iter().filter(|item| item.is_in_set()).count() as u64,
             });
         }
         Ok(statuses)
@@ -148,18 +156,16 @@ impl Cache {
 
     /// Evicts everything of an upstream, and returns how many manifests that was.
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
-        let items = self.items(upstream).await?;
+        let mut items = self.items(upstream).await?;
         let count = items.len();
-        let (kept, others) = items.into_iter().partition(|item| item.is_kept);
-        // Under its own subject the cache may not delete what a set keeps.
-        self.evict_all(
-            &self.local.acting_as(format!("upstream-removal:{upstream}")),
-            kept,
-        )
-        .await?;
-        self.evict_all(&self.writer(upstream), others)
-            .await
-            .map(|()| count)
+        items.retain(|item| !matches!(item.protection, Some(Reason::Immutable { .. })));
+        let (kept, others) = items.into_iter().partition(Item::is_in_set);
+        // Below feature level 6, the cache's own subject may not delete what a set keeps.
+        let operator = self.local.acting_as(format!("upstream-removal:{upstream}"));
+        self.evict_all(&operator, Deleter::Person, kept).await?;
+        self.evict_all(&self.writer(upstream), Deleter::Eviction, others)
+            .await?;
+        Ok(count)
     }
 
     pub(super) async fn evict(self: Arc<Self>) {
@@ -192,13 +198,14 @@ impl Cache {
                 self.local.now(self.now_ms()).await?;
             }
             items.retain(|item| item.exceeds(limits) && !self.copying.is_in_use(&item.repository));
-            self.evict_all(&self.writer(&entry.name), items).await?;
+            self.evict_all(&self.writer(&entry.name), Deleter::Eviction, items)
+                .await?;
         }
         Ok(())
     }
 
     /// Rejections are expected: the manifest is gone already, or another one needs the blob.
-    async fn evict_all(&self, local: &Local, items: Vec<Item>) -> Result<()> {
+    async fn evict_all(&self, local: &Local, deleter: Deleter, items: Vec<Item>) -> Result<()> {
         let evictions = stream::iter(items).map(
             |Item {
                  record,
@@ -214,13 +221,9 @@ impl Cache {
                     repository: repository.clone(),
                     digest,
                 });
-                // Asked first, or every pass would add a rejected entry to the log.
-                if let Ok(Response::Rejected(Rejection::Immutable { .. })) =
-                    local.look(|view| Ok(try_out(view, delete.clone())))?
+                if let Err(Rejection::Kept(_) | Rejection::Immutable { .. }) =
+                    local.delete(deleter, delete).await?
                 {
-                    return Ok(());
-                }
-                if let Err(Rejection::Kept(_)) = local.propose(delete).await? {
                     return Ok(());
                 }
                 for digest in blobs {

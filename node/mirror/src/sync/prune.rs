@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use metadata::command::{Command, DeleteManifest, DeleteTag, ExpireTags, Precondition};
 use metadata::event::{self, Event};
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, browse};
 use metadata::response::Rejection;
 use oci::{Digest, Reference, RepositoryName, Tag};
@@ -283,19 +284,27 @@ impl Worker {
         name: &RepositoryName,
         reference: Reference,
     ) -> Result<bool> {
-        let keeper = self.local.registry.keeper(name, &reference)?;
-        keeper.iter().for_each(|set| {
-            copier.warn(
-                format!("{name} {reference} is not pruned"),
-                format_args!("it is in the image set {set}"),
-            )
-        });
-        Ok(keeper.is_some())
+        let protection = self.local.look(|view| {
+            let reasons = Reasons::of(view, name)?;
+            match &reference {
+                Reference::Tag(tag) => reasons.protecting_tag(tag, Deleter::Pruning),
+                Reference::Digest(digest) => reasons.protecting_manifest(*digest, Deleter::Pruning),
+            }
+        })?;
+        // An immutable tag fails the run instead.
+        let Some(set @ Reason::Set { .. }) = protection else {
+            return Ok(false);
+        };
+        copier.warn(
+            format!("{name} {reference} is not pruned"),
+            format_args!("it is {set}"),
+        );
+        Ok(true)
     }
 
     /// False if somebody has changed it meanwhile.
     async fn delete(&self, command: Command) -> Result<bool> {
-        match self.local.propose(command).await? {
+        match self.local.delete(Deleter::Pruning, command).await? {
             Ok(_) => Ok(true),
             Err(
                 Rejection::Kept(_)

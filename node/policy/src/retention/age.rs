@@ -60,10 +60,11 @@ impl Aged {
         })
     }
 
-    /// At least. An imported tag arrives with the age that it had at its source.
+    /// At least. An imported tag arrives with the age that it had at its source, by a clock that may have been ahead at that moment.
     pub(super) fn age_ms(&self, now: Now) -> u64 {
         now.age_ms(self.arrived)
             .saturating_add(self.arrived.unix_ms - self.pushed_ms())
+            .min(now.unix_ms.saturating_sub(self.pushed_ms()))
     }
 
     /// At the latest.

@@ -1,12 +1,13 @@
 //! Which tags of a repository the rules delete: a function of the state and a given time.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
-use metadata::imageset::Keepers;
-use metadata::policy::{self, Immutables, Pulls};
+use metadata::keep::{Deleter, Reason, Reasons};
+use metadata::policy::{self, Pulls};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -14,6 +15,7 @@ use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
 use super::age::{self, Aged, Ranking};
+use super::freed::{Freed, freed};
 
 type Read<T> = Result<T, ViewError>;
 
@@ -39,6 +41,8 @@ pub(super) struct Decision {
     pub(super) digest: Digest,
     pub(super) is_deleted: bool,
     pub(super) reason: String,
+    /// `None` also where no rule covers it.
+    pub(super) kept: Option<Box<Reason>>,
     /// An administrator's rule covers it, and an owner has made it immutable or keeps it in an image set.
     pub(super) overrides_owners: bool,
 }
@@ -52,20 +56,11 @@ pub(super) struct Plan {
     pub(super) untagged: Vec<(Digest, LogTime)>,
     /// An administrator's rule deletes those, so owners' image sets do not keep them.
     pub(super) untagged_overrides_owners: bool,
+    /// Those among them that an owner's set names.
+    pub(super) overruled_images: u64,
     /// What a rule would delete, and why it stays.
     pub(super) kept_images: Vec<String>,
     pub(super) freed: Freed,
-}
-
-#[derive(Default)]
-pub(super) struct Freed {
-    /// The untagged images, and what only the deleted tags need.
-    pub(super) manifests: Vec<Digest>,
-    /// Indexes among them, each with a platform that keeps a tag.
-    pub(super) unlisted: Vec<(Digest, Digest)>,
-    pub(super) bytes: u64,
-    /// Of their blobs that other images still need.
-    pub(super) shared_bytes: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -140,6 +135,16 @@ fn kept_by(
 }
 
 impl Plan {
+    /// The manifests of the deleted tags and the untagged images, each with whether its delete overrides owners.
+    pub(super) fn roots(&self) -> Vec<(Digest, bool)> {
+        let expired = self.decisions.iter().filter(|one| one.is_deleted);
+        let untagged = self.untagged.iter();
+        expired
+            .map(|one| (one.digest, one.overrides_owners))
+            .chain(untagged.map(|(digest, _)| (*digest, self.untagged_overrides_owners)))
+            .collect()
+    }
+
     /// A hash of what it deletes; `None` if that is nothing.
     pub(super) fn fingerprint(&self) -> Option<Digest> {
         let (mut hasher, mut is_empty) = (Hasher::new(Algorithm::Sha256), true);
@@ -163,126 +168,169 @@ pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times)
     Ok(plan)
 }
 
+pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
+    glob_matches(policy::patterns(&rule.name).1, tag.as_str())
+}
+
+/// The side whose rules decide about a tag. Both keeping and deleting more would weaken an administrator's rule.
+pub(super) fn deleter_of(rules: &[Stored<RetentionRule>], tag: &Tag) -> Deleter {
+    Deleter::retention(
+        rules
+            .iter()
+            .any(|rule| !rule.body.by_owner && covers(rule, tag)),
+    )
+}
+
+/// The rules of that side that cover the tag.
+pub(super) fn is_deciding(rule: &Stored<RetentionRule>, tag: &Tag, deleter: Deleter) -> bool {
+    Deleter::retention(!rule.body.by_owner) == deleter && covers(rule, tag)
+}
+
+/// Decides about the tags of one repository, which must come newest first.
+struct Judge<'a> {
+    view: &'a dyn MetadataView,
+    name: &'a RepositoryName,
+    rules: &'a [Stored<RetentionRule>],
+    reasons: &'a Reasons<'a>,
+    times: Times,
+    ranks: Vec<Ranking>,
+    /// By manifest, the set that keeps it from owners' rules and from administrators'. Many tags may share one that many indexes list.
+    sets: HashMap<Digest, [Option<Reason>; 2]>,
+}
+
+impl Judge<'_> {
+    fn set_of(&mut self, digest: Digest, overrides_owners: bool) -> Read<Option<Reason>> {
+        if !self.reasons.has_sets() {
+            return Ok(None);
+        }
+        let sets = match self.sets.entry(digest) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(slot) => slot.insert([
+                self.reasons
+                    .protecting_digest(digest, Deleter::OwnerRetention)?,
+                self.reasons
+                    .protecting_digest(digest, Deleter::AdminRetention)?,
+            ]),
+        };
+        Ok(sets[usize::from(overrides_owners)].clone())
+    }
+
+    /// Why the rules keep a tag, and why they would delete it otherwise.
+    fn by_rules(
+        &mut self,
+        aged: &Aged,
+        deleter: Deleter,
+    ) -> Read<(Option<Reason>, Option<String>)> {
+        let (view, name) = (self.view, self.name);
+        if let Some((subject, _)) = aged.tag.attachment() {
+            // The image may be in another repository, or on its way here, so only one that was deleted here counts.
+            let is_purged = query::was_purged(view, name, &subject)?;
+            let deleted = is_purged.then(|| "its image was deleted".to_owned());
+            return Ok((self.reasons.subject(subject)?, deleted));
+        }
+        let mut kept = None;
+        let mut deleted = None;
+        for (rule, ranking) in self.rules.iter().zip(&mut self.ranks) {
+            if !is_deciding(rule, &aged.tag, deleter) {
+                continue;
+            }
+            let rank = ranking.next(aged);
+            if kept.is_none() {
+                let condition = kept_by(view, name, &rule.body, (aged, rank), self.times)?;
+                kept = condition.map(|condition| Reason::Retention {
+                    rule: rule.name.clone(),
+                    by_owner: rule.body.by_owner,
+                    condition,
+                });
+            }
+            deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
+        }
+        Ok((kept, deleted))
+    }
+
+    fn decide(&mut self, aged: Aged) -> Read<Decision> {
+        let digest = aged.record.digest;
+        let deleter = deleter_of(self.rules, &aged.tag);
+        let protections = self.reasons.of_tag(&aged.tag)?;
+        let mut overrides_owners = protections.iter().any(|reason| !reason.stops(deleter));
+        let (by_rule, deleted) = self.by_rules(&aged, deleter)?;
+        let kept = match protections.into_iter().find(|reason| reason.stops(deleter)) {
+            Some(immutable @ Reason::Immutable { .. }) => Some(immutable),
+            set => by_rule.or(set.filter(|_| deleted.is_some())),
+        };
+        let is_deleted = kept.is_none() && deleted.is_some();
+        if is_deleted && deleter == Deleter::AdminRetention {
+            overrides_owners |= self.set_of(digest, false)? != self.set_of(digest, true)?;
+        }
+        let reason = kept.as_ref().map(Reason::to_string).or(deleted);
+        Ok(Decision {
+            tag: aged.tag,
+            digest,
+            is_deleted,
+            reason: reason.unwrap_or_else(|| proto::UNCOVERED.to_owned()),
+            kept: kept.map(Box::new),
+            overrides_owners,
+        })
+    }
+
+    /// An image that a set names by digest outlasts its tags.
+    fn leave_kept_images(&mut self, plan: &mut Plan) -> Read<()> {
+        if !self.reasons.has_sets() {
+            return Ok(());
+        }
+        let is_administered =
+            |rule: &Stored<RetentionRule>| rule.body.untagged_ms > 0 && !rule.body.by_owner;
+        plan.untagged_overrides_owners = self.rules.iter().any(is_administered);
+        let mut kept = BTreeMap::new();
+        for (digest, overrides_owners) in plan.roots() {
+            kept.extend(
+                self.set_of(digest, overrides_owners)?
+                    .map(|set| (digest, set)),
+            );
+        }
+        plan.untagged
+            .retain(|(digest, _)| !kept.contains_key(digest));
+        for (digest, _) in &plan.untagged {
+            plan.overruled_images += u64::from(self.set_of(*digest, false)?.is_some());
+        }
+        let name = self.name;
+        let stays = |(digest, set)| format!("{name}@{digest} stays, because it is {set}");
+        plan.kept_images = kept.into_iter().map(stays).collect();
+        Ok(())
+    }
+}
+
 /// [`plan`] without the manifests and bytes that it frees.
 pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
-    let (rules, immutable) = (
-        policy::matching::<Retentions>(view, name)?,
-        policy::matching::<Immutables>(view, name)?,
-    );
-    let tags = if rules.is_empty() {
-        Vec::new()
-    } else {
-        age::newest_first(view, name, times.now.unix_ms)?
-    };
-    let (mut ranks, mut decisions) = (vec![Ranking::default(); rules.len()], Vec::new());
-    let binding = Vec::from_iter(immutable.iter().filter(|rule| !rule.body.by_owner).cloned());
-    let keepers = Keepers::of(view, name)?;
-    for aged in tags {
-        let tag = &aged.tag;
-        let covers = |rule: &Stored<RetentionRule>| {
-            glob_matches(policy::patterns(&rule.name).1, tag.as_str())
-        };
-        // Both keeping and deleting more would weaken an administrator's rule.
-        let is_administered = rules.iter().any(|rule| !rule.body.by_owner && covers(rule));
-        let locks = [&immutable, &binding][usize::from(is_administered)];
-        let lock = policy::immutable_by(locks, tag);
-        let mut kept = lock.map(|rule| format!("immutable by the rule {rule}"));
-        let mut deleted = None;
-        if let Some((subject, _)) = tag.attachment() {
-            // While its image can be restored, so must its signature be.
-            if query::references(view, name, &subject)?.is_some() {
-                kept = Some("belongs to an image".to_owned());
-            }
-            // The image may be in another repository, or on its way here, so only one that was deleted here counts.
-            deleted = query::was_purged(view, name, &subject)?
-                .then(|| "its image was deleted".to_owned());
-        } else {
-            let covering = rules.iter().zip(&mut ranks);
-            for (rule, ranking) in
-                covering.filter(|(rule, _)| covers(rule) && rule.body.by_owner != is_administered)
-            {
-                let rank = ranking.next(&aged);
-                if kept.is_none() {
-                    kept = kept_by(view, name, &rule.body, (&aged, rank), times)?;
-                }
-                deleted.get_or_insert_with(|| format!("not kept by the rule {}", rule.name));
-            }
-        }
-        let mut overrides_owners =
-            is_administered && policy::immutable_by(&immutable, tag).is_some();
-        if kept.is_none() && deleted.is_some() {
-            kept = kept_by_set(keepers, is_administered, &aged, &mut overrides_owners)?;
-        }
-        decisions.push(Decision {
-            overrides_owners,
-            digest: aged.record.digest,
-            tag: aged.tag,
-            is_deleted: kept.is_none() && deleted.is_some(),
-            reason: kept
-                .or(deleted)
-                .unwrap_or_else(|| proto::UNCOVERED.to_owned()),
-        });
-    }
+    let rules = policy::matching::<Retentions>(view, name)?;
     let mut plan = Plan {
         at: view.applied(),
-        untagged: untagged(view, name, &rules, times)?,
-        rules,
-        decisions,
         ..Plan::default()
     };
-    leave_kept_images(&mut plan, name, keepers)?;
-    Ok(plan)
+    if rules.is_empty() {
+        return Ok(plan);
+    }
+    let mut judge = Judge {
+        view,
+        name,
+        rules: &rules,
+        reasons: &Reasons::of(view, name)?,
+        times,
+        ranks: vec![Ranking::default(); rules.len()],
+        sets: HashMap::new(),
+    };
+    for aged in age::newest_first(view, name, times.now.unix_ms)? {
+        plan.decisions.push(judge.decide(aged)?);
+    }
+    plan.untagged = untagged(view, name, &rules, times)?;
+    judge.leave_kept_images(&mut plan)?;
+    Ok(Plan { rules, ..plan })
 }
 
-/// Owners' sets yield to an administrator's rule.
-fn kept_by_set(
-    keepers: Keepers<'_>,
-    is_administered: bool,
-    aged: &age::Aged,
-    overrides_owners: &mut bool,
-) -> Read<Option<String>> {
-    let (binding, digest) = (keepers.with_owners(!is_administered), aged.record.digest);
-    let set = binding.tag(&aged.tag)?;
-    *overrides_owners |=
-        keepers.tag(&aged.tag)? != set || keepers.digest(digest)? != binding.digest(digest)?;
-    Ok(set.map(|set| format!("in the image set {set}")))
-}
-
-/// An image that a set names by digest outlasts its tags.
-fn leave_kept_images(plan: &mut Plan, name: &RepositoryName, keepers: Keepers<'_>) -> Read<()> {
-    if keepers.is_empty() {
-        return Ok(());
-    }
-    let overrides_owners = plan
-        .rules
-        .iter()
-        .any(|rule| rule.body.untagged_ms > 0 && !rule.body.by_owner);
-    let expired = plan
-        .decisions
-        .iter()
-        .filter(|one| one.is_deleted)
-        .map(|one| (one.digest, one.overrides_owners));
-    let mut kept = BTreeMap::new();
-    for (digest, overrides_owners) in expired.chain(
-        plan.untagged
-            .iter()
-            .map(|(digest, _)| (*digest, overrides_owners)),
-    ) {
-        kept.extend(
-            keepers
-                .with_owners(!overrides_owners)
-                .digest(digest)?
-                .map(|set| (digest, set)),
-        );
-    }
-    plan.untagged
-        .retain(|(digest, _)| !kept.contains_key(digest));
-    plan.untagged_overrides_owners = overrides_owners;
-    plan.kept_images = kept
-        .iter()
-        .map(|(digest, set)| format!("{name}@{digest} stays, because it is in the image set {set}"))
-        .collect();
-    Ok(())
+/// The rule that decides about untagged images: an administrator's, and then the one that waits longest.
+pub(super) fn untagged_rule(rules: &[Stored<RetentionRule>]) -> Option<&Stored<RetentionRule>> {
+    let all = rules.iter().filter(|rule| rule.body.untagged_ms > 0);
+    all.max_by_key(|rule| (!rule.body.by_owner, rule.body.untagged_ms))
 }
 
 /// An image that is pulled by digest is in use, and stays.
@@ -292,11 +340,7 @@ fn untagged(
     rules: &[Stored<RetentionRule>],
     times: Times,
 ) -> Read<Vec<(Digest, LogTime)>> {
-    let periods = rules
-        .iter()
-        .filter(|rule| rule.body.untagged_ms > 0)
-        .map(|rule| (!rule.body.by_owner, rule.body.untagged_ms));
-    let Some((_, period_ms)) = periods.max() else {
+    let Some(period_ms) = untagged_rule(rules).map(|rule| rule.body.untagged_ms) else {
         return Ok(Vec::new());
     };
     let (now, mut old, mut doomed) = (query::time(view)?.0, Vec::new(), Vec::new());
@@ -315,70 +359,4 @@ fn untagged(
         }
     }
     Ok(doomed)
-}
-
-/// Follows what apply will do: something goes once everything that names it has gone.
-fn freed(view: &dyn MetadataView, name: &RepositoryName, plan: &Plan) -> Read<Freed> {
-    let (decisions, keepers) = (&plan.decisions, Keepers::of(view, name)?);
-    let kept: HashSet<Digest> = decisions
-        .iter()
-        .filter(|one| !one.is_deleted)
-        .map(|one| one.digest)
-        .collect();
-    let expired = decisions
-        .iter()
-        .filter(|one| one.is_deleted)
-        .map(|one| (one.digest, one.overrides_owners));
-    let mut pending = Vec::from_iter(
-        expired.chain(
-            plan.untagged
-                .iter()
-                .map(|(digest, _)| (*digest, plan.untagged_overrides_owners)),
-        ),
-    );
-    let (mut gone, mut released, mut freed) = (
-        HashSet::new(),
-        HashMap::<Digest, usize>::new(),
-        Freed::default(),
-    );
-    while let Some((digest, overrides_owners)) = pending.pop() {
-        let is_named = keepers
-            .with_owners(!overrides_owners)
-            .digest(digest)?
-            .is_some()
-            || query::referencing(view, name, &digest, usize::MAX)?
-                .iter()
-                .any(|index| !gone.contains(index));
-        if !kept.contains(&digest) && !is_named && gone.insert(digest) {
-            let references = query::references(view, name, &digest)?.unwrap_or_default();
-            let staying = references
-                .manifests
-                .iter()
-                .filter(|listed| kept.contains(listed));
-            freed
-                .unlisted
-                .extend(staying.map(|listed| (digest, *listed)));
-            freed.manifests.push(digest);
-            pending.extend(
-                references
-                    .manifests
-                    .into_iter()
-                    .map(|listed| (listed, overrides_owners)),
-            );
-            HashSet::<Digest>::from_iter(references.blobs)
-                .into_iter()
-                .for_each(|blob| *released.entry(blob).or_default() += 1);
-        }
-    }
-    for (digest, count) in released {
-        let size_bytes = query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
-        if query::referencing(view, name, &digest, count + 1)?.len() <= count
-            && !query::is_linked_by(view, &digest, |other| other != name)?
-        {
-            freed.bytes += size_bytes;
-        } else {
-            freed.shared_bytes += size_bytes;
-        }
-    }
-    Ok(freed)
 }

@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::SCANNER;
 use metadata::command::{Command, DeleteManifest};
 use metadata::event;
+use metadata::keep::Deleter;
 use metadata::policy::{ScanResults, image_name, parse_image_name};
 use metadata::query::{self, browse};
 use metadata::{log, resource};
@@ -385,10 +386,13 @@ async fn attach(
         if referrer.annotations.contains_key(OURS) && !stored.contains(&referrer.digest) {
             drop(
                 local
-                    .propose(Command::DeleteManifest(DeleteManifest {
-                        repository: name.clone(),
-                        digest: referrer.digest,
-                    }))
+                    .delete(
+                        Deleter::Pruning,
+                        Command::DeleteManifest(DeleteManifest {
+                            repository: name.clone(),
+                            digest: referrer.digest,
+                        }),
+                    )
                     .await?,
             );
         }

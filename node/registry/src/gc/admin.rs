@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metadata::command::{Command, PauseGc, UnneededManifest};
 use metadata::ids::{LogTime, NodeId, RepositoryId, TicketId};
+use metadata::keep::{Deleter, Reasons};
 use metadata::key::{self, Reader, Table};
 use metadata::query::{self, Due, TicketRecord, TicketState, Unneeded};
 use metadata::response::Rejection;
@@ -209,7 +210,12 @@ impl Registry {
             let mut items = Vec::new();
             for unneeded in page {
                 let (name, lost_subject) = (&unneeded.repository, unneeded.lost_subject);
-                if let Some(rule) = UntaggedRule::soonest(rules, name, lost_subject) {
+                let digest = unneeded.manifest.digest;
+                if let Some(rule) = UntaggedRule::soonest(rules, name, lost_subject)
+                    && Reasons::of(view, name)?
+                        .protecting_manifest(digest, Deleter::Collection)?
+                        .is_none()
+                {
                     items.push(Candidate::Untagged {
                         due_at: unneeded.manifest.unneeded_since.plus_ms(rule.min_age_ms),
                         unneeded,

@@ -1,7 +1,10 @@
 //! Why something is kept, or when and why it goes: in words.
 
+use std::collections::BTreeMap;
+
 use metadata::apply::DELETED_TTL_MS;
 use metadata::ids::LogTime;
+use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{
     self, BlobRecord, DeleteReason, DeletedBlobRecord, Deletion, ExplainedLink, ExplainedManifest,
     GcStatus, Naming, PurgedManifestRecord,
@@ -48,7 +51,16 @@ impl Registry {
                 .manifests
                 .extend(found.filter(|found| is_new && found.repository == name));
         }
+        let mut protections = BTreeMap::new();
+        for manifest in &facts.manifests {
+            let name = &manifest.repository;
+            let found = self.gc_look(|view| {
+                Reasons::of(view, name)?.protecting_manifest(*digest, Deleter::Collection)
+            })?;
+            protections.extend(found.map(|reason| (name.clone(), reason)));
+        }
         let words = Words {
+            protections,
             options: &self.options.gc,
             now,
             gc: &gc,
@@ -84,6 +96,7 @@ impl Registry {
 
 /// Puts facts into words.
 struct Words<'a> {
+    protections: BTreeMap<RepositoryName, Reason>,
     options: &'a GcOptions,
     now: LogTime,
     gc: &'a GcStatus,
@@ -137,6 +150,11 @@ impl Words<'_> {
         if !indexes.is_empty() {
             reasons.push(format!("listed by index {}", list(&indexes)));
         }
+        reasons.extend(
+            self.protections
+                .get(&manifest.repository)
+                .map(Reason::to_string),
+        );
         if !reasons.is_empty() {
             return format!("{place}: kept, {}", reasons.join("; "));
         }

@@ -1,0 +1,96 @@
+//! The manifests and bytes that go with the tags of a plan.
+
+use std::collections::{HashMap, HashSet};
+
+use metadata::keep::{Deleter, Reasons};
+use metadata::query;
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, RepositoryName};
+
+use super::plan::Plan;
+
+#[derive(Default)]
+pub(super) struct Freed {
+    /// The untagged images, and what only the deleted tags need.
+    pub(super) manifests: Vec<Digest>,
+    /// Indexes among them, each with a platform that stays.
+    pub(super) unlisted: Vec<(Digest, Digest)>,
+    pub(super) bytes: u64,
+    /// Of their blobs that other images still need.
+    pub(super) shared_bytes: u64,
+}
+
+/// Follows what apply will do: something goes once everything that names it has gone.
+pub(super) fn freed(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    plan: &Plan,
+) -> Result<Freed, ViewError> {
+    let mut freed = Freed::default();
+    let mut pending = plan.roots();
+    if pending.is_empty() {
+        return Ok(freed);
+    }
+    // The commands that override owners come last, and a manifest goes with the last thing that names it.
+    let overriding =
+        HashSet::<Digest>::from_iter(pending.iter().filter(|root| root.1).map(|root| root.0));
+    pending.sort_by_key(|(_, overrides_owners)| !overrides_owners);
+    let reasons = Reasons::of(view, name)?;
+    let staying = plan.decisions.iter().filter(|one| !one.is_deleted);
+    let tagged = HashSet::<Digest>::from_iter(staying.map(|one| one.digest));
+    // Counted once and then counted down, because all indexes may list the same platform.
+    let mut indexes_left = HashMap::<Digest, usize>::new();
+    let count_indexes =
+        |digest: &Digest| query::referencing(view, name, digest, usize::MAX).map(|all| all.len());
+    let mut tried = HashSet::new();
+    let mut gone = HashSet::new();
+    let mut released = HashMap::<Digest, usize>::new();
+    while let Some((digest, overrides_owners)) = pending.pop() {
+        let overrides_owners = overrides_owners || overriding.contains(&digest);
+        let is_listed = match indexes_left.get(&digest) {
+            Some(left) => *left > 0,
+            None => !query::referencing(view, name, &digest, 1)?.is_empty(),
+        };
+        let deleter = Deleter::retention(overrides_owners);
+        if is_listed
+            || tagged.contains(&digest)
+            || gone.contains(&digest)
+            || (reasons.has_sets() && !tried.insert((digest, overrides_owners)))
+            || reasons.protecting_digest(digest, deleter)?.is_some()
+        {
+            continue;
+        }
+        gone.insert(digest);
+        freed.manifests.push(digest);
+        let references = query::references(view, name, &digest)?.unwrap_or_default();
+        let mut counted = HashSet::new();
+        for listed in references
+            .manifests
+            .into_iter()
+            .filter(|listed| counted.insert(*listed))
+        {
+            let left = match indexes_left.get(&listed) {
+                Some(left) => *left,
+                None => count_indexes(&listed)?,
+            };
+            indexes_left.insert(listed, left.saturating_sub(1));
+            freed.unlisted.push((digest, listed));
+            pending.push((listed, overrides_owners));
+        }
+        for blob in HashSet::<Digest>::from_iter(references.blobs) {
+            *released.entry(blob).or_default() += 1;
+        }
+    }
+    freed.unlisted.retain(|(_, listed)| !gone.contains(listed));
+    for (digest, count) in released {
+        let size_bytes = query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
+        if query::referencing(view, name, &digest, count + 1)?.len() <= count
+            && !query::is_linked_by(view, &digest, |other| other != name)?
+        {
+            freed.bytes += size_bytes;
+        } else {
+            freed.shared_bytes += size_bytes;
+        }
+    }
+    Ok(freed)
+}

@@ -1,0 +1,140 @@
+//! What the retention rules mean for one image, and for the images of owners' sets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use metadata::keep::{self, Deleter, Reason, Reasons};
+use metadata::resource::Stored;
+use metadata::view::{MetadataView, ViewError};
+use metadata::{imageset, policy, query};
+use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
+use proto::resource::RetentionRule;
+
+use super::plan::{Retentions, deleter_of, is_deciding, plan, untagged_rule};
+use super::{UNTAGGED_REASON, times_of};
+
+type Read<T> = Result<T, ViewError>;
+
+/// What the next run does with a manifest and its tags.
+#[derive(Default)]
+pub struct Outlook {
+    /// The rules that keep it, each with the tag that it keeps.
+    pub kept: Vec<(Option<Tag>, Reason)>,
+    /// Its tags that the run deletes, each with the reason.
+    pub expired: Vec<(Tag, String)>,
+    /// Why the run deletes the manifest, if it does.
+    pub deleted: Option<&'static str>,
+}
+
+/// Takes as long as a dry run of the repository, because the other tags decide the rank of these.
+pub fn outlook(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: Digest,
+    now_ms: u64,
+) -> Read<Outlook> {
+    let plan = plan(view, name, times_of(view, now_ms)?)?;
+    let mut outlook = Outlook::default();
+    let is_untagged = query::manifest(view, name, &digest)?
+        .is_some_and(|record| record.unneeded_since.is_some() && record.subject.is_none());
+    if plan.freed.manifests.contains(&digest) {
+        outlook.deleted = Some(if is_untagged {
+            UNTAGGED_REASON
+        } else {
+            "no tag or index that stays needs it"
+        });
+    } else if let Some(rule) = untagged_rule(&plan.rules).filter(|_| is_untagged)
+        && Reasons::of(view, name)?
+            .protecting_digest(digest, Deleter::retention(!rule.body.by_owner))?
+            .is_none()
+    {
+        let period = humantime::format_duration(Duration::from_millis(rule.body.untagged_ms));
+        let reason = Reason::Retention {
+            rule: rule.name.clone(),
+            by_owner: rule.body.by_owner,
+            condition: format!("tagged or pulled within {period}"),
+        };
+        outlook.kept.push((None, reason));
+    }
+    for one in plan
+        .decisions
+        .into_iter()
+        .filter(|one| one.digest == digest)
+    {
+        match one.kept.map(|reason| *reason) {
+            Some(reason @ Reason::Retention { .. }) => outlook.kept.push((Some(one.tag), reason)),
+            None if one.is_deleted => outlook.expired.push((one.tag, one.reason)),
+            _ => {}
+        }
+    }
+    Ok(outlook)
+}
+
+/// The rule that may one day delete a tag: no protection stops it, and no rule keeps the tag by its name.
+fn threat<'r>(
+    rules: &'r [Stored<RetentionRule>],
+    reasons: &Reasons<'_>,
+    tag: &Tag,
+) -> Read<Option<&'r Stored<RetentionRule>>> {
+    let deleter = deleter_of(rules, tag);
+    let mut deciding = rules.iter().filter(|rule| is_deciding(rule, tag, deleter));
+    let mut patterns = deciding.clone().flat_map(|rule| &rule.body.keep_tags);
+    let is_safe = tag.attachment().is_some()
+        || patterns.any(|pattern| glob_matches(pattern, tag.as_str()))
+        || reasons.protecting_tag(tag, deleter)?.is_some();
+    Ok(deciding.next().filter(|_| !is_safe))
+}
+
+/// The same for a manifest, which goes with the last tag above it, or later as an untagged image.
+fn threat_to_manifest<'r>(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    (rules, reasons): (&'r [Stored<RetentionRule>], &Reasons<'_>),
+    digest: Digest,
+) -> Read<Option<&'r Stored<RetentionRule>>> {
+    if query::manifest(view, name, &digest)?.is_none_or(|record| record.subject.is_some())
+        || reasons
+            .protecting_digest(digest, Deleter::AdminRetention)?
+            .is_some()
+    {
+        return Ok(None);
+    }
+    let mut worst = untagged_rule(rules);
+    let safe = keep::find_tag_above(view, name, digest, |tag| {
+        match threat(rules, reasons, &tag) {
+            Ok(Some(rule)) => {
+                worst = worst.filter(|worst| !worst.body.by_owner).or(Some(rule));
+                None
+            }
+            other => Some(other),
+        }
+    })?;
+    safe.unwrap_or(Ok(worst))
+}
+
+/// What owners' sets name in a repository and do not protect: by set and image, the administrator's rule that may delete it.
+pub fn overruled(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+) -> Read<BTreeMap<(String, String), String>> {
+    let mut found = BTreeMap::new();
+    let rules = policy::matching::<Retentions>(view, name)?;
+    if rules.iter().all(|rule| rule.body.by_owner) {
+        return Ok(found);
+    }
+    let reasons = Reasons::of(view, name)?;
+    for (reference, keep) in imageset::named(view, name)? {
+        let (image, rule) = match reference {
+            _ if !keep.by_owner => continue,
+            Reference::Tag(tag) => (format!("{name}:{tag}"), threat(&rules, &reasons, &tag)?),
+            Reference::Digest(digest) => (
+                format!("{name}@{digest}"),
+                threat_to_manifest(view, name, (&rules, &reasons), digest)?,
+            ),
+        };
+        if let Some(rule) = rule.filter(|rule| !rule.body.by_owner) {
+            found.insert((keep.set, image), rule.name.clone());
+        }
+    }
+    Ok(found)
+}
