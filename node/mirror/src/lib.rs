@@ -6,6 +6,7 @@
 //! This crate must not know HTTP servers, gRPC or Raft.
 
 mod age;
+mod assumed;
 pub mod cache;
 mod copy;
 mod distribution;
@@ -17,6 +18,7 @@ mod store;
 pub mod sync;
 
 pub use age::{TAG_TIME_HEADER, known_age, last_change};
+pub use assumed::Assumed;
 pub use error::{MirrorError, optional};
 pub use local::Local;
 pub use remote::{Challenge, Connector, normalize_endpoint};

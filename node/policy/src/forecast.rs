@@ -1,7 +1,10 @@
 //! The pulls that would be refused after a change that has not been made yet.
 
+use std::collections::BTreeSet;
+
+use metadata::changes::Changes;
 use metadata::query;
-use mirror::Result;
+use mirror::{Assumed, Result};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
 use crate::{Policies, Pull, Requester, Rules};
@@ -20,12 +23,60 @@ pub enum Forecast {
 impl Rules {
     /// False if they only report.
     pub fn can_refuse(&self) -> bool {
+        self.require_signature() || self.block_findings()
+    }
+
+    fn require_signature(&self) -> bool {
         self.signatures.iter().any(|rule| rule.body.is_required)
-            || self.scans.iter().any(|rule| rule.body.block.is_some())
+    }
+
+    /// Whether the result of a scan can refuse a pull.
+    pub fn block_findings(&self) -> bool {
+        self.scans.iter().any(|rule| rule.body.block.is_some())
     }
 }
 
 impl Policies {
+    /// The service for the state after a trial's `changes`, which link blobs of `lenders`. It shares no cache with this one.
+    pub fn assuming(&self, changes: Changes, lenders: BTreeSet<RepositoryName>) -> Policies {
+        let assumed = Assumed::new(&self.local, changes, lenders);
+        Policies {
+            local: assumed.local.clone(),
+            cache: self.cache.clone(),
+            options: self.options.clone(),
+            clock: self.clock.clone(),
+            gates: Default::default(),
+            pulls: Default::default(),
+            assumed: Some(assumed),
+        }
+    }
+
+    /// What a pull of a stored manifest would get under `rules`, from the code that serves it.
+    pub async fn verdict(
+        &self,
+        rules: &Rules,
+        repository: &RepositoryName,
+        reference: &Reference,
+        digest: Digest,
+    ) -> Result<Forecast> {
+        if !rules.can_refuse() {
+            return Ok(Forecast::Allowed);
+        }
+        let target = self.cache.cached_target(repository)?;
+        // A plan must not send an upstream a request for each tag.
+        if target.is_some() && rules.require_signature() {
+            return Ok(Forecast::Unknown);
+        }
+        let pull = Pull {
+            repository,
+            digest,
+            upstream: target.as_ref(),
+        };
+        let refusal =
+            Box::pin(self.refusal_by(rules, &pull, Requester::anybody(reference))).await?;
+        Ok(refusal.map_or(Forecast::Allowed, Forecast::Refused))
+    }
+
     /// The rules that require signatures, each with a signature of this very manifest that satisfies it.
     pub async fn own_signatures(
         &self,
@@ -49,6 +100,7 @@ impl Policies {
     }
 
     /// For `repository:tag` once it points to `digest` under `rules`. A release brings the manifest and its signatures from `source`.
+    /// It predicts a release of one image; [`Policies::assuming`] answers for any change.
     pub async fn forecast(
         &self,
         rules: &Rules,

@@ -144,6 +144,10 @@ impl Default for State {
 }
 
 impl Policies {
+    pub(crate) fn source(&self) -> &dyn Source {
+        self.assumed.as_ref().map_or(&self.local, |assumed| assumed)
+    }
+
     pub(crate) fn rules(&self, name: &RepositoryName) -> Result<Arc<Rules>> {
         self.local.look(|view| {
             let revision = resource::revision(view)?;
@@ -171,7 +175,7 @@ impl Policies {
             return Ok(Manifest::parse(Some(&record.media_type), &body)?);
         }
         let view = pull.upstream.map(|target| self.cache.view(target));
-        let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+        let source: &dyn Source = view.as_ref().map_or(self.source(), |view| view);
         source
             .manifest(pull.repository, &Reference::Digest(pull.digest))
             .await?
@@ -185,7 +189,7 @@ impl Policies {
         let key = (pull.digest, record.map(|record| record.media_type));
         let classify = async {
             let view = pull.upstream.map(|target| self.cache.view(target));
-            let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+            let source: &dyn Source = view.as_ref().map_or(self.source(), |view| view);
             Class::of(source, pull.repository, self.manifest(pull).await?).await
         };
         if key.1.is_none() {
@@ -251,7 +255,12 @@ impl Policies {
         Box::pin(self.refusal(&pull, Requester::anybody(reference))).await
     }
 
-    async fn refusal(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<Option<String>> {
+    /// Why the rules refuse a pull, if they do. Unlike [`Policies::admit_for`], it notes no pull.
+    pub async fn refusal(
+        &self,
+        pull: &Pull<'_>,
+        requester: Requester<'_>,
+    ) -> Result<Option<String>> {
         self.refusal_by(&*self.rules(pull.repository)?, pull, requester)
             .await
     }

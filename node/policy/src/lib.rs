@@ -50,6 +50,8 @@ pub struct Policies {
     clock: Clock,
     gates: gate::State,
     pulls: pulls::State,
+    /// Set where the service only answers for a state that a trial has.
+    assumed: Option<mirror::Assumed>,
 }
 
 impl Policies {
@@ -67,6 +69,7 @@ impl Policies {
             clock: work.clock().clone(),
             gates: gate::State::default(),
             pulls: pulls::State::default(),
+            assumed: None,
         });
         work.background("record pulls", policies.clone().record_pulls(work.clone()));
         work.background(

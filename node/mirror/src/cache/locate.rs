@@ -143,6 +143,15 @@ impl Cache {
         Ok((location, original))
     }
 
+    /// Whether a pull of something that the repository lacks goes to an upstream.
+    pub fn may_fetch(&self, name: &RepositoryName) -> Result<bool> {
+        let is_absent = !self
+            .local
+            .look(|view| query::repository_exists(view, name))?;
+        Ok(self.cached_target(name)?.is_some()
+            || (is_absent && self.table()?.by_default(name).is_some()))
+    }
+
     /// Of an imported set: by containerd's `ns`, or by a name that starts with the host, as podman's mirrors ask.
     pub(super) fn by_original_name(
         &self,

@@ -7,16 +7,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::command::{ChangeResources, Command};
+use metadata::difference::resolve;
 use metadata::ids::LogIndex;
 use metadata::imageset::{
     self, ImageSets, MEMBERS_PER_ENTRY, Progress, Reports, SetVersions, Standing,
 };
+use metadata::log;
 use metadata::resource::{self, ABSENT, Stored};
 use metadata::view::{MetadataView, ViewError};
-use metadata::{log, query};
-use oci::{
-    Algorithm, Digest, Hasher, ImageName, Platforms, Reference, RepositoryName, glob_matches,
-};
+use oci::{Algorithm, Hasher, ImageName, Platforms, glob_matches};
 use proto::resource::{ImageSet, SetMember, SetProgress};
 use runtime::Age as _;
 use runtime::Job;
@@ -104,18 +103,6 @@ struct Worker {
     counting: tokio::sync::Mutex<()>,
 }
 
-/// The digest that a repository has under a reference.
-fn stored(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    reference: &Reference,
-) -> std::result::Result<Option<Digest>, ViewError> {
-    Ok(match reference {
-        Reference::Tag(tag) => query::tag(view, name, tag)?.map(|record| record.digest),
-        Reference::Digest(digest) => query::manifest(view, name, digest)?.map(|_| *digest),
-    })
-}
-
 /// A member as far as this cluster's state decides it. One that cannot be resolved keeps its last digest.
 fn placed(
     cache: &Cache,
@@ -163,7 +150,7 @@ fn placed(
             member.error = format!("there is no such repository here, and no upstream for {host}")
         }
         Location::Unknown(host) => member.error = format!("there is no upstream for {host}"),
-        Location::Local(name) => match stored(view, &name, &image.reference)? {
+        Location::Local(name) => match resolve(view, &name, &image.reference)? {
             Some(digest) => {
                 (member.digest, member.fetching, member.error) =
                     (digest.to_string(), String::new(), String::new())
@@ -171,13 +158,37 @@ fn placed(
             None => member.error = format!("{name} has no {}", image.reference),
         },
         Location::Upstream(target) if member.digest.is_empty() && member.fetching.is_empty() => {
-            member.fetching = stored(view, &target.local, &image.reference)?
+            member.fetching = resolve(view, &target.local, &image.reference)?
                 .map(|digest| digest.to_string())
                 .unwrap_or_default();
         }
         Location::Upstream(_) => {}
     }
     Ok(member)
+}
+
+impl Cache {
+    /// Adds to `change` what the leader will write for a set that `view` has just gained, changed or lost. For plans.
+    pub fn settle_set(
+        &self,
+        view: &dyn MetadataView,
+        name: &str,
+        change: &mut ChangeResources,
+    ) -> Result<()> {
+        let set = resource::get::<ImageSets>(view, name)?.map(|stored| stored.body);
+        let named = BTreeSet::from_iter(set.iter().flat_map(|set| &set.images).map(String::as_str));
+        let members = imageset::members(view, name)?;
+        let earlier = BTreeSet::from_iter(members.iter().map(|member| member.name.as_str()));
+        for image in named.union(&earlier) {
+            let update = |before: Option<&SetMember>| {
+                let set = set.as_ref().filter(|_| named.contains(image));
+                let member = set.map(|set| placed(self, view, set, image, before));
+                member.transpose().map_err(|error| ViewError(error.into()))
+            };
+            imageset::change_member(view, (name, image), update, change)?;
+        }
+        Ok(())
+    }
 }
 
 /// The failed images and the fingerprint, with the rest left at its default.

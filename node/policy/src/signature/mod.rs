@@ -166,7 +166,7 @@ impl Policies {
         reads_left: &mut usize,
     ) -> Result<Option<Verified>> {
         let view = pull.upstream.map(|target| self.cache.view(target));
-        let source: &dyn Source = view.as_ref().map_or(&self.local, |view| view);
+        let source: &dyn Source = view.as_ref().map_or(self.source(), |view| view);
         let mut may_read = || {
             reads_left
                 .checked_sub(1)

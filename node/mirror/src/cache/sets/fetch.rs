@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::difference::resolve;
 use metadata::imageset;
 use metadata::query;
 use oci::{Digest, ImageName, Platforms, Reference, RepositoryName};
 use proto::resource::SetMember;
 use runtime::{Backoff, Turns};
 
-use super::{Set, Worker, placed, stored};
+use super::{Set, Worker, placed};
 use crate::cache::{Location, Target};
 use crate::copy::{Copier, Pair};
 use crate::remote::Remote;
@@ -195,7 +196,7 @@ impl Pass<'_> {
         let outcome = self.bring(&image, &target, &name.reference).await;
         let cached = worker
             .local
-            .look(|view| stored(view, &target.local, &name.reference))?;
+            .look(|view| resolve(view, &target.local, &name.reference))?;
         let cached = cached.filter(|digest| self.require_whole(&target.local, *digest).is_ok());
         self.update(&image, |member| match &outcome {
             Ok(digest) => {
@@ -301,7 +302,7 @@ impl Pass<'_> {
             &self.worker.cache,
             self.worker.cache.writer(&target.upstream.name),
         );
-        let here = local.look(|view| stored(view, &target.local, reference))?;
+        let here = local.look(|view| resolve(view, &target.local, reference))?;
         let digest = match here {
             Some(digest)
                 if reference.digest().is_some() || cache.is_immutable(target, reference)? =>
