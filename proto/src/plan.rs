@@ -3,8 +3,14 @@
 use crate::admin::{Effect, Plan};
 
 /// The actions of effects, gravest first: each with its verb, its noun and the rest of its phrase.
-const ACTIONS: [(&str, &str, &str, &str); 10] = [
+const ACTIONS: [(&str, &str, &str, &str); 11] = [
     ("refuse", "refuses pulls of", "tag", ""),
+    (
+        "refuse-image",
+        "refuses pulls of",
+        "digest",
+        " in image sets",
+    ),
     ("delete-tag", "deletes", "tag", ""),
     ("delete-image", "deletes", "manifest", ""),
     ("expire", "lets retention delete", "tag", " at its next run"),

@@ -7,7 +7,7 @@ use metadata::resource;
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
 
-use crate::plan::Planner;
+use crate::plan::{self, Planner};
 use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
 /// Proposals under way at once, so that they share commits.
@@ -129,6 +129,9 @@ impl Admin {
             planner.bind(&[proposal.hidden.as_bytes()]);
             let after = documents::state_after(view, &resources);
             documents::compare([view, &after], authority.as_ref(), &resources, &mut planner)?;
+            if let Some(authority) = &authority {
+                plan::note_access([view, &after], authority, &resources, &mut planner)?;
+            }
             planner.warn(self.unknown_subjects(&after, &resources)?);
             Ok(Prepared {
                 proposal,

@@ -87,6 +87,12 @@ impl From<LogError> for AdminError {
     }
 }
 
+impl From<metadata::apply::ApplyError> for AdminError {
+    fn from(error: metadata::apply::ApplyError) -> AdminError {
+        AdminError::Internal(error.to_string())
+    }
+}
+
 impl From<FormatError> for AdminError {
     fn from(error: FormatError) -> AdminError {
         Invalid(error.to_string()).into()

@@ -188,11 +188,12 @@ impl Governance {
         // A forecast holds all tags of a repository.
         let turn = FORECASTS.acquire().await.ok();
         let admin = self.admin.clone();
+        let cache = self.cache.clone();
         let noted = blocking(move || {
             let pulls = admin.look(|view| {
-                let after = documents::state_after(view, &prepared.resources);
                 plan::note_rules(
-                    [view, &after],
+                    view,
+                    &cache,
                     &prepared.resources,
                     is_preview.then(|| admin.now_ms()),
                     &mut prepared.planner,

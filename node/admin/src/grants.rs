@@ -1,8 +1,8 @@
 //! Grants and local groups. Adding what exists changes nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use access::kinds::{Grants, Locks, Memberships, Robots};
+use access::kinds::{Grants, Locks, Memberships};
 use access::{LoginSource, Name, Role, Rule, Subject};
 use metadata::command::{ChangeResources, Command};
 use metadata::pattern::RepositoryPattern;
@@ -200,6 +200,7 @@ impl Admin {
         let has_foreign_groups =
             sources.contains(&LoginSource::Ldap) || sources.contains(&LoginSource::Oidc);
         let mut warnings = typos::in_grants(view, change, has_foreign_groups)?;
+        warnings.extend(shared_prefixes(view, change)?);
         for subject in subjects.iter().flat_map(|text| Subject::parse(text)) {
             warnings.extend(match &subject {
                 _ if subject.created(view)?.is_some() => None,
@@ -265,10 +266,7 @@ pub(crate) fn warning(
     view: &dyn MetadataView,
     grant: &pb::Grant,
 ) -> std::result::Result<Option<String>, ViewError> {
-    Ok(beyond_team(view, grant)?
-        .or(shared_prefix(view, grant)?)
-        .or(lacks_star(view, &grant.repositories)?)
-        .or(outranked(view, grant)?))
+    Ok(lacks_star(view, &grant.repositories)?.or(outranked(view, grant)?))
 }
 
 /// Adding a lower role, or removing one, takes nothing away.
@@ -279,59 +277,68 @@ pub(crate) fn outranked(
     let Ok(rule) = Rule::of(grant) else {
         return Ok(None);
     };
-    let own = Grants::of(view, &rule.subject)?;
-    let higher = own
-        .iter()
-        .filter(|own| own.body.repositories == grant.repositories)
-        .find(|own| Rule::of(&own.body).is_ok_and(|own| own.role > rule.role));
-    Ok(higher.map(|own| {
-        format!(
-            "makes no difference, because {} also has the role {} there",
-            grant.subject, own.body.role
-        )
-    }))
+    // By name, because one group may have a grant for each team.
+    for role in [
+        Role::Admin,
+        Role::Create,
+        Role::Maintain,
+        Role::Owner,
+        Role::Push,
+    ] {
+        let higher = Rule {
+            role,
+            ..rule.clone()
+        };
+        if role > rule.role && resource::get::<Grants>(view, &higher.name())?.is_some() {
+            let subject = &grant.subject;
+            return Ok(Some(format!(
+                "makes no difference, because {subject} also has the role {role} there"
+            )));
+        }
+    }
+    Ok(None)
 }
 
-fn shared_prefix(
-    view: &dyn MetadataView,
-    grant: &pb::Grant,
-) -> std::result::Result<Option<String>, ViewError> {
-    let Some(rule) = Rule::of(grant)
-        .ok()
-        .filter(|rule| rule.role == Role::Owner && !grant.by_owner)
-    else {
-        return Ok(None);
-    };
-    let prefix = teams::name_prefix(&grant.repositories);
-    let own = Grants::of(view, &rule.subject)?;
-    let other = teams::granted_teams(view)?.into_iter().find(|other| {
-        !other.overlaps(&grant.repositories)
-            && teams::name_prefix(other.as_str()) == prefix
-            && own
+/// Warnings for new teams whose robots and webhooks would share their prefix with another team's.
+fn shared_prefixes(view: &dyn MetadataView, change: &ChangeResources) -> Result<Vec<String>> {
+    let mut new = Vec::new();
+    for put in change.puts.iter().filter(|put| put.kind == Grants::NAME) {
+        let grant = resource::get::<Grants>(view, &put.name)?.filter(|grant| !grant.body.by_owner);
+        let rule = grant.and_then(|grant| Rule::of(&grant.body).ok());
+        new.extend(rule.filter(|rule| rule.role == Role::Owner));
+    }
+    if new.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut by_prefix = BTreeMap::<String, BTreeMap<String, RepositoryPattern>>::new();
+    for team in teams::granted_teams(view)?.patterns {
+        let same = by_prefix
+            .entry(teams::name_prefix(team.as_str()))
+            .or_default();
+        same.insert(team.as_str().to_owned(), team);
+    }
+    let mut warnings = Vec::new();
+    for rule in new {
+        let pattern = rule.repositories.as_str();
+        let prefix = teams::name_prefix(pattern);
+        let others = by_prefix
+            .get(&prefix)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        for other in others.filter(|other| !other.overlaps(pattern)) {
+            let own = Grants::of(view, &rule.subject)?;
+            if own
                 .iter()
                 .all(|own| own.body.repositories != other.as_str())
-    });
-    Ok(other.map(|other| {
-        format!(
-            "shares the prefix {prefix} of robots and webhooks with the team {}",
-            other.as_str()
-        )
-    }))
-}
-
-/// The warning for a grant that lets a team's robot out of its pattern.
-fn beyond_team(
-    view: &dyn MetadataView,
-    grant: &pb::Grant,
-) -> std::result::Result<Option<String>, ViewError> {
-    let Ok(Subject::Robot(name)) = Subject::parse(&grant.subject) else {
-        return Ok(None);
-    };
-    let team = resource::get::<Robots>(view, name.as_str())?
-        .and_then(|robot| RepositoryPattern::parse(&robot.body.team));
-    let team = team.filter(|team| !team.contains(&grant.repositories));
-    Ok(team
-        .map(|_| format!("reaches beyond the team of robot:{name}, whose owners make its tokens")))
+            {
+                let grant = rule.name();
+                let other = other.as_str();
+                warnings.push(format!("the grant {grant} shares the prefix {prefix} of robots and webhooks with the team {other}"));
+                break;
+            }
+        }
+    }
+    Ok(warnings)
 }
 
 pub(crate) fn group_name(text: &str) -> std::result::Result<Name, Invalid> {

@@ -40,6 +40,8 @@ struct Gaps {
     hosts: BTreeSet<String>,
     absent: Vec<String>,
     outside: Vec<String>,
+    /// Those of them whose repository is the team's, but under a host that the cluster does not know as its own.
+    misnamed: Vec<String>,
 }
 
 fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> {
@@ -52,6 +54,11 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> 
                 .repository()
                 .is_some_and(|name| glob_matches(&set.team, name.as_str()))
         {
+            if glob_matches(&set.team, image.repository.as_str())
+                && query::repository_exists(view, &image.repository)?
+            {
+                gaps.misnamed.push(text.clone());
+            }
             gaps.outside.push(text.clone());
             continue;
         }
@@ -156,6 +163,7 @@ pub(crate) fn complete(
             mut hosts,
             absent,
             outside,
+            misnamed,
         } = gaps(view, cache, &set)?;
         if options.add_upstreams && authority.is_admin() && !hosts.is_empty() {
             add_upstreams(view, cache, &hosts, changes)?;
@@ -181,14 +189,34 @@ pub(crate) fn complete(
             some_images(&absent)
                 .map(|some| format!("the cluster lacks {some}, of the image set {name}")),
         );
-        changes.notes.extend(some_images(&outside).map(|some| {
-            format!(
-                "the image set {name} covers only {}, and leaves out {some}",
-                set.team
-            )
-        }));
+        note_outside(&name, &set, [&outside, &misnamed], changes);
     }
     Ok(())
+}
+
+/// A team's pods also run other people's images, so leaving those out is only a note.
+fn note_outside(
+    name: &str,
+    set: &ImageSet,
+    [outside, misnamed]: [&[String]; 2],
+    changes: &mut Changes,
+) {
+    let team = &set.team;
+    if let Some(some) = some_images(misnamed) {
+        changes.warnings.push(format!(
+            "the image set {name} does not keep {some}, because this registry does not know that host as its own; leave out the host"
+        ));
+    }
+    if let Some(some) = some_images(outside) {
+        let text = format!("the image set {name} covers only {team}, and leaves out {some}");
+        if outside.len() == set.images.len() && misnamed.is_empty() {
+            changes
+                .warnings
+                .push(format!("{text}, so it keeps nothing"));
+        } else {
+            changes.notes.push(text);
+        }
+    }
 }
 
 impl Governance {

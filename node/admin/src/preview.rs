@@ -65,7 +65,7 @@ impl Governance {
             let outcome = match one.action.as_str() {
                 "expire" => "delete",
                 "protect" => "immutable",
-                "refuse" => "refuse",
+                "refuse" | "refuse-image" => "refuse",
                 _ => "allow",
             };
             (one.target, outcome, one.reason)

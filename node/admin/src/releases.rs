@@ -15,17 +15,17 @@ use metadata::command::{Publish, PutResource, TagUpdate, TagUpdates};
 use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use metadata::policy::Releases;
-use metadata::query;
 use metadata::record::ManifestRecord;
 use metadata::resource::{self, ABSENT, Invalid};
 use metadata::view::MetadataView;
+use metadata::{difference, query};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::admin::{ApplyRequest, NamedRelease};
 use proto::resource::{Release, ReleasedTag};
 
 use self::file::Move;
 pub(crate) use self::file::parse;
-use crate::plan::{Planner, Pulls, TagMove};
+use crate::plan::Planner;
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const MANIFESTS_MAX: usize = 5000;
@@ -48,7 +48,9 @@ struct Draft<'a> {
     publish: Publish,
     copied: BTreeSet<(RepositoryName, Digest)>,
     promoted: Vec<Promoted>,
-    tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagMove>>,
+    tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
+    /// Each source image with the repository that it is released to.
+    released: Vec<(RepositoryName, Digest, RepositoryName)>,
 }
 
 impl Draft<'_> {
@@ -59,10 +61,7 @@ impl Draft<'_> {
             target: (to, tag),
             expected,
         } = one;
-        let digest = match reference {
-            Reference::Tag(tag) => query::tag(self.view, from, tag)?.map(|record| record.digest),
-            Reference::Digest(digest) => query::manifest(self.view, from, digest)?.map(|_| *digest),
-        };
+        let digest = difference::resolve(self.view, from, reference)?;
         let digest = digest.ok_or_else(|| {
             AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
         })?;
@@ -76,12 +75,8 @@ impl Draft<'_> {
             });
         }
         self.copy(from, to, digest)?;
-        let before = self.set(
-            to,
-            tag.clone(),
-            Some(digest),
-            Some(from).filter(|from| *from != to),
-        )?;
+        self.released.push((from.clone(), digest, to.clone()));
+        let before = self.set(to, tag.clone(), Some(digest))?;
         let shown = before.map(|before| before.to_string());
         if expected.is_some_and(|expected| expected != before) {
             return Err(AdminError::Precondition(format!(
@@ -100,12 +95,7 @@ impl Draft<'_> {
     fn finish(self, record: PutResource) -> Publish {
         let repositories = self.tags.into_iter().map(|(repository, tags)| TagUpdates {
             repository,
-            tags: Vec::from_iter(tags.into_values().map(|one| TagUpdate {
-                tag: one.tag,
-                digest: one.after,
-                exists: one.before.is_some(),
-                source_time: None,
-            })),
+            tags: tags.into_values().collect(),
         });
         Publish {
             removed: Vec::new(),
@@ -122,12 +112,13 @@ impl Draft<'_> {
         repository: &RepositoryName,
         tag: Tag,
         digest: Option<Digest>,
-        source: Option<&RepositoryName>,
     ) -> Result<Option<Digest>> {
         let before = query::tag(self.view, repository, &tag)?.map(|record| record.digest);
-        let one = TagMove {
-            source: source.cloned(),
-            ..TagMove::new(repository, tag.clone(), before, digest)
+        let one = TagUpdate {
+            tag: tag.clone(),
+            digest,
+            exists: before.is_some(),
+            source_time: None,
         };
         self.tags
             .entry(repository.clone())
@@ -209,7 +200,7 @@ impl Draft<'_> {
             }
         }
         for (tag, attached) in closure.tags {
-            self.set(to, tag, Some(attached), None)?;
+            self.set(to, tag, Some(attached))?;
         }
         if self.copied.len() > MANIFESTS_MAX {
             return Err(Invalid(format!(
@@ -326,7 +317,7 @@ impl Governance {
                 }
                 let problem = if stored.body.is_rolled_back {
                     "it was rolled back already".to_owned()
-                } else if draft.set(&repository, Tag::parse(&one.tag)?, before, None)?
+                } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
                     != Digest::parse(&one.after).ok()
                 {
                     format!("{repository}:{} has moved since", one.tag)
@@ -388,6 +379,32 @@ impl Governance {
         Ok(())
     }
 
+    /// A result that is about to be replaced passes no image. As with a refusal, the source's rules stop the release, and the
+    /// target's warn.
+    async fn pending_scans(
+        &self,
+        released: &[(RepositoryName, Digest, RepositoryName)],
+        planner: &mut Planner,
+    ) -> Result<Option<AdminError>> {
+        let blocks = |name| {
+            self.admin
+                .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
+        };
+        for (from, digest, to) in released {
+            let is_binding = from != to && blocks(from)?;
+            if (is_binding || blocks(to)?) && self.policies.awaits_scan(from, *digest).await? {
+                let text = format!(
+                    "a scan of {from}@{digest} is pending, and may refuse it; wait with `clusterctl scan wait`"
+                );
+                if is_binding {
+                    return Ok(Some(AdminError::Precondition(text)));
+                }
+                planner.warn([text]);
+            }
+        }
+        Ok(None)
+    }
+
     /// `plan` returns the record and the revision that it must have. A concurrent change makes it plan again.
     async fn publish(
         &self,
@@ -405,6 +422,7 @@ impl Governance {
                     copied: BTreeSet::new(),
                     promoted: Vec::new(),
                     tags: BTreeMap::new(),
+                    released: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
                 let record = resource::put_command::<Releases>(
@@ -413,18 +431,20 @@ impl Governance {
                     Some(revision),
                 )?;
                 let promoted = std::mem::take(&mut draft.promoted);
-                let mut planner = Planner::default();
-                let pulls = Pulls::of_moves(
-                    view,
-                    &mut planner,
-                    draft.tags.values().flat_map(BTreeMap::values),
-                )?;
-                Ok((release, draft.finish(record), promoted, planner, pulls))
+                let released = std::mem::take(&mut draft.released);
+                Ok((release, draft.finish(record), promoted, released))
             });
-            let (release, publish, promoted, mut planner, pulls) = planned.await?;
+            let (release, publish, promoted, released) = planned.await?;
+            let mut planner = Planner::default();
+            // Before the verdicts, so that a scan which ends meanwhile counts.
+            let pending = self.pending_scans(&released, &mut planner).await?;
             self.check_pull_rules(promoted).await?;
-            pulls.note(&self.policies, &mut planner).await;
-            if self.commit(principal, publish, planner, dry_run).await? {
+            pending.map_or(Ok(()), Err)?;
+            let sources = released.into_iter().map(|(from, ..)| from).collect();
+            if self
+                .commit(principal, (publish, sources), planner, dry_run)
+                .await?
+            {
                 return Ok(NamedRelease {
                     name: name.to_owned(),
                     release: Some(release),

@@ -1,12 +1,14 @@
 //! Retention runs on request.
 
 use metadata::pattern::RepositoryPattern;
-use metadata::query;
+use metadata::{difference, query, resource};
+use oci::{Reference, RepositoryName};
 use policy::retention::{Deletions, Fingerprints};
+use policy::signature::Signatures;
 use proto::admin::RetainReply;
 
 use crate::plan::{self, Action, Planner, Pulls, counted};
-use crate::{AdminError, Governance, Principal, Result};
+use crate::{AdminError, Governance, Principal, Result, blocking};
 
 type Run = (RetainReply, Deletions);
 
@@ -22,8 +24,11 @@ impl Governance {
         if !dry_run && !matches!(principal, Principal::Operator) {
             self.registry.require_deletes()?;
         }
-        // A run plans each repository itself, so it is planned in advance only where that could stop it.
-        if !dry_run && !self.admin.review.may_hold() {
+        let has_signature_rules = self
+            .admin
+            .look(|view| Ok(!resource::list::<Signatures>(view, "", None, 1)?.is_empty()))?;
+        // A run plans each repository itself. It is planned in advance only where that could stop it, or needs the state before.
+        if !dry_run && !self.admin.review.may_hold() && !has_signature_rules {
             let done = self.run_retention(principal, patterns, false, None).await?;
             self.admin
                 .admit(self.plan_of(pattern, &done).await?, false)?;
@@ -81,6 +86,31 @@ impl Governance {
             .await
     }
 
+    /// A platform that stays may lose the signature of its index.
+    async fn unsigned_platforms(
+        &self,
+        reply: &RetainReply,
+        deletions: &Deletions,
+    ) -> Result<Pulls> {
+        let indexes = deletions.unlisted.iter();
+        let mut gone = Vec::from_iter(
+            indexes.map(|(name, index, _)| (name.clone(), Reference::Digest(*index))),
+        );
+        for one in reply.tags.iter().filter(|one| one.is_deleted) {
+            gone.push((
+                RepositoryName::parse(&one.repository)?,
+                Reference::parse(&one.tag)?,
+            ));
+        }
+        let admin = self.admin.clone();
+        blocking(move || {
+            admin.look(|view| {
+                Pulls::of_changes(view, difference::without(view, gone)?, |_, _, _, _| ())
+            })
+        })
+        .await
+    }
+
     async fn plan_of(&self, pattern: &str, (reply, deletions): &Run) -> Result<Planner> {
         let mut planner = Planner::default();
         let tags = reply.tags.iter().filter(|one| one.is_deleted);
@@ -110,12 +140,18 @@ impl Governance {
             )
         }));
         planner.note(deletions.kept_images.iter().cloned());
-        let mut pulls = Pulls::default();
-        deletions
-            .unlisted
-            .iter()
-            .for_each(|(name, index, platform)| pulls.unlists(name, *index, *platform));
-        pulls.note(&self.policies, &mut planner).await;
+        if deletions.overruled_images > 0 {
+            let images = counted(deletions.overruled_images, "untagged image");
+            planner.warn([format!(
+                "an administrator's rule deletes {images} that an owner keeps in an image set"
+            )]);
+        }
+        if !deletions.unlisted.is_empty() {
+            self.unsigned_platforms(reply, deletions)
+                .await?
+                .note(&self.policies, &mut planner)
+                .await;
+        }
         if !pattern.is_empty() && pattern != "*" {
             let patterns = Vec::from_iter(RepositoryPattern::parse(pattern));
             let found = self

@@ -5,15 +5,13 @@
 use access::Role;
 use metadata::changes::Overlay;
 use metadata::command::Command;
-use metadata::entry::Entry;
-use metadata::ids::LogIndex;
 use metadata::query;
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
+use oci::RepositoryName;
 
 use super::{Catalog, unknown};
-use crate::plan::{Planner, Pulls, TagMove};
+use crate::plan::{Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
 const ATTEMPTS: usize = 5;
@@ -23,28 +21,15 @@ pub(super) struct Trial<'v> {
     pub(super) name: &'v RepositoryName,
     pub(super) state: Overlay<'v>,
     pub(super) commands: Vec<Command>,
-    pub(super) moves: Vec<TagMove>,
-    /// Deleted referrers, each with its subject.
-    pub(super) detached: Vec<(Digest, Digest)>,
-    /// Deleted indexes, each with a platform that stays.
-    pub(super) unlisted: Vec<(Digest, Digest)>,
     pub(super) planner: Planner,
 }
 
 impl Trial<'_> {
     /// Applies a command, and keeps it unless it is rejected.
     pub(super) fn attempt(&mut self, command: Command) -> Result<Response> {
-        let entry = Entry {
-            request: None,
-            proposed_at: Default::default(),
-            subject: "plan".to_owned(),
-            command,
-        };
-        let at = LogIndex(self.state.applied().0 + 1);
-        let response = metadata::apply::apply(&mut self.state, at, &entry)
-            .map_err(|error| AdminError::Internal(error.to_string()))?;
+        let response = metadata::apply::try_on(&mut self.state, command.clone())?;
         if !matches!(response, Response::Rejected(_)) {
-            self.commands.push(entry.command);
+            self.commands.push(command);
         }
         Ok(response)
     }
@@ -130,25 +115,9 @@ fn try_out<T>(
         name,
         state: Overlay::new(view),
         commands: Vec::new(),
-        moves: Vec::new(),
-        detached: Vec::new(),
-        unlisted: Vec::new(),
         planner: Planner::default(),
     };
     let outcome = operation(&mut trial)?;
-    let mut pulls = Pulls::of_moves(view, &mut trial.planner, &trial.moves)?;
-    trial
-        .detached
-        .iter()
-        .for_each(|(referrer, subject)| pulls.loses(name, *referrer, *subject));
-    trial
-        .unlisted
-        .iter()
-        .for_each(|(index, platform)| pulls.unlists(name, *index, *platform));
-    Ok((
-        outcome,
-        trial.commands,
-        trial.planner,
-        pulls.without_untagged(&trial.state)?,
-    ))
+    let pulls = Pulls::of_trial(view, trial.state.into_changes(), &mut trial.planner)?;
+    Ok((outcome, trial.commands, trial.planner, pulls))
 }

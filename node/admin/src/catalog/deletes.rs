@@ -8,7 +8,7 @@ use metadata::command::{
 };
 use metadata::feature_level::{self, GUARDS_LEVEL, PLANS_LEVEL};
 use metadata::ids::LogIndex;
-use metadata::imageset::{self, Keepers};
+use metadata::imageset;
 use metadata::policy::{self, Immutables};
 use metadata::query::{self, browse};
 use metadata::resource::Invalid;
@@ -20,7 +20,7 @@ use proto::admin::DeleteManifestReply;
 use super::changes::Trial;
 use super::{Catalog, unknown};
 use crate::change::PROPOSALS_AT_ONCE;
-use crate::plan::{self, Action, Planner, TagMove};
+use crate::plan::{self, Action, Planner};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
 const TAGS_NAMED: usize = 100;
@@ -173,9 +173,6 @@ fn delete_tags(trial: &mut Trial<'_>, tags: &BTreeSet<Tag>) -> Result<()> {
             Command::DeleteTag(command),
             &format!("the tag {name}:{tag}"),
         )?;
-        trial
-            .moves
-            .push(TagMove::new(name, tag.clone(), before, None));
     }
     if tags.len() > 1 {
         let updates = tags.iter().map(|tag| TagUpdate {
@@ -208,9 +205,6 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         )));
     }
     let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;
-    let keeper = Keepers::of(&trial.state, name)?.digest(root)?;
-    let warning = keeper.map(|set| format!("the image set {set} names {name}@{root}"));
-    trial.planner.warn(warning);
     let delete = |digest| DeleteManifest {
         repository: name.clone(),
         digest,
@@ -219,15 +213,6 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         Command::DeleteManifest(delete(root)),
         &format!("the image {name}@{root}"),
     )?;
-    trial.moves.extend(
-        tags.iter()
-            .map(|tag| TagMove::new(name, tag.clone(), Some(root), None)),
-    );
-    trial.detached.extend(
-        record
-            .and_then(|record| record.subject)
-            .map(|subject| (root, subject)),
-    );
     let (mut removed, mut next) = (vec![root], 0);
     while let Some(index) = removed.get(next).copied() {
         trial.planner.effect(
@@ -245,9 +230,8 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
                 planned_at,
                 ..Publish::default()
             });
-            match trial.attempt(command)? {
-                Response::Rejected(_) => trial.unlisted.push((index, digest)),
-                _ => removed.push(digest),
+            if !matches!(trial.attempt(command)?, Response::Rejected(_)) {
+                removed.push(digest);
             }
         }
         next += 1;
@@ -284,7 +268,7 @@ fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Pl
                 tag: tag.clone(),
             });
         }
-        planner.moved(&TagMove::new(name, tag, Some(digest), None));
+        planner.moved(name, &tag, [Some(digest), None]);
     })?;
     if let Some(rejection) = immutable {
         return Err(rejection.into());

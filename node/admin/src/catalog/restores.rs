@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use super::Catalog;
 use super::changes::Trial;
 use crate::gc::replies;
-use crate::plan::{Action, TagMove};
+use crate::plan::Action;
 use crate::{AdminError, Principal, Result};
 
 const DELETED_PAGE: usize = 100;
@@ -177,12 +177,6 @@ fn restore_tag(
         }),
         &subject,
     )?;
-    trial.moves.push(TagMove::new(
-        name,
-        tag.clone(),
-        before.map(|record| record.digest),
-        Some(digest),
-    ));
     Ok(RestoreTagReply {
         digest: digest.to_string(),
         is_manifest_restored,
@@ -207,9 +201,5 @@ fn restore_one(trial: &mut Trial<'_>, digest: Digest) -> Result<Vec<String>> {
         _ => Vec::new(),
     };
     trial.planner.effect(Action::RestoreImage, image, "");
-    trial.moves.extend(
-        tags.iter()
-            .map(|tag| TagMove::new(name, tag.clone(), None, Some(digest))),
-    );
     Ok(tags.iter().map(Tag::to_string).collect())
 }

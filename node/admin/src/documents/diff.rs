@@ -95,6 +95,7 @@ pub(super) fn one<K: Described>(
         transition
             .into_iter()
             .chain(warning)
+            .chain(dropped::<K>(&old, &new))
             .map(|text| about::<K>(name, &text)),
     );
     planner.bind(&[old.to_string().as_bytes(), new.to_string().as_bytes()]);
@@ -120,6 +121,64 @@ pub(super) fn one<K: Described>(
         fields: fields.collect(),
     });
     Ok(())
+}
+
+/// The warning for a replacement that lacks fields of the entry before it.
+fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
+    let new = new.as_object()?;
+    let lost = old.as_object()?.keys().map(String::as_str);
+    // That has the warning of `crossing`.
+    let lost =
+        Vec::from_iter(lost.filter(|key| {
+            !new.contains_key(*key) && !K::WARNS_OF.contains(key) && *key != "by_owner"
+        }));
+    (!lost.is_empty()).then(|| {
+        format!(
+            "loses its {}, because a replacement keeps only what it repeats",
+            lost.join(" and ")
+        )
+    })
+}
+
+/// The warning for fields that return to their defaults, because an entry with the keys `given` leaves them out.
+pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String> {
+    // These follow from other keys, or from who applies the entry.
+    const DERIVED: [&str; 3] = ["by_owner", "team", "namespace"];
+    let is_given = |key: &str| {
+        given
+            .iter()
+            .any(|one| one == key || (one == "follow" && key == "events"))
+    };
+    let changed = new
+        .as_object()?
+        .iter()
+        .filter(|(key, value)| old.get(key).is_some_and(|old| old != *value));
+    // A signature rule says by itself that it no longer requires one.
+    let keys = changed
+        .map(|(key, _)| key.as_str())
+        .filter(|key| *key != "required");
+    let keys = Vec::from_iter(keys.filter(|key| !is_given(key) && !DERIVED.contains(key)));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "returns to the default of {}, because a replacement keeps only what it repeats",
+            keys.join(" and ")
+        )
+    })
+}
+
+/// The warning for an administrator's entry that may undo the work of owners.
+pub(super) fn crossing<K: Described>(
+    stored: Option<&K::Body>,
+    is_by_owner: bool,
+) -> Option<String> {
+    let whose = match stored {
+        Some(body) if !K::team(body).is_empty() => format!("belongs to the team {}", K::team(body)),
+        _ if is_by_owner || stored.is_some_and(K::is_by_owner) => "is by_owner".to_owned(),
+        _ => return None,
+    };
+    Some(format!(
+        "{whose}, so this may undo what its owners have done; `get --mine` leaves such entries out"
+    ))
 }
 
 fn field(key: &str, old: &Value, new: &Value) -> FieldChange {

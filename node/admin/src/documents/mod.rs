@@ -52,6 +52,8 @@ enum Handling {
 /// A kind that has entries in documents.
 trait Described: Delegated {
     const HANDLING: Handling = Handling::ApplyAndRemove;
+    /// The fields for whose loss [`Described::transition`] has a warning of its own.
+    const WARNS_OF: &[&str] = &[];
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
         Err(Invalid(if Self::HANDLING == Handling::Remove {
@@ -256,6 +258,7 @@ fn plan<K: Described>(
     for entry in entries {
         let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());
         let empty = entry.fields.empty_values();
+        let given = Vec::from_iter(entry.fields.0.keys().cloned());
         let (name, mut body) = entry.read(K::read)?;
         let about = |text: String| diff::about::<K>(&name, &text);
         changes.warnings.extend(empty.into_iter().map(about));
@@ -278,14 +281,12 @@ fn plan<K: Described>(
             changes.note::<K>(&name, "keep");
             continue;
         }
-        let is_owners = is_by_owner
-            || stored
-                .as_ref()
-                .is_some_and(|stored| K::is_by_owner(&stored.body));
-        let crossing = (is_owners && authority.is_admin()).then(|| {
-            "is by_owner, so this may undo what its owners have done; `get --mine` leaves such entries out".to_owned()
-        });
-        let doubts = doubt.into_iter().chain(crossing);
+        let stored_body = stored.as_ref().map(|stored| &stored.body);
+        let crossing =
+            diff::crossing::<K>(stored_body, is_by_owner).filter(|_| authority.is_admin());
+        let reset =
+            stored_body.and_then(|body| diff::reset(&entry_of::<K>(&name, body), &wanted, &given));
+        let doubts = doubt.into_iter().chain(crossing).chain(reset);
         changes.warnings.extend(doubts.map(about));
         added += usize::from(stored.is_none());
         changes.note::<K>(&name, if stored.is_some() { "update" } else { "create" });

@@ -6,11 +6,9 @@ use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
 use access::Subject;
-use metadata::pattern::RepositoryPattern;
 use metadata::policy::{self, Immutables, QuotaUsages, Quotas};
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
-use oci::glob_matches;
 use proto::resource::{
     AllowedFinding, ImmutableRule, Quota, RetentionRule, ScanRule, SignatureRule,
 };
@@ -111,20 +109,14 @@ impl Described for Quotas {
     }
 
     fn transition(
-        view: &dyn MetadataView,
-        name: &str,
+        _: &dyn MetadataView,
+        _: &str,
         _: Option<&Quota>,
         after: Option<&Quota>,
     ) -> Result<Option<String>, ViewError> {
-        let (Some(stored), Some(after)) = (resource::get::<Quotas>(view, name)?, after) else {
-            return Ok(after
-                .is_none()
-                .then(|| "no longer limits its repositories".to_owned()));
-        };
-        let used = resource::get::<QuotaUsages>(view, &policy::quota_id(&stored))?
-            .map_or(0, |usage| usage.body.used_bytes);
-        Ok((used > after.limit_bytes)
-            .then(|| "is below what is stored, so pushes of new layers are refused".to_owned()))
+        Ok(after
+            .is_none()
+            .then(|| "no longer limits its repositories".to_owned()))
     }
 
     fn write(name: &str, quota: &Quota) -> Value {
@@ -178,6 +170,8 @@ fn keeps_nothing(rule: &RetentionRule) -> bool {
 }
 
 impl Described for Retentions {
+    const WARNS_OF: &[&str] = &["keep_last", "pushed_within", "pulled_within", "keep_tags"];
+
     fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
         if let Some(untagged_ms) = fields.period("untagged")? {
             return read_untagged(fields, untagged_ms);
@@ -233,17 +227,13 @@ impl Described for Retentions {
         removed: &RetentionRule,
     ) -> Result<Option<String>, ViewError> {
         let (repositories, tags) = policy::patterns(name);
-        let rules = resource::select::<Retentions, _>(view, None, usize::MAX, |other| {
-            let (other_repositories, other_tags) = policy::patterns(&other.name);
-            let overlaps = RepositoryPattern::parse(repositories)
-                .is_some_and(|own| own.overlaps(other_repositories))
-                && (glob_matches(tags, other_tags) || glob_matches(other_tags, tags));
-            (overlaps
+        let other = policy::find_overlapping::<Retentions>(view, repositories, |other| {
+            let other_tags = policy::patterns(&other.name).1;
+            oci::globs_overlap(tags, other_tags)
                 && (tags == UNTAGGED) == (other_tags == UNTAGGED)
-                && (other.body.by_owner || !removed.by_owner))
-                .then_some(())
+                && (other.body.by_owner || !removed.by_owner)
         })?;
-        Ok((!rules.is_empty()).then(|| "no longer keeps what another rule may delete".to_owned()))
+        Ok(other.map(|_| "no longer keeps what another rule may delete".to_owned()))
     }
 
     fn transition(
@@ -357,6 +347,8 @@ fn exempt_warning(view: &dyn MetadataView, exempt: &[String]) -> Result<Option<S
 }
 
 impl Described for Scans {
+    const WARNS_OF: &[&str] = &["block"];
+
     fn read(fields: &mut Fields) -> Parsed<(String, ScanRule)> {
         let name = fields.repositories()?;
         let allow: Option<Vec<_>> = fields

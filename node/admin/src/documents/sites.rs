@@ -57,6 +57,8 @@ impl Described for Routes {
 }
 
 impl Described for ImageSets {
+    const WARNS_OF: &[&str] = &["regions"];
+
     fn read(fields: &mut Fields) -> Parsed<(String, ImageSet)> {
         let name = Name::account(&fields.required("name")?)?.to_string();
         let read = |text: &String| ImageName::parse(text).map(|image| image.to_string());

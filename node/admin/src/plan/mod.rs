@@ -2,16 +2,19 @@
 //!
 //! An operation fills a [`Planner`], and proposes nothing until the caller's [`Review`] has admitted the plan.
 
+mod access;
 mod pulls;
+mod quotas;
 mod review;
 mod rules;
 
 use std::collections::BTreeSet;
 
 pub(crate) use input::counted;
-use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag};
+use oci::{Algorithm, Digest, Hasher, Reference, RepositoryName, Tag};
 use proto::admin::{Effect, Plan, ResourceChange};
 
+pub(crate) use self::access::note_access;
 pub(crate) use self::pulls::Pulls;
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
 pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
@@ -24,6 +27,8 @@ const WARNINGS_MAX: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Refuse,
+    /// Of a digest that an image set names.
+    RefuseImage,
     DeleteTag,
     DeleteImage,
     /// A forecast of the next retention run. It is no part of the plan's ID, which every push would change otherwise.
@@ -40,6 +45,7 @@ impl Action {
     fn name(self) -> &'static str {
         match self {
             Action::Refuse => "refuse",
+            Action::RefuseImage => "refuse-image",
             Action::DeleteTag => "delete-tag",
             Action::DeleteImage => "delete-image",
             Action::Expire => "expire",
@@ -49,34 +55,6 @@ impl Action {
             Action::RestoreImage => "restore-image",
             Action::Allow => "allow",
             Action::Protect => "protect",
-        }
-    }
-}
-
-/// A tag that is created, moved or deleted.
-#[derive(Clone, Debug)]
-pub(crate) struct TagMove {
-    pub(crate) repository: RepositoryName,
-    pub(crate) tag: Tag,
-    pub(crate) before: Option<Digest>,
-    pub(crate) after: Option<Digest>,
-    /// The repository that a release brings the manifest from.
-    pub(crate) source: Option<RepositoryName>,
-}
-
-impl TagMove {
-    pub(crate) fn new(
-        repository: &RepositoryName,
-        tag: Tag,
-        before: Option<Digest>,
-        after: Option<Digest>,
-    ) -> TagMove {
-        TagMove {
-            repository: repository.clone(),
-            tag,
-            before,
-            after,
-            source: None,
         }
     }
 }
@@ -128,19 +106,14 @@ impl Planner {
         self.record(action, target, [None, None], reason);
     }
 
-    pub(crate) fn moved(&mut self, one: &TagMove) {
-        let action = match (one.before, one.after) {
-            (before, after) if before == after => return,
-            (None, _) => Action::CreateTag,
-            (_, None) => Action::DeleteTag,
+    /// A tag that is created, moved or deleted, with its digests before and after.
+    pub(crate) fn moved(&mut self, name: &RepositoryName, tag: &Tag, digests: [Option<Digest>; 2]) {
+        let action = match digests {
+            [None, _] => Action::CreateTag,
+            [_, None] => Action::DeleteTag,
             _ => Action::MoveTag,
         };
-        self.record(
-            action,
-            format!("{}:{}", one.repository, one.tag),
-            [one.before, one.after],
-            "",
-        );
+        self.record(action, format!("{name}:{tag}"), digests, "");
     }
 
     fn record(
@@ -220,4 +193,12 @@ impl Planner {
 pub(crate) fn some_images(images: &[String]) -> Option<String> {
     let count = counted(images.len() as u64, "image");
     Some(format!("{count}, such as {}", images.first()?))
+}
+
+/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+pub(crate) fn image(name: &RepositoryName, reference: &Reference) -> String {
+    match reference {
+        Reference::Tag(tag) => format!("{name}:{tag}"),
+        Reference::Digest(digest) => format!("{name}@{digest}"),
+    }
 }

@@ -1,79 +1,211 @@
-//! The pulls that a change makes refused or allowed.
+//! The pulls that a change makes refused or allowed. The code that serves a pull is asked of the state before and after.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::imageset::Keepers;
-use metadata::query::{self, browse};
+use metadata::changes::{Changes, Overlay};
+use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
+use metadata::{difference, imageset};
+use oci::{Digest, Reference, RepositoryName, Tag};
 use policy::{Forecast, Policies, Rules};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Action, Planner, TagMove, counted};
-use crate::Result;
+use super::{Action, Planner, counted, image};
+use crate::{AdminError, Result};
 
 /// About 30 MiB.
 const CHECKED_MAX: usize = 100_000;
 /// Signatures may be on a node that is down, and that must not hold up the change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tags whose verdict may change. They are collected from a view, and checked after it is released.
+/// A repository with its rules before and after.
+struct Ruled {
+    name: RepositoryName,
+    rules: [Arc<Rules>; 2],
+}
+
+/// A tag, or a digest that a set names.
+struct Check {
+    repository: Arc<Ruled>,
+    reference: Reference,
+    before: Option<Digest>,
+    after: Digest,
+}
+
+/// The pulls whose verdict may change. They are collected from a view, and checked after it is released.
 #[derive(Default)]
 pub(crate) struct Pulls {
-    /// Each with the rules of its repository, before and after.
-    checks: Vec<(TagMove, [Arc<Rules>; 2])>,
+    checks: Vec<Check>,
     unchecked: u64,
-    /// Manifests that go, each with the image that it may sign.
-    attachments: Vec<(RepositoryName, Digest, Digest)>,
-    /// Indexes that go, each with a platform that stays, and that its signature may cover.
-    indexes: Vec<(RepositoryName, Digest, Digest)>,
+    /// Of a trial. Empty if only the rules change.
+    changes: Changes,
+    /// The repositories that a release takes its blobs from.
+    pub(crate) lenders: BTreeSet<RepositoryName>,
+}
+
+/// A repository in which a trial has changed something.
+struct Touched {
+    ruled: Arc<Ruled>,
+    /// The tags and digests that sets name, each with one such set.
+    in_sets: BTreeMap<String, String>,
+    moved: BTreeSet<Tag>,
+    /// Manifests whose signatures or indexes have changed. That reaches the platforms below them too.
+    resigned: BTreeSet<Digest>,
+    /// New manifests. The indexes above them now stand for them.
+    added: Vec<Digest>,
+}
+
+impl Touched {
+    fn load(view: &dyn MetadataView, name: &RepositoryName) -> Result<Touched> {
+        let rules = Arc::new(Rules::load(view, name)?);
+        let named = imageset::named(view, name)?.into_iter();
+        Ok(Touched {
+            ruled: Arc::new(Ruled {
+                name: name.clone(),
+                rules: [rules.clone(), rules],
+            }),
+            in_sets: named
+                .map(|(reference, keep)| (reference.to_string(), keep.set))
+                .collect(),
+            moved: BTreeSet::new(),
+            resigned: BTreeSet::new(),
+            added: Vec::new(),
+        })
+    }
+
+    /// The manifests whose verdict may depend on what has changed.
+    fn neighbours(&self, after: &dyn MetadataView) -> Result<BTreeSet<Digest>> {
+        let name = &self.ruled.name;
+        let mut found = BTreeSet::new();
+        let mut pending = self.added.clone();
+        while let Some(digest) = pending.pop() {
+            let indexes = query::referencing(after, name, &digest, usize::MAX)?;
+            pending.extend(indexes.into_iter().filter(|index| found.insert(*index)));
+        }
+        let roots = self.resigned.iter().copied();
+        let below = query::closure(after, name, roots, Attachments::None, usize::MAX)?;
+        found.extend(below.manifests.into_iter().map(|(digest, ..)| digest));
+        Ok(found)
+    }
 }
 
 impl Pulls {
-    /// Also lists the moves in the plan.
-    pub(crate) fn of_moves<'m>(
+    /// For a trial's changes of content. Also lists the tags that move, and warns of deletes that an image set would miss.
+    pub(crate) fn of_trial(
         view: &dyn MetadataView,
+        changes: Changes,
         planner: &mut Planner,
-        moves: impl IntoIterator<Item = &'m TagMove>,
     ) -> Result<Pulls> {
-        let (mut pulls, mut known) = (
-            Pulls::default(),
-            BTreeMap::<&RepositoryName, Arc<Rules>>::new(),
-        );
-        for one in moves.into_iter().filter(|one| one.before != one.after) {
-            planner.moved(one);
-            if one.after.is_none() {
-                let keeper = Keepers::of(view, &one.repository)?.tag(&one.tag)?;
-                planner.warn(keeper.map(|set| {
-                    format!("the image set {set} names {}:{}", one.repository, one.tag)
-                }));
+        Pulls::of_changes(view, changes, |name, reference, digests, set| {
+            if let Reference::Tag(tag) = reference {
+                planner.moved(name, tag, digests);
             }
-            if !known.contains_key(&one.repository) {
-                known.insert(
-                    &one.repository,
-                    Arc::new(Rules::load(view, &one.repository)?),
+            if let Some(set) = set.filter(|_| digests[1].is_none()) {
+                planner.warn([format!(
+                    "the image set {set} names {}",
+                    image(name, reference)
+                )]);
+            }
+        })
+    }
+
+    /// `visit` sees each tag and manifest that changes, with its digests before and after, and a set that names it.
+    pub(crate) fn of_changes(
+        view: &dyn MetadataView,
+        changes: Changes,
+        mut visit: impl FnMut(&RepositoryName, &Reference, [Option<Digest>; 2], Option<&String>),
+    ) -> Result<Pulls> {
+        let mut pulls = Pulls::default();
+        let after = Overlay::with_changes(view, &changes);
+        let mut repositories = BTreeMap::new();
+        difference::each(view, &changes, |name, reference, digests| {
+            if !repositories.contains_key(name) {
+                repositories.insert(name.clone(), Touched::load(view, name)?);
+            }
+            if let Some(touched) = repositories.get_mut(name) {
+                visit(
+                    name,
+                    &reference,
+                    digests,
+                    touched.in_sets.get(&reference.to_string()),
                 );
-            }
-            let Some(rules) = known
-                .get(&one.repository)
-                .filter(|rules| rules.can_refuse())
-            else {
-                continue;
-            };
-            match (one.tag.attachment(), one.before, one.after) {
-                (Some((subject, _)), Some(before), None) => {
-                    pulls.loses(&one.repository, before, subject)
+                if touched.ruled.rules[1].can_refuse() {
+                    pulls.add_change([view, &after], touched, reference, digests)?;
                 }
-                (None, _, Some(_)) => pulls.add(one.clone(), [rules.clone(), rules.clone()]),
-                _ => {}
             }
+            Ok::<_, AdminError>(())
+        })?;
+        for touched in repositories.values() {
+            pulls.add_neighbours([view, &after], touched)?;
+        }
+        if !pulls.checks.is_empty() {
+            pulls.changes = changes;
         }
         Ok(pulls)
     }
 
-    /// Every tag of a repository whose rules change.
+    fn add_change(
+        &mut self,
+        states: [&dyn MetadataView; 2],
+        touched: &mut Touched,
+        reference: Reference,
+        [before, after]: [Option<Digest>; 2],
+    ) -> Result<()> {
+        let name = &touched.ruled.name;
+        match &reference {
+            Reference::Digest(digest) => {
+                let holder = states[usize::from(after.is_some())];
+                let record = query::manifest(holder, name, digest)?;
+                let listed = query::references(holder, name, digest)?.unwrap_or_default();
+                touched
+                    .resigned
+                    .extend(record.and_then(|record| record.subject));
+                touched.resigned.extend(listed.manifests);
+                touched.added.extend(after);
+            }
+            Reference::Tag(tag) => match (tag.attachment(), after) {
+                (Some((subject, _)), _) => touched.resigned.extend([subject]),
+                (None, Some(after)) => {
+                    touched.moved.insert(tag.clone());
+                    self.add(&touched.ruled, reference, before, after);
+                }
+                (None, None) => {}
+            },
+        }
+        Ok(())
+    }
+
+    fn add_neighbours(
+        &mut self,
+        [view, after]: [&dyn MetadataView; 2],
+        touched: &Touched,
+    ) -> Result<()> {
+        let name = &touched.ruled.name;
+        for digest in touched.neighbours(after)? {
+            for tag in browse::tags_of(view, name, &digest, usize::MAX)? {
+                let stays =
+                    !touched.moved.contains(&tag) && query::tag(after, name, &tag)?.is_some();
+                if stays && tag.attachment().is_none() {
+                    self.add(&touched.ruled, Reference::Tag(tag), Some(digest), digest);
+                }
+            }
+            if touched.in_sets.contains_key(&digest.to_string())
+                && query::manifest(view, name, &digest)?.is_some()
+            {
+                self.add(
+                    &touched.ruled,
+                    Reference::Digest(digest),
+                    Some(digest),
+                    digest,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Every tag of a repository whose rules change, and every digest that a set names there.
     pub(super) fn add_repository(
         &mut self,
         view: &dyn MetadataView,
@@ -84,150 +216,140 @@ impl Pulls {
         if !rules.iter().any(|rules| rules.can_refuse()) {
             return Ok(());
         }
+        let ruled = Arc::new(Ruled {
+            name: name.clone(),
+            rules,
+        });
+        // They come first, because they are known to be deployed.
+        let named = imageset::named(after, name)?;
+        for digest in
+            BTreeSet::from_iter(named.iter().filter_map(|(reference, _)| reference.digest()))
+        {
+            if query::manifest(view, name, digest)?.is_some() {
+                self.add(&ruled, Reference::Digest(*digest), Some(*digest), *digest);
+            }
+        }
         super::rules::each_tag(view, name, |tag, digest| {
             if tag.attachment().is_none() {
-                self.add(
-                    TagMove::new(name, tag, Some(digest), Some(digest)),
-                    rules.clone(),
-                );
+                self.add(&ruled, Reference::Tag(tag), Some(digest), digest);
             }
         })
     }
 
-    fn add(&mut self, one: TagMove, rules: [Arc<Rules>; 2]) {
+    fn add(
+        &mut self,
+        repository: &Arc<Ruled>,
+        reference: Reference,
+        before: Option<Digest>,
+        after: Digest,
+    ) {
         if self.checks.len() < CHECKED_MAX {
-            self.checks.push((one, rules));
+            self.checks.push(Check {
+                repository: repository.clone(),
+                reference,
+                before,
+                after,
+            });
         } else {
             self.unchecked += 1;
         }
     }
 
-    /// `attachment` of the image `subject` goes.
-    pub(crate) fn loses(&mut self, name: &RepositoryName, attachment: Digest, subject: Digest) {
-        if self.attachments.len() < CHECKED_MAX {
-            self.attachments.push((name.clone(), attachment, subject));
-        }
-    }
-
-    /// `index` goes, and its `platform` stays.
-    pub(crate) fn unlists(&mut self, name: &RepositoryName, index: Digest, platform: Digest) {
-        if self.indexes.len() < CHECKED_MAX {
-            self.indexes.push((name.clone(), index, platform));
-        }
-    }
-
-    /// Keeps the attachments whose image has a tag in the state `after`.
-    pub(crate) fn without_untagged(mut self, after: &dyn MetadataView) -> Result<Pulls> {
-        for (name, attachment, subject) in std::mem::take(&mut self.attachments) {
-            if query::manifest(after, &name, &subject)?.is_some()
-                && !browse::tags_of(after, &name, &subject, 1)?.is_empty()
-            {
-                self.attachments.push((name, attachment, subject));
-            }
-        }
-        Ok(self)
-    }
-
     /// Adds the effects, and warns of refusals.
     pub(crate) async fn note(self, policies: &Policies, planner: &mut Planner) {
-        let (deadline, mut unchecked) = (Instant::now() + TIMEOUT, self.unchecked);
-        // By whether the tag works now: the first refusal, and their number.
-        let mut refused = BTreeMap::<bool, (String, u64)>::new();
-        let (unbound, mut is_late) = (planner.hasher.clone(), false);
-        for (one, [before, after]) in &self.checks {
-            let target = format!("{}:{}", one.repository, one.tag);
-            let verdicts = async {
-                let was = forecast(policies, before, one, one.before, None).await;
-                (
-                    was,
-                    forecast(policies, after, one, one.after, one.source.as_ref()).await,
-                )
-            };
+        let deadline = Instant::now() + TIMEOUT;
+        let assumed = (!self.changes.is_empty())
+            .then(|| Box::new(policies.assuming(self.changes, self.lenders)));
+        let states = [policies, assumed.as_deref().unwrap_or(policies)];
+        let unbound = planner.hasher.clone();
+        let mut unchecked = self.unchecked;
+        let mut is_late = false;
+        let mut refused = BTreeMap::<Refused, (String, u64)>::new();
+        for check in &self.checks {
             let verdicts = if Instant::now() < deadline {
-                timeout_at(deadline, Box::pin(verdicts)).await.ok()
+                timeout_at(deadline, Box::pin(check.verdicts(states)))
+                    .await
+                    .ok()
             } else {
                 None
             };
             is_late |= verdicts.is_none();
+            let target = || image(&check.repository.name, &check.reference);
+            let is_tag = check.reference.tag().is_some();
             match verdicts {
-                Some((Some(Forecast::Refused(_)), Some(Forecast::Allowed))) => {
-                    planner.effect(Action::Allow, target, "")
+                None | Some((_, Forecast::Unknown)) => unchecked += 1,
+                Some((Some(Forecast::Refused(_)), Forecast::Allowed)) if is_tag => {
+                    planner.effect(Action::Allow, target(), "");
                 }
-                Some(
-                    (_, Some(Forecast::Allowed))
-                    | (Some(Forecast::Refused(_)), Some(Forecast::Refused(_))),
-                ) => {}
-                Some((was, Some(Forecast::Refused(reason)))) => {
-                    let first = refused.entry(was == Some(Forecast::Allowed));
-                    first
-                        .or_insert_with(|| (format!("{target}: {reason}"), 0))
-                        .1 += 1;
-                    planner.effect(Action::Refuse, target, &reason);
+                Some((_, Forecast::Allowed)) => {}
+                Some((Some(Forecast::Refused(_)), _)) if check.before == Some(check.after) => {}
+                Some((was, Forecast::Refused(reason))) => {
+                    let (which, action) = match was {
+                        _ if !is_tag => (Refused::Deployed, Action::RefuseImage),
+                        Some(Forecast::Allowed) => (Refused::Working, Action::Refuse),
+                        _ => (Refused::Published, Action::Refuse),
+                    };
+                    let first = || (format!("{}: {reason}", target()), 0);
+                    refused.entry(which).or_insert_with(first).1 += 1;
+                    planner.effect(action, target(), &reason);
                 }
-                _ => unchecked += 1,
             }
             tokio::task::coop::consume_budget().await;
         }
-        planner.warn(refused.into_iter().rev().map(refusals));
-        planner.warn((unchecked > 0).then(|| {
-            format!(
-                "the scan and signature rules were not checked for {}",
-                counted(unchecked, "tag")
-            )
-        }));
+        planner.warn(
+            refused
+                .into_iter()
+                .map(|(which, (first, count))| which.warning(&first, count)),
+        );
+        if unchecked > 0 {
+            let tags = counted(unchecked, "tag");
+            planner.warn([format!(
+                "the scan and signature rules were not checked for {tags}"
+            )]);
+        }
         if is_late {
             // How far the checks came differs from run to run, and such a plan could never be confirmed.
             planner.hasher = unbound;
             planner.bind(&[b"timeout"]);
         }
-        self.note_signatures(policies, planner, deadline).await;
     }
+}
 
-    async fn note_signatures(self, policies: &Policies, planner: &mut Planner, deadline: Instant) {
-        let own = async |name: &RepositoryName, digest| {
-            let found = timeout_at(deadline, Box::pin(policies.own_signatures(name, digest))).await;
-            found
-                .ok()
-                .and_then(std::result::Result::ok)
-                .unwrap_or_default()
+impl Check {
+    /// The first is `None` where the tag does not exist yet.
+    async fn verdicts(&self, states: [&Policies; 2]) -> (Option<Forecast>, Forecast) {
+        let Ruled { name, rules } = &*self.repository;
+        let verdict = async |side: usize, digest| {
+            let verdict = states[side].verdict(&rules[side], name, &self.reference, digest);
+            verdict.await.unwrap_or(Forecast::Unknown)
         };
-        for (name, attachment, subject) in &self.attachments {
-            let rules = own(name, *subject).await.into_iter();
-            planner.warn(rules.filter(|(_, signature)| *signature == Some(*attachment)).map(|(rule, _)| {
-                format!("this deletes the signature of {name}@{subject}; without another, the signature rule {rule} refuses its pulls")
-            }));
-        }
-        for (name, index, platform) in &self.indexes {
-            let rules = own(name, *platform)
-                .await
-                .into_iter()
-                .zip(own(name, *index).await);
-            planner.warn(rules.filter(|(platform, index)| platform.1.is_none() && index.1.is_some()).map(|((rule, _), _)| {
-                format!("the platform {name}@{platform} stays, but loses the signature of its index; without another, the signature rule {rule} refuses its pulls")
-            }));
-        }
+        let before = match self.before {
+            Some(digest) => Some(verdict(0, digest).await),
+            None => None,
+        };
+        (before, verdict(1, self.after).await)
     }
 }
 
-fn refusals((works, (first, count)): (bool, (String, u64))) -> String {
-    let which = if works { " that can be pulled now" } else { "" };
-    let example = if count == 1 { "," } else { ", such as" };
-    format!(
-        "this refuses pulls of {}{which}{example} {first}",
-        counted(count, "tag")
-    )
+/// What becomes unpullable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Refused {
+    /// A tag that can be pulled now.
+    Working,
+    /// A tag that is new or moves, and cannot be pulled now either.
+    Published,
+    /// A digest that a set names.
+    Deployed,
 }
 
-/// `None` where the tag does not exist.
-async fn forecast(
-    policies: &Policies,
-    rules: &Rules,
-    one: &TagMove,
-    digest: Option<Digest>,
-    source: Option<&RepositoryName>,
-) -> Option<Forecast> {
-    let forecast = policies
-        .forecast(rules, (&one.repository, &one.tag), digest?, source)
-        .await;
-    Some(forecast.unwrap_or(Forecast::Unknown))
+impl Refused {
+    fn warning(self, first: &str, count: u64) -> String {
+        let what = match self {
+            Refused::Working => format!("{} that can be pulled now", counted(count, "tag")),
+            Refused::Published => counted(count, "tag"),
+            Refused::Deployed => format!("{} that an image set names", counted(count, "digest")),
+        };
+        let example = if count == 1 { "," } else { ", such as" };
+        format!("this refuses pulls of {what}{example} {first}")
+    }
 }

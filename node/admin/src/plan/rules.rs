@@ -1,23 +1,27 @@
-//! The effect of changed rules on the images that exist.
+//! The effect of changed rules and image sets on the images that exist.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::policy::retention::{self, Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
-use bytesize::ByteSize;
 use metadata::command::ChangeResources;
+use metadata::imageset::{self, ImageSets};
 use metadata::pattern::RepositoryPattern;
 use metadata::policy::{self, Immutables, Quotas};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
+use mirror::cache::Cache;
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 
+use super::quotas::note_quota;
 use super::{Action, Planner, Pulls};
 use crate::Result;
+use crate::documents::state_after;
 
-const KINDS: [&str; 5] = [
+const KINDS: [&str; 6] = [
+    ImageSets::NAME,
     Immutables::NAME,
     Quotas::NAME,
     Retentions::NAME,
@@ -73,43 +77,26 @@ struct Touched {
 
 /// `preview_ms`: the time for which to forecast retention, which takes as long as a dry run of it; `None`: no forecast.
 pub(crate) fn note_rules(
-    [view, after]: [&dyn MetadataView; 2],
+    view: &dyn MetadataView,
+    cache: &Cache,
     change: &ChangeResources,
     preview_ms: Option<u64>,
     planner: &mut Planner,
 ) -> Result<Pulls> {
-    let (mut touched, mut pulls) = (BTreeMap::<RepositoryName, Touched>::new(), Pulls::default());
-    for (kind, rule, exists) in rules(change) {
-        let pattern: RepositoryPattern = policy::patterns(rule).0.parse()?;
-        let names =
-            query::matching_repositories(view, std::slice::from_ref(&pattern), None, usize::MAX)?;
-        if exists {
-            let unmatched = unmatched(after, kind, rule, &names)?;
-            planner.warn(
-                unmatched
-                    .into_iter()
-                    .map(|text| format!("the {kind} rule {rule} {text}")),
-            );
-        }
-        if kind == Quotas::NAME && exists && preview_ms.is_some() && !names.is_empty() {
-            let sizes = names
-                .iter()
-                .map(|name| Ok(browse::usage(view, name)?.unwrap_or_default().total_bytes));
-            let size = ByteSize(sizes.sum::<Result<u64>>()?).display().iec();
-            planner.note([format!(
-                "the repositories of {rule} hold at most {size} now"
-            )]);
-        }
-        for name in names {
-            let one = touched.entry(name).or_default();
-            one.immutability |= kind == Immutables::NAME;
-            one.retention |= kind == Retentions::NAME || (kind == Immutables::NAME && !exists);
-            one.pulls |= kind == Scans::NAME || kind == Signatures::NAME;
-        }
+    let saved = state_after(view, change);
+    let mut members = ChangeResources::default();
+    for (_, set, _) in rules(change).filter(|(kind, ..)| *kind == ImageSets::NAME) {
+        cache.settle_set(&saved, set, &mut members)?;
     }
-    for (name, one) in &touched {
+    let after = &state_after(&saved, &members);
+    drop(members);
+    let mut pulls = Pulls::default();
+    for (name, one) in &touched([view, after], change, preview_ms.is_some(), planner)? {
         if one.immutability {
             note_immutability([view, after], name, planner)?;
+        }
+        if one.retention {
+            note_overruled([view, after], name, planner)?;
         }
         if let Some(now_ms) = preview_ms.filter(|_| one.retention) {
             retention::each_expired(after, name, now_ms, |tag, digest, reason| {
@@ -123,6 +110,77 @@ pub(crate) fn note_rules(
         }
     }
     Ok(pulls)
+}
+
+/// The repositories that the changed rules and sets bear on. Also warns of each rule that misses what it names.
+fn touched(
+    [view, after]: [&dyn MetadataView; 2],
+    change: &ChangeResources,
+    is_preview: bool,
+    planner: &mut Planner,
+) -> Result<BTreeMap<RepositoryName, Touched>> {
+    let mut touched = BTreeMap::<RepositoryName, Touched>::new();
+    let quotas = change.puts.iter().filter(|put| put.kind == Quotas::NAME);
+    let quotas = BTreeMap::from_iter(quotas.map(|put| (put.name.as_str(), put)));
+    for (kind, rule, exists) in rules(change) {
+        let names = if kind == ImageSets::NAME {
+            let members = [
+                imageset::members(view, rule)?,
+                imageset::members(after, rule)?,
+            ];
+            let names = members
+                .iter()
+                .flatten()
+                .flat_map(|one| RepositoryName::parse(&one.body.repository));
+            Vec::from_iter(BTreeSet::from_iter(names))
+        } else {
+            let pattern: RepositoryPattern = policy::patterns(rule).0.parse()?;
+            query::matching_repositories(view, &[pattern], None, usize::MAX)?
+        };
+        if exists && kind != ImageSets::NAME {
+            let phrases = unmatched(after, kind, rule, &names)?.into_iter();
+            planner.warn(phrases.map(|text| format!("the {kind} rule {rule} {text}")));
+        }
+        if let Some(put) = quotas.get(rule).filter(|_| kind == Quotas::NAME) {
+            note_quota([view, after], put, &names, is_preview, planner)?;
+        }
+        let frees = kind == Retentions::NAME
+            || kind == ImageSets::NAME
+            || (kind == Immutables::NAME && !exists);
+        for name in names {
+            let one = touched.entry(name).or_default();
+            one.immutability |= kind == Immutables::NAME;
+            one.retention |= frees;
+            one.pulls |= kind == Scans::NAME || kind == Signatures::NAME;
+        }
+    }
+    Ok(touched)
+}
+
+/// Warns of the images that an owner's set no longer protects, or never will.
+fn note_overruled(
+    [view, after]: [&dyn MetadataView; 2],
+    name: &RepositoryName,
+    planner: &mut Planner,
+) -> Result<()> {
+    let exposed = retention::overruled(after, name)?;
+    if exposed.is_empty() {
+        return Ok(());
+    }
+    let known = retention::overruled(view, name)?;
+    let mut new = BTreeMap::<(String, String), Vec<String>>::new();
+    for ((set, image), rule) in exposed
+        .into_iter()
+        .filter(|(key, _)| !known.contains_key(key))
+    {
+        new.entry((set, rule)).or_default().push(image);
+    }
+    for ((set, rule), images) in new {
+        let first = &images[0];
+        let more = if images.len() > 1 { " and others" } else { "" };
+        planner.warn([format!("the image set {set} yields to the administrator's retention rule {rule}, which may delete {first}{more}")]);
+    }
+    Ok(())
 }
 
 fn note_immutability(
@@ -168,7 +226,11 @@ fn unmatched(
     {
         let mut is_matched = names.is_empty() && !pattern.contains(".*");
         for name in names {
-            let is_wanted = |tag: &str| glob_matches(pattern, tag);
+            // No rule covers cosign's tags.
+            let is_wanted = |tag: &str| {
+                glob_matches(pattern, tag)
+                    && Tag::parse(tag).is_ok_and(|tag| tag.attachment().is_none())
+            };
             is_matched = is_matched
                 || browse::tags(view, name, None, 1, is_wanted)?
                     .is_some_and(|(found, _)| !found.is_empty());

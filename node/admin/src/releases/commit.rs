@@ -1,37 +1,70 @@
 //! The last step of a release, a rewind or their rollback: the trial, the review and the log entry.
 
+use std::collections::BTreeSet;
+
+use metadata::apply::try_on;
+use metadata::changes::Overlay;
 use metadata::command::{Command, Publish};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
+use oci::RepositoryName;
 
-use crate::plan::Planner;
-use crate::{AdminError, Governance, Principal, Result, blocking, deadline};
+use crate::plan::{Planner, Pulls};
+use crate::{Governance, Principal, Result, blocking, deadline};
+
+/// Applies the entry to the state, and notes what it changes there. Returns whether its blobs lack copies, and the pulls to check;
+/// `None` if it needs a new plan.
+fn try_out(
+    view: &dyn MetadataView,
+    publish: &Publish,
+    planner: &mut Planner,
+) -> Result<Option<(bool, Pulls)>> {
+    let mut state = Overlay::new(view);
+    let mut response = try_on(&mut state, Command::Publish(publish.clone()))?;
+    let needs_copies = lacks_copies(&response);
+    if needs_copies {
+        // The copies are made after the review, and change nothing else in the plan.
+        let mut bare = publish.clone();
+        bare.manifests
+            .iter_mut()
+            .for_each(|put| put.facts.blobs.clear());
+        response = try_on(&mut state, Command::Publish(bare))?;
+    }
+    if !is_accepted(response)? {
+        return Ok(None);
+    }
+    Ok(Some((
+        needs_copies,
+        Pulls::of_trial(view, state.into_changes(), planner)?,
+    )))
+}
 
 impl Governance {
-    /// False if a concurrent change calls for a new plan.
+    /// False if a concurrent change calls for a new plan. `sources` are the repositories that the entry copies from.
     pub(super) async fn commit(
         &self,
         principal: &Principal,
-        publish: Publish,
-        planner: Planner,
+        (publish, sources): (Publish, BTreeSet<RepositoryName>),
+        mut planner: Planner,
         dry_run: bool,
     ) -> Result<bool> {
-        let manifests = publish.manifests.clone();
-        let (admin, command) = (self.admin.clone(), Command::Publish(publish));
-        if dry_run || admin.review.is_preview() {
-            let (admin, command) = (admin.clone(), command.clone());
-            let trial = |view: &dyn MetadataView| {
-                metadata::apply::try_out(view, command)
-                    .map_err(|error| AdminError::Internal(error.to_string()))
-            };
-            let response = blocking(move || admin.look(trial)).await?;
-            if lacks_copies(&response) {
-                self.registry.check_completable(&manifests)?;
-            } else if !is_accepted(response)? {
-                return Ok(false);
-            }
+        let admin = self.admin.clone();
+        let tried = blocking(move || {
+            let tried = admin.look(|view| try_out(view, &publish, &mut planner))?;
+            Ok((tried, admin, publish, planner))
+        });
+        let (tried, admin, publish, mut planner) = tried.await?;
+        let Some((needs_copies, mut pulls)) = tried else {
+            return Ok(false);
+        };
+        if needs_copies {
+            self.registry.check_completable(&publish.manifests)?;
         }
+        pulls.lenders = sources;
+        pulls.note(&self.policies, &mut planner).await;
+        let manifests = publish.manifests.clone();
+        let command = Command::Publish(publish);
         admin.admit(planner, dry_run)?;
         if dry_run {
             return Ok(true);

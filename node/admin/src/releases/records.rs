@@ -145,11 +145,13 @@ pub(super) fn surplus(view: &dyn MetadataView, team: &str) -> Result<Vec<String>
             .skip(RELEASES_MAX),
     );
     let granted = teams::granted_teams(view)?;
-    if let Some(outer) = teams::narrowest(&granted, &[team]).filter(|outer| outer.as_str() != team)
+    if let Some(outer) = granted
+        .narrowest(team)
+        .filter(|outer| outer.as_str() != team)
     {
-        let nested = releases.iter().filter(|(_, its)| {
-            outer.contains(its) && teams::narrowest(&granted, &[its]) == Some(outer)
-        });
+        let nested = releases
+            .iter()
+            .filter(|(_, its)| outer.contains(its) && granted.narrowest(its) == Some(outer));
         surplus.extend(nested.skip(NESTED_RELEASES_MAX));
     }
     Ok(surplus.into_iter().map(|(key, _)| key.clone()).collect())

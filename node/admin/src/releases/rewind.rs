@@ -11,7 +11,7 @@ use metadata::policy::{self, Releases};
 use metadata::query;
 use metadata::resource::{self, ABSENT, Invalid, Stored};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName, Tag, glob_matches};
+use oci::glob_matches;
 use proto::admin::{NamedRelease, RewindReply, RewindRequest};
 use proto::resource::{Release, Rewind};
 use tokio::sync::Semaphore;
@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use super::past::Past;
 use super::since::Since;
 use super::{ATTEMPTS, records};
-use crate::plan::{Action, Planner, Pulls, TagMove};
+use crate::plan::{Action, Planner};
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const LISTED_MAX: usize = 10_000;
@@ -192,31 +192,10 @@ impl Governance {
         {
             self.registry.require_deletes()?;
         }
-        let mut planner = planner_of(past, warnings);
-        let moves = past.tags.iter().map(|one| {
-            let (name, tag) = (
-                RepositoryName::parse(&one.repository)?,
-                Tag::parse(&one.tag)?,
-            );
-            Ok(TagMove::new(
-                &name,
-                tag,
-                Digest::parse(&one.before).ok(),
-                Digest::parse(&one.after).ok(),
-            ))
-        });
-        let moves = moves.collect::<Result<Vec<_>>>()?;
-        let pulls = self
-            .admin
-            .look(|view| Pulls::of_moves(view, &mut planner, &moves))?;
-        pulls.note(&self.policies, &mut planner).await;
-        self.commit(
-            principal,
-            std::mem::take(&mut past.publish),
-            planner,
-            dry_run,
-        )
-        .await
+        let planner = planner_of(past, warnings);
+        let publish = std::mem::take(&mut past.publish);
+        self.commit(principal, (publish, BTreeSet::new()), planner, dry_run)
+            .await
     }
 
     fn record_of(&self, principal: &Principal, past: &Past, rewind: &Rewind) -> Result<Release> {

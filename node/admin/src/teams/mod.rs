@@ -4,6 +4,8 @@ mod accounts;
 mod kinds;
 mod rules;
 
+use std::collections::{BTreeSet, HashMap};
+
 use access::kinds::Grants;
 use access::{Role, Rule};
 use metadata::pattern::RepositoryPattern;
@@ -239,11 +241,11 @@ impl Authority {
             return Ok(());
         }
         let granted = granted_teams(view)?;
-        let patterns = Vec::from_iter(self.patterns().iter().map(|owned| {
-            narrowest(&granted, &[owned.as_str()])
-                .unwrap_or(owned)
-                .clone()
-        }));
+        let patterns = Vec::from_iter(
+            self.patterns()
+                .iter()
+                .map(|owned| granted.narrowest(owned.as_str()).unwrap_or(owned).clone()),
+        );
         let teams = Authority::owner("", patterns);
         let most = K::OWNER_MAX * teams.outermost().count();
         let held = resource::select::<K, _>(view, None, most, |stored| {
@@ -334,20 +336,45 @@ fn owner_grants(view: &dyn MetadataView) -> std::result::Result<Vec<(bool, Rule)
 }
 
 /// The teams that administrators have made, and the widest of those that owners have left outside them after a handover.
-pub(crate) fn granted_teams(
-    view: &dyn MetadataView,
-) -> std::result::Result<Vec<RepositoryPattern>, ViewError> {
+pub(crate) fn granted_teams(view: &dyn MetadataView) -> std::result::Result<Teams, ViewError> {
     let mut grants = owner_grants(view)?;
     grants.sort_by_cached_key(|(by_owner, rule)| {
         (*by_owner, rule.repositories.as_str().replace('*', "").len())
     });
-    let mut teams = Vec::new();
+    let mut teams = Teams::default();
     for (by_owner, rule) in grants {
-        if !by_owner || narrowest(&teams, &[rule.repositories.as_str()]).is_none() {
-            teams.push(rule.repositories);
+        if !by_owner || teams.narrowest(rule.repositories.as_str()).is_none() {
+            teams.add(rule.repositories);
         }
     }
     Ok(teams)
+}
+
+/// Patterns that are found by their literal start, so that a lookup does not read those of other teams.
+#[derive(Default)]
+pub(crate) struct Teams {
+    pub(crate) patterns: Vec<RepositoryPattern>,
+    by_prefix: HashMap<String, Vec<usize>>,
+}
+
+impl Teams {
+    fn add(&mut self, team: RepositoryPattern) {
+        let same = self.by_prefix.entry(team.prefix().to_owned()).or_default();
+        if same.iter().all(|at| self.patterns[*at] != team) {
+            same.push(self.patterns.len());
+            self.patterns.push(team);
+        }
+    }
+
+    /// [`narrowest`] for one target.
+    pub(crate) fn narrowest(&self, target: &str) -> Option<&RepositoryPattern> {
+        let starts = (0..=target.len()).filter_map(|end| self.by_prefix.get(target.get(..end)?));
+        let candidates = BTreeSet::from_iter(starts.flatten());
+        narrowest(
+            candidates.into_iter().map(|at| &self.patterns[*at]),
+            &[target],
+        )
+    }
 }
 
 /// The narrowest of the teams that contain all `targets`. Owning everything makes no team.

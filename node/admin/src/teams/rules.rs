@@ -3,7 +3,7 @@
 use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
-use metadata::policy::{Immutables, patterns};
+use metadata::policy::{Immutables, find_overlapping, patterns};
 use metadata::resource::{self, Invalid};
 use metadata::view::{MetadataView, ViewError};
 use oci::globs_overlap;
@@ -82,12 +82,11 @@ pub(crate) fn overlapping<K: Delegated>(
     by_owner: bool,
 ) -> std::result::Result<Option<String>, ViewError> {
     let (repositories, tags) = patterns(name);
-    let mut found = resource::select::<K, _>(view, None, 1, |rule| {
-        let other = patterns(&rule.name);
-        let is_shared = globs_overlap(repositories, other.0)
-            && globs_overlap(tags, other.1)
-            && (tags == UNTAGGED) == (other.1 == UNTAGGED);
-        (is_shared && K::is_by_owner(&rule.body) == by_owner).then_some(rule.name)
+    let found = find_overlapping::<K>(view, repositories, |rule| {
+        let other = patterns(&rule.name).1;
+        K::is_by_owner(&rule.body) == by_owner
+            && globs_overlap(tags, other)
+            && (tags == UNTAGGED) == (other == UNTAGGED)
     })?;
-    Ok(found.pop())
+    Ok(found.map(|rule| rule.name))
 }

@@ -1,0 +1,186 @@
+//! Access that opens to more people than a change names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use access::kinds::{Grants, Memberships, Robots};
+use access::{Name, Permissions, Role, Rule, Subject};
+use metadata::command::ChangeResources;
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Kind as _};
+use metadata::view::MetadataView;
+
+use super::Planner;
+use crate::Result;
+use crate::teams::Authority;
+
+/// Who gains something by a change.
+#[derive(Default)]
+struct Gains {
+    robots: BTreeSet<String>,
+    /// Any robot may be in a group.
+    is_for_a_group: bool,
+    /// Each with a pattern that they come to own.
+    owners: Vec<(Subject, RepositoryPattern)>,
+}
+
+impl Gains {
+    fn add(&mut self, subject: &Subject, rule: Option<&Rule>) {
+        match subject {
+            Subject::Robot(name) => self.robots.extend([name.to_string()]),
+            Subject::Group(_) => self.is_for_a_group = true,
+            _ => {}
+        }
+        if let Some(rule) = rule.filter(|rule| rule.role == Role::Owner) {
+            self.owners
+                .push((subject.clone(), rule.repositories.clone()));
+        }
+    }
+}
+
+/// Warns of write access for anonymous clients, and of owners who can leave their team with a robot's tokens.
+pub(crate) fn note_access(
+    [view, after]: [&dyn MetadataView; 2],
+    authority: &Authority,
+    change: &ChangeResources,
+    planner: &mut Planner,
+) -> Result<()> {
+    let mut gains = Gains::default();
+    let mut ownerships = BTreeMap::new();
+    for put in &change.puts {
+        if put.kind == Robots::NAME {
+            gains.robots.insert(put.name.clone());
+        } else if put.kind == Grants::NAME
+            && resource::get::<Grants>(view, &put.name)?.is_none()
+            && let Some(grant) = resource::get::<Grants>(after, &put.name)?
+        {
+            let rule = Rule::of(&grant.body)?;
+            planner.warn(anonymous_write(&rule));
+            gains.add(&rule.subject, Some(&rule));
+        } else if put.kind == Memberships::NAME
+            && let Some(membership) = resource::get::<Memberships>(after, &put.name)?
+        {
+            let member = Subject::parse(&membership.body.member)?;
+            let group = Subject::Group(Name::group(&membership.body.group)?);
+            gains.add(&member, None);
+            if !ownerships.contains_key(&group) {
+                let rules = Grants::of(after, &group)?
+                    .into_iter()
+                    .flat_map(|grant| Rule::of(&grant.body));
+                ownerships.insert(
+                    group.clone(),
+                    Vec::from_iter(rules.filter(|rule| rule.role == Role::Owner)),
+                );
+            }
+            for rule in &ownerships[&group] {
+                gains.add(&member, Some(rule));
+            }
+        }
+    }
+    note_robots([view, after], authority, gains, planner)
+}
+
+fn anonymous_write(rule: &Rule) -> Option<String> {
+    let action = match rule.role {
+        _ if rule.subject != Subject::Anonymous => return None,
+        Role::Pull => return None,
+        Role::Create => "push new tags",
+        Role::Push => "push and overwrite tags",
+        Role::Maintain | Role::Owner | Role::Admin => "push, overwrite and delete images",
+    };
+    let pattern = rule.repositories.as_str();
+    Some(format!(
+        "the grant {} lets anybody who reaches the registry {action} in {pattern}, without a login",
+        rule.name()
+    ))
+}
+
+/// A team's robot with its grants outside the team. What every account has is no way out.
+fn beyond_team(
+    view: &dyn MetadataView,
+    robot: &str,
+) -> Result<Option<(RepositoryPattern, BTreeMap<String, Rule>)>> {
+    let stored = resource::get::<Robots>(view, robot)?;
+    let Some(team) = stored.and_then(|stored| RepositoryPattern::parse(&stored.body.team)) else {
+        return Ok(None);
+    };
+    let permissions = Permissions::load(view, &Subject::Robot(Name::account(robot)?), &[])?;
+    let beyond = permissions.rules().filter(|rule| {
+        matches!(rule.subject, Subject::Robot(_) | Subject::Group(_))
+            && !team.contains(rule.repositories.as_str())
+    });
+    let beyond = beyond.map(|rule| (rule.name(), rule.clone())).collect();
+    Ok(Some((team, beyond)))
+}
+
+fn note_robots(
+    [view, after]: [&dyn MetadataView; 2],
+    authority: &Authority,
+    mut gains: Gains,
+    planner: &mut Planner,
+) -> Result<()> {
+    if gains.is_for_a_group || !gains.owners.is_empty() {
+        let in_teams = resource::select::<Robots, _>(after, None, usize::MAX, |robot| {
+            (!robot.body.team.is_empty()).then_some(robot.name)
+        });
+        gains.robots.extend(in_teams?);
+    }
+    // An owner must not learn the patterns of other teams.
+    let shown = |rule: &Rule| {
+        if authority.owns(rule.repositories.as_str()) {
+            format!("the grant {}", rule.name())
+        } else {
+            "a grant".to_owned()
+        }
+    };
+    let mut by_team = BTreeMap::<String, Vec<(&String, Rule)>>::new();
+    for robot in &gains.robots {
+        let Some((team, beyond)) =
+            beyond_team(after, robot)?.filter(|(_, beyond)| !beyond.is_empty())
+        else {
+            continue;
+        };
+        let earlier = beyond_team(view, robot)?.filter(|(earlier, _)| *earlier == team);
+        for (name, rule) in beyond {
+            if earlier
+                .as_ref()
+                .is_some_and(|(_, had)| had.contains_key(&name))
+            {
+                by_team
+                    .entry(team.as_str().to_owned())
+                    .or_default()
+                    .push((robot, rule));
+            } else if authority.owns(team.as_str()) {
+                let grant = shown(&rule);
+                planner.warn([format!(
+                    "{grant} reaches beyond the team of robot:{robot}, whose owners make its tokens"
+                )]);
+            }
+        }
+    }
+    for (owner, pattern) in gains.owners.iter().filter(|_| !by_team.is_empty()) {
+        let held = Permissions::load(view, owner, &[])?;
+        let given = Permissions::load(after, owner, &[])?;
+        let holds = |rule: &Rule| {
+            given.rules().any(|own| {
+                own.role >= rule.role && own.repositories.contains(rule.repositories.as_str())
+            })
+        };
+        let teams = by_team.range(pattern.prefix().to_owned()..);
+        let teams = teams.take_while(|(team, _)| team.starts_with(pattern.prefix()));
+        let was_owned = |team: &str| {
+            held.rules()
+                .any(|own| own.owns() && own.repositories.contains(team))
+        };
+        let new = teams.filter(|(team, _)| pattern.contains(team) && !was_owned(team));
+        if let Some((robot, rule)) = new
+            .flat_map(|(_, robots)| robots)
+            .find(|(_, rule)| !holds(rule))
+        {
+            let grant = shown(rule);
+            planner.warn([format!(
+                "{owner} can then make tokens of robot:{robot}, which has {grant} beyond its team"
+            )]);
+        }
+    }
+    Ok(())
+}

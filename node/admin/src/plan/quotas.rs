@@ -1,0 +1,71 @@
+//! Whether a quota will stop pushes, by the steps that count it.
+
+use bytesize::ByteSize;
+use metadata::apply::try_on;
+use metadata::changes::Overlay;
+use metadata::command::{Command, PutResource};
+use metadata::policy::{QuotaUsages, Quotas, quota_id};
+use metadata::query::browse;
+use metadata::resource;
+use metadata::view::MetadataView;
+use oci::RepositoryName;
+
+use super::Planner;
+use crate::Result;
+
+/// Each counts 500 links, and all of them need about 60 MiB.
+const STEPS_MAX: usize = 400;
+
+/// `names` are the repositories that the quota in `put` covers.
+pub(super) fn note_quota(
+    [view, after]: [&dyn MetadataView; 2],
+    put: &PutResource,
+    names: &[RepositoryName],
+    is_preview: bool,
+    planner: &mut Planner,
+) -> Result<()> {
+    let rule = &put.name;
+    let Some(quota) = resource::get::<Quotas>(after, rule)?.filter(|_| !names.is_empty()) else {
+        return Ok(());
+    };
+    let mut most_bytes = 0;
+    for name in names {
+        most_bytes += browse::usage(view, name)?.unwrap_or_default().total_bytes;
+    }
+    if is_preview {
+        let size = ByteSize(most_bytes).display().iec();
+        planner.note([format!(
+            "the repositories of {rule} hold at most {size} now"
+        )]);
+    }
+    if most_bytes < quota.body.limit_bytes {
+        return Ok(());
+    }
+    let text = match is_full(view, put)? {
+        Some(true) => "is below what is stored, so pushes of new layers are refused",
+        Some(false) => return Ok(()),
+        None => "may be below what is stored, which is too much to count in a plan",
+    };
+    planner.warn([format!("the quota rule {rule} {text}")]);
+    Ok(())
+}
+
+fn is_full(view: &dyn MetadataView, put: &PutResource) -> Result<Option<bool>> {
+    let mut state = Overlay::new(view);
+    try_on(&mut state, Command::PutResource(put.clone()))?;
+    let Some(quota) = resource::get::<Quotas>(&state, &put.name)? else {
+        return Ok(None);
+    };
+    let id = quota_id(&quota);
+    for _ in 0..STEPS_MAX {
+        let usage = resource::get::<QuotaUsages>(&state, &id)?;
+        let usage = usage.map(|stored| stored.body).unwrap_or_default();
+        if usage.used_bytes >= quota.body.limit_bytes.max(1) {
+            return Ok(Some(true));
+        } else if usage.is_counted {
+            return Ok(Some(false));
+        }
+        try_on(&mut state, Command::CountQuota(id.clone()))?;
+    }
+    Ok(None)
+}
