@@ -191,6 +191,11 @@ impl Permissions {
             .max_by_key(|rule| rule.role)
     }
 
+    /// Whether the caller is this subject, or belongs to it.
+    pub fn is(&self, subject: &str) -> bool {
+        Subject::parse(subject).is_ok_and(|subject| self.subjects.contains(&subject))
+    }
+
     /// The role on a repository.
     pub fn role(&self, repository: &RepositoryName) -> Option<Role> {
         self.best(repository).map(|rule| rule.role)

@@ -69,9 +69,7 @@ impl Session {
     /// Whether the caller is this principal, or belongs to this subject of grants.
     pub fn is(&self, subject: &str) -> bool {
         match &self.permissions {
-            Some(held) => {
-                Subject::parse(subject).is_ok_and(|subject| held.subjects.contains(&subject))
-            }
+            Some(held) => held.is(subject),
             None => self.principal() == subject,
         }
     }

@@ -9,6 +9,7 @@ use access::{LoginSource, Mode, Name, Permissions, Role, Subject};
 use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::ids::NodeId;
 use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
+use metadata::view::MetadataView;
 use oci::RepositoryName;
 use runtime::Job;
 
@@ -179,49 +180,60 @@ impl Admin {
             .iter()
             .map(|group| Name::group(group))
             .collect::<std::result::Result<_, _>>()?;
-        let decide = |is_allowed, reason: String| Ok(Decision { is_allowed, reason });
         self.read(principal, |view| {
-            if !resource::is_login_required(view)? {
-                return decide(true, "authentication is off".to_owned());
-            }
-            match (&subject, subject.created(view)?) {
-                _ if subject.is_disabled(view)? => {
-                    return decide(false, format!("{subject} is disabled"));
-                }
-                (Subject::Robot(_), None) => {
-                    return decide(false, format!("{subject} does not exist"));
-                }
-                (Subject::User(name), None)
-                    if resource::get::<Locks>(view, name.as_str())?.is_some()
-                        && self.access.options().sso.is_none() =>
-                {
-                    return decide(false, format!("{subject} was removed, and is locked out"));
-                }
-                (Subject::User(name), None) if self.access.htpasswd_role(name) >= Some(needed) => {
-                    return decide(true, "auth.htpasswd_role allows it".to_owned());
-                }
-                _ => {}
-            }
-            let permissions = Permissions::load(view, &subject, &groups)?;
-            let owning = permissions.rules().find(|rule| {
-                needed == Role::Owner && rule.owns() && rule.repositories.matches(&repository)
-            });
-            let Some(rule) = owning.or(permissions.best(&repository)) else {
-                return decide(false, format!("no grant of {subject} matches {repository}"));
-            };
-            let held = format!(
-                "{} has {} on {}",
-                rule.subject,
-                rule.role,
-                rule.repositories.as_str()
-            );
-            if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
-                decide(true, held)
-            } else {
-                decide(false, format!("{held}, but this needs {needed}"))
-            }
+            self.decide(view, (&subject, &groups), needed, &repository)
         })
         .await
+    }
+
+    /// By the grants that a request of this subject would be checked against.
+    pub(crate) fn decide(
+        &self,
+        view: &dyn MetadataView,
+        (subject, groups): (&Subject, &[Name]),
+        needed: Role,
+        repository: &RepositoryName,
+    ) -> Result<Decision> {
+        let decide = |is_allowed, reason: String| Ok(Decision { is_allowed, reason });
+        if !resource::is_login_required(view)? {
+            return decide(true, "authentication is off".to_owned());
+        }
+        match (subject, subject.created(view)?) {
+            _ if subject.is_disabled(view)? => {
+                return decide(false, format!("{subject} is disabled"));
+            }
+            (Subject::Robot(_), None) => {
+                return decide(false, format!("{subject} does not exist"));
+            }
+            (Subject::User(name), None)
+                if resource::get::<Locks>(view, name.as_str())?.is_some()
+                    && self.access.options().sso.is_none() =>
+            {
+                return decide(false, format!("{subject} was removed, and is locked out"));
+            }
+            (Subject::User(name), None) if self.access.htpasswd_role(name) >= Some(needed) => {
+                return decide(true, "auth.htpasswd_role allows it".to_owned());
+            }
+            _ => {}
+        }
+        let permissions = Permissions::load(view, subject, groups)?;
+        let owning = permissions.rules().find(|rule| {
+            needed == Role::Owner && rule.owns() && rule.repositories.matches(repository)
+        });
+        let Some(rule) = owning.or(permissions.best(repository)) else {
+            return decide(false, format!("no grant of {subject} matches {repository}"));
+        };
+        let held = format!(
+            "{} has {} on {}",
+            rule.subject,
+            rule.role,
+            rule.repositories.as_str()
+        );
+        if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
+            decide(true, held)
+        } else {
+            decide(false, format!("{held}, but this needs {needed}"))
+        }
     }
 
     /// Turns authentication on for a configured login source. On the leader it also rotates keys and re-encrypts secrets.

@@ -14,6 +14,7 @@ mod change;
 pub mod cluster;
 mod documents;
 mod error;
+mod explain;
 mod feed;
 pub mod gc;
 mod governance;

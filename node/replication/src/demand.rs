@@ -194,6 +194,15 @@ impl Replication {
                 .is_ok_and(|topology| !self.may_return_soon(&topology, node))
     }
 
+    /// Fails if an upload to the repository would fail at once for want of nodes.
+    ///
+    /// # Errors
+    /// [`ReplicationError::NodesDown`].
+    pub fn check_storable(&self, repository: &RepositoryName) -> Result<(), ReplicationError> {
+        let topology = log::read(&*self.log, Topology::load)?;
+        self.check_needed_nodes(&topology, topology.rule_of(repository))
+    }
+
     /// Fails if a push under the rule needs nodes for which it makes no sense to wait.
     pub(crate) fn check_needed_nodes(
         &self,

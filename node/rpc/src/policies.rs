@@ -81,6 +81,14 @@ impl Policies for PoliciesService {
         )
     }
 
+    async fn explain(
+        &self,
+        request: Request<wire::ExplainImageRequest>,
+    ) -> Reply<wire::ImageExplanation> {
+        let (governance, who, wanted) = open(&self.0, request)?;
+        reply(governance.explain(&who, &wanted).await)
+    }
+
     async fn find_vulnerability(
         &self,
         request: Request<wire::FindVulnerabilityRequest>,

@@ -1,0 +1,227 @@
+//! What keeps an image, and who can pull and push it. Each answer comes from the code that deletes or serves.
+
+mod kept;
+mod requests;
+
+use access::{Role, Subject};
+use metadata::ids::{LogIndex, NodeId};
+use metadata::query::{self, Attachments, DeleteReason};
+use metadata::view::MetadataView;
+use metadata::{difference, event};
+use oci::{Digest, Reference, RepositoryName};
+use proto::admin::{ExplainImageRequest, ImageChange, ImageExplanation, ImageHolder, ImageStorage};
+use registry::{Caller, Copies, Freshness};
+use tokio::sync::Semaphore;
+
+use crate::{AdminError, Governance, Principal, Result, blocking, deadline, tokens};
+
+const PLATFORMS_MAX: usize = 1024;
+const PURGED_MAX: usize = 100;
+
+/// Each may read all tags of a repository.
+static TURNS: Semaphore = Semaphore::const_new(2);
+
+/// The image that is asked about.
+#[derive(Clone)]
+struct Question {
+    caller: Principal,
+    name: RepositoryName,
+    reference: Reference,
+    /// `None`: the caller.
+    subject: Option<Subject>,
+}
+
+impl Governance {
+    /// Needs the role pull. Administrators may ask as anybody, and owners as their teams' robots.
+    pub async fn explain(
+        &self,
+        principal: &Principal,
+        request: &ExplainImageRequest,
+    ) -> Result<ImageExplanation> {
+        let mut question = Question {
+            caller: principal.clone(),
+            name: RepositoryName::parse(&request.repository)?,
+            reference: Reference::parse(&request.reference)?,
+            subject: None,
+        };
+        principal.require(&question.name, Role::Pull)?;
+        // At the level of a pull, so that it also answers where pulls go on without a quorum.
+        self.registry
+            .refresh(&Caller::until(deadline()), Freshness::Configured)
+            .await?;
+        if !request.principal.is_empty() {
+            let subject = Subject::parse(&request.principal)?;
+            self.admin
+                .look(|view| may_ask_as(view, principal, &subject))?;
+            question.subject = Some(subject);
+        }
+        let turn = tokio::time::timeout(crate::TIMEOUT, TURNS.acquire()).await;
+        let turn = turn.map_err(|_| {
+            AdminError::Unavailable("this node is busy with other explanations".to_owned())
+        })?;
+        let governance = self.clone();
+        let asked = question.clone();
+        let read = blocking(move || {
+            let _turn = turn;
+            governance
+                .admin
+                .look(|view| governance.read_state(view, &asked))
+        });
+        let (mut reply, stored) = read.await?;
+        let mut unreadable = None;
+        if let Some((digest, storage)) = stored.zip(reply.storage.as_mut()) {
+            let copies = self
+                .registry
+                .copies_of_image(&question.name, &digest)
+                .await?;
+            unreadable = copies.unreadable;
+            self.admin
+                .look(|view| note_copies(view, principal, copies, storage))?;
+        }
+        reply.principal = requests::principal(&question);
+        reply.pull = Some(Box::pin(self.judge_pull(&question, stored, unreadable)).await?);
+        reply.push = Some(Box::pin(self.judge_push(&question, stored.is_some())).await?);
+        Ok(reply)
+    }
+
+    /// All that the state alone answers, and the digest if the image is stored.
+    fn read_state(
+        &self,
+        view: &dyn MetadataView,
+        question: &Question,
+    ) -> Result<(ImageExplanation, Option<Digest>)> {
+        let Question {
+            name, reference, ..
+        } = question;
+        let stored = difference::resolve(view, name, reference)?;
+        let (last_change, last_digest) = last_change(view, question)?.unzip();
+        let state = match (stored, &last_change) {
+            (Some(_), _) => "stored",
+            (None, Some(_)) => "deleted",
+            (None, None) => "absent",
+        };
+        let digest = stored.or(last_digest.flatten());
+        let mut reply = ImageExplanation {
+            repository: name.to_string(),
+            tag: reference.tag().map(ToString::to_string).unwrap_or_default(),
+            digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
+            state: state.to_owned(),
+            last_change,
+            ..ImageExplanation::default()
+        };
+        if let Some(change) = reply
+            .last_change
+            .as_mut()
+            .filter(|_| !question.caller.is_known())
+        {
+            change.by.clear();
+        }
+        if let Some(digest) = stored {
+            self.note_reasons(view, question, digest, &mut reply)?;
+            let closure = query::closure(view, name, [digest], Attachments::None, PLATFORMS_MAX)?;
+            reply.storage = Some(ImageStorage {
+                absent_platforms: closure.absent.len() as u64,
+                ..ImageStorage::default()
+            });
+        }
+        Ok((reply, stored))
+    }
+}
+
+/// The refusal is the same whether or not the account exists.
+fn may_ask_as(view: &dyn MetadataView, caller: &Principal, subject: &Subject) -> Result<()> {
+    let name = subject.to_string();
+    let team = tokens::team_of(view, &name)?;
+    let manages = caller
+        .authority()
+        .is_ok_and(|authority| authority.owns(&team));
+    if manages || name == caller.name() || *subject == Subject::Anonymous {
+        return Ok(());
+    }
+    Err(AdminError::Forbidden(format!(
+        "only an administrator, or an owner of its team, can ask as {name}"
+    )))
+}
+
+/// With the last digest that the reference named.
+fn last_change(
+    view: &dyn MetadataView,
+    question: &Question,
+) -> Result<Option<(ImageChange, Option<Digest>)>> {
+    let name = &question.name;
+    let digest = match &question.reference {
+        Reference::Digest(digest) => digest,
+        Reference::Tag(tag) => {
+            let history = query::tag_history(view, name, tag, 2)?;
+            let change = history.first().map(|last| ImageChange {
+                action: last.digest.map_or("deleted", |_| "set").to_owned(),
+                by: last.subject.clone(),
+                unix_ms: last.proposed_at.0,
+            });
+            return Ok(change.map(|change| (change, history.iter().find_map(|one| one.digest))));
+        }
+    };
+    if let Some(record) = query::manifest(view, name, digest)? {
+        return Ok(audited(view, "pushed", record.pushed_at)?.map(|change| (change, Some(*digest))));
+    } else if question.caller.require_restore(name).is_err() {
+        return Ok(None);
+    }
+    let deleted =
+        query::deleted_manifest(view, name, digest)?.map(|one| (one.deleted_index, one.reason));
+    let mut purged = query::explain(view, None, digest, PURGED_MAX)?
+        .purged
+        .into_iter();
+    let purged = purged.find(|one| one.repository == *name);
+    let Some((index, reason)) = deleted.or(purged.map(|one| (one.deleted_index, one.reason)))
+    else {
+        return Ok(None);
+    };
+    let change = ImageChange {
+        action: "deleted".to_owned(),
+        by: match reason {
+            DeleteReason::Asked { by } => by,
+            DeleteReason::Unneeded { .. } => "garbage collection".to_owned(),
+        },
+        unix_ms: audited(view, "deleted", index)?.map_or(0, |change| change.unix_ms),
+    };
+    Ok(Some((change, Some(*digest))))
+}
+
+/// The entry at `index`, while the audit log has it.
+fn audited(view: &dyn MetadataView, action: &str, index: LogIndex) -> Result<Option<ImageChange>> {
+    let event = event::get(view, event::cursor_at(view, index)?)?;
+    Ok(event
+        .filter(|event| event.revision == index.0)
+        .map(|event| ImageChange {
+            action: action.to_owned(),
+            by: event.principal,
+            unix_ms: event.unix_ms,
+        }))
+}
+
+fn note_copies(
+    view: &dyn MetadataView,
+    caller: &Principal,
+    copies: Copies,
+    storage: &mut ImageStorage,
+) -> Result<()> {
+    storage.blobs = copies.blobs;
+    storage.fewest_copies = copies.fewest;
+    if caller.require_map().is_err() {
+        return Ok(());
+    }
+    for (node, (blobs, is_reachable)) in copies.holders {
+        let region = query::node(view, node)?.map(|record| record.profile.region);
+        storage.holders.push(ImageHolder {
+            name: if node == NodeId::BUCKET {
+                "the bucket".to_owned()
+            } else {
+                format!("node {node}")
+            },
+            region: region.unwrap_or_default(),
+            blobs,
+            is_reachable,
+        });
+    }
+    Ok(())
+}
