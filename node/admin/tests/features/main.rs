@@ -1,0 +1,93 @@
+//! Features against each other: generated sequences of pushes, signatures, rules, grants, sets, releases, retention runs and
+//! collections, each step judged by real requests. `FEATURE_SEEDS=1000..11000` runs other sequences.
+
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+mod content;
+mod observe;
+mod oracles;
+mod steps;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use self::oracles::Finding;
+use self::steps::Step;
+use self::world::World;
+
+const GATE_SEEDS: Range<u64> = 0..40;
+
+/// How often each step had each outcome, to show that the sequences reach what they are meant to.
+type Coverage = BTreeMap<String, u64>;
+
+fn run(steps: &[Step], coverage: &mut Coverage) -> Option<Finding> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let mut world = World::start().await;
+        let mut before = world.observe().await;
+        for step in steps {
+            let outcome = Box::pin(world.take(step)).await;
+            let after = world.observe().await;
+            *coverage.entry(outcome.label(step)).or_default() += 1;
+            if let Err(finding) = oracles::judge(step, &outcome, &before, &after) {
+                return Some(finding);
+            }
+            before = after;
+        }
+        None
+    })
+}
+
+/// Leaves out each step that the finding does not need.
+fn shrink(mut steps: Vec<Step>, mut finding: Finding) -> String {
+    for at in (0..steps.len()).rev() {
+        let mut fewer = steps.clone();
+        fewer.remove(at);
+        if let Some(again) = run(&fewer, &mut Coverage::new())
+            && again.oracle == finding.oracle
+        {
+            steps = fewer;
+            finding = again;
+        }
+    }
+    let lines = Vec::from_iter(steps.iter().map(|step| format!("  {step:?}")));
+    format!("{}\n{}", finding.detail, lines.join("\n"))
+}
+
+fn seeds() -> Range<u64> {
+    std::env::var("FEATURE_SEEDS").map_or(GATE_SEEDS, |text| {
+        let (first, end) = text.split_once("..").expect("FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    })
+}
+
+#[test]
+fn plans_deletes_and_explanations_agree_with_real_requests() {
+    let mut coverage = Coverage::new();
+    let mut found = BTreeMap::<&str, (u64, String)>::new();
+    for seed in seeds() {
+        let steps = steps::draw(seed);
+        if let Some(finding) = run(&steps, &mut coverage) {
+            let first = found
+                .entry(finding.oracle)
+                .or_insert_with(|| (0, format!("seed {seed}: {}", shrink(steps, finding))));
+            first.0 += 1;
+        }
+    }
+    println!("{coverage:#?}");
+    for (oracle, (count, example)) in &found {
+        println!("{oracle}, in {count} sequences; {example}\n");
+    }
+    assert!(found.is_empty(), "{:?}", found.keys());
+    for label in ["Apply", "Release", "DeleteImage"] {
+        for outcome in ["passed", "warned"] {
+            let label = format!("{label} {outcome}");
+            assert!(coverage.contains_key(&label), "no step was: {label}");
+        }
+    }
+}
