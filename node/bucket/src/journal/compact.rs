@@ -18,18 +18,12 @@ use crate::{Bucket, Result};
 const INTERVAL_BEATS: u32 = 12;
 /// The log may cost a restore as much as the checkpoint, and at least this.
 const LOG_MIN_BYTES: u64 = 64 << 20;
-/// A request costs as much as reading this.
-const SEGMENT_MIN_BYTES: u64 = 64 << 10;
 const WRITERS_MAX: usize = 8;
 const AGE_MAX_MS: u64 = 86_400_000;
 
 fn is_due(journal: &Journal, listed: &[Listed], now_ms: u64) -> bool {
     let chain = Chain::of(journal, listed);
-    let log_bytes: u64 = chain
-        .segments
-        .iter()
-        .map(|one| one.size_bytes.max(SEGMENT_MIN_BYTES))
-        .sum();
+    let log_bytes: u64 = chain.segments.iter().map(Listed::cost_bytes).sum();
     !chain.is_complete
         || !layout::has_fallback(journal, listed)
         || log_bytes > LOG_MIN_BYTES.max(chain.checkpoint_bytes.unwrap_or(0))
@@ -160,11 +154,15 @@ impl Bucket {
         }
         drop(turn);
         let (journal, now_ms) = (self.own_journal(&before)?, self.clock.unix_ms());
-        if let Some(replica) = self.replica()
-            && journal.is_none_or(|journal| is_due(&journal, &listed, now_ms))
-        {
-            self.checkpoint_with_log(replica).await?;
+        let Some(replica) = self.replica() else {
+            return Ok(());
+        };
+        match journal.filter(|journal| !is_due(journal, &listed, now_ms)) {
+            Some(journal) => {
+                self.verify_log(&Chain::of(&journal, &listed).segments)
+                    .await
+            }
+            None => self.checkpoint_with_log(replica).await,
         }
-        Ok(())
     }
 }

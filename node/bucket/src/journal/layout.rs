@@ -16,6 +16,8 @@ const METADATA: &str = "argosy/metadata";
 const CHECKSUM_BYTES: usize = 64;
 /// Twice what a node writes at most.
 const SEGMENT_MAX_BYTES: u64 = 64 << 20;
+/// A request costs as much as reading this.
+const READ_MIN_BYTES: u64 = 64 << 10;
 
 /// A listed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,11 @@ pub(crate) struct Listed {
 }
 
 impl Listed {
+    /// What a read counts against a budget.
+    pub(super) fn cost_bytes(&self) -> u64 {
+        self.size_bytes.max(READ_MIN_BYTES)
+    }
+
     /// Of a segment: its writer, and its first and last index.
     pub(super) fn span(&self) -> Option<(&str, u64, u64)> {
         let (session, name) = self

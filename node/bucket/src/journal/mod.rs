@@ -4,6 +4,7 @@ mod compact;
 mod layout;
 mod load;
 mod ship;
+mod verify;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,6 +40,7 @@ pub(crate) struct State {
     /// Its log does not lead from the checkpoint before to the newest, so it needs another.
     lacks_fallback: AtomicBool,
     checkpointing: Mutex<()>,
+    verified: Mutex<verify::Progress>,
 }
 
 impl State {

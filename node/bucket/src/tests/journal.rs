@@ -85,6 +85,46 @@ async fn a_node_with_its_disk_writes_past_a_damaged_segment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_running_node_writes_past_a_damaged_segment() {
+    for damage in Damage::ALL {
+        let fixture = Fixture::default();
+        let node = settled(&fixture).await;
+        let key = newest(&fixture, "/log-").await;
+        // It has been read back by then, and must be read again.
+        fixture.pass(2 * SETTLE_SECONDS).await;
+        damage.inflict(&fixture, &key).await;
+        fixture.pass(3 * SETTLE_SECONDS).await;
+        // The older checkpoint must not need it either.
+        Damage::Corrupt
+            .inflict(&fixture, &newest(&fixture, "/state-").await)
+            .await;
+        node.stop_and_load(&fixture).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_log_is_read_back_a_few_segments_at_a_time() {
+    let fixture = Fixture::default();
+    let node = settled(&fixture).await;
+    node.1.close_and_wait(Duration::from_secs(1)).await.unwrap();
+    for number in 0..40 {
+        fixture.push(&format!("v{number}"));
+        node.0.flush().await.unwrap();
+    }
+    Damage::Corrupt
+        .inflict(&fixture, &newest(&fixture, "/log-").await)
+        .await;
+    let checkpoints = fixture.objects.keys("/state-").await;
+    for _ in 0..5 {
+        node.0.compact_once().await.unwrap();
+    }
+    node.0.flush().await.unwrap();
+    assert_eq!(fixture.objects.keys("/state-").await, checkpoints);
+    node.0.compact_once().await.unwrap();
+    node.stop_and_load(&fixture).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_outage_at_any_call_cuts_a_load_short() {
     let fixture = Fixture::default();
     settled(&fixture).await.stop().await;
