@@ -129,8 +129,9 @@ impl ObjectHolder for Bucket {
     }
 
     fn start_scrub(&self) {
-        self.wants_scrub
-            .store(self.log.is_leader(), Ordering::Relaxed);
+        if self.log.is_leader() {
+            self.scrub_requests.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     async fn repair(&self, digest: &Digest) -> Result<(), PeerError> {

@@ -203,7 +203,8 @@ pub struct Bucket {
     suspects: damage::Suspects,
     /// A check and the repair job may find the same damaged object.
     replacing: runtime::Turns<oci::Digest>,
-    wants_scrub: AtomicBool,
+    /// Requests that no scrub has begun for. A flag would lose one that arrives while a scrub begins.
+    scrub_requests: AtomicU64,
     wants_walk: AtomicBool,
     /// For the parts of all uploads, in bytes.
     memory: Semaphore,
@@ -250,7 +251,7 @@ impl Bucket {
             journal: journal::State::default(),
             suspects: damage::Suspects::default(),
             replacing: runtime::Turns::default(),
-            wants_scrub: AtomicBool::new(false),
+            scrub_requests: AtomicU64::new(0),
             wants_walk: AtomicBool::new(false),
             memory: Semaphore::new(upload::MEMORY_BYTES),
         })

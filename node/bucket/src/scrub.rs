@@ -53,7 +53,8 @@ impl Bucket {
         }
         let last = self.look(|view| resource::get::<Scrub>(view, SINGLETON))?;
         let (last, now_ms) = (last.map(|stored| stored.body), self.clock.unix_ms());
-        let is_requested = self.wants_scrub.load(Ordering::Relaxed);
+        let requests = self.scrub_requests.load(Ordering::Relaxed);
+        let is_requested = requests > 0;
         let mut pass = last.clone().unwrap_or_default();
         let age = Duration::from_millis(now_ms.abs_diff(pass.started_unix_ms));
         if is_requested
@@ -82,7 +83,7 @@ impl Bucket {
             self.propose(resource::put::<Scrub>(SINGLETON, pass, None)?)
                 .await?;
         }
-        self.wants_scrub.fetch_and(!is_requested, Ordering::Relaxed);
+        self.scrub_requests.fetch_sub(requests, Ordering::Relaxed);
         outcome
     }
 

@@ -43,6 +43,25 @@ async fn a_scrub_goes_past_each_kind_of_damage_and_clears_what_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_scrub_that_is_requested_during_another_reads_everything_again() {
+    // One object a second.
+    let upkeep = Upkeep {
+        scrub_bytes_per_second: 64 << 10,
+        ..Upkeep::default()
+    };
+    let (fixture, contents) = (Fixture::default(), ["a", "b", "c", "d", "e", "f", "g", "h"]);
+    let (node, keys) = started(&fixture, upkeep, &contents).await;
+    node.0.start_scrub();
+    fixture.pass(4).await;
+    for key in &keys {
+        Damage::Corrupt.inflict(&fixture, key).await;
+    }
+    node.0.start_scrub();
+    fixture.pass(30).await;
+    assert_eq!(node.damaged(), 8);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_absent_for_a_pull_and_for_a_push() {
     for offset_bytes in [0, 1] {
         let fixture = Fixture::default();
@@ -76,7 +95,7 @@ async fn work_through(outage: Outage, failing: std::ops::Range<u64>) -> u64 {
             .scrub
             .is_some_and(|one| one.blobs == 2 && one.ended_unix_ms > 0);
         has_ended
-            && !node.0.wants_scrub.load(Ordering::Relaxed)
+            && node.0.scrub_requests.load(Ordering::Relaxed) == 0
             && fixture.objects.calls() >= first + failing.end
     };
     for seconds in 0.. {
