@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::images::{Image, Registry};
 use super::{eventually, must};
 use crate::client::digest_of;
+use crate::cluster::Cluster;
 use crate::nemesis::Stage;
 use crate::outside::Outside;
 use crate::report::Check;
@@ -63,7 +64,26 @@ fn note(stage: &Stage<'_>, outcome: Result<()>) {
     }
 }
 
-/// Damages a new image's layer, and an object of the metadata. The layer must be replaced from a cache, or be named by `health`.
+fn scrub(cluster: &Cluster) -> Result<()> {
+    must(cluster, "scrub start")?;
+    std::thread::sleep(SCRUB_TIME);
+    Ok(())
+}
+
+/// Waits until both checkpoints are newer than the objects `old`. The leader's own check of the log is too slow for a run.
+fn rewrite_journal(cluster: &Cluster, outside: &Outside, old: &[String]) -> Result<()> {
+    eventually(|| {
+        let owner = String::from_utf8(outside.request("GET", OWNER, &[])?)?;
+        let Some(key) = old.iter().find(|key| owner.contains(*key)) else {
+            return Ok(());
+        };
+        scrub(cluster)?;
+        anyhow::bail!("a scrub does not replace {key}")
+    })
+}
+
+/// Damages a new image's layer, and an object of the metadata. The layer must be replaced from a cache, or be named by `health`,
+/// and the metadata must be written again.
 pub(crate) fn damage(stage: &Stage<'_>, rng: &mut Rng, rots: bool) -> Result<String> {
     let outside = stage.outside.context("this fault needs --wide")?;
     let (image, cluster) = (Image::new("victim", rng.next()), stage.cluster);
@@ -104,12 +124,12 @@ pub(crate) fn damage(stage: &Stage<'_>, rng: &mut Rng, rots: bool) -> Result<Str
         }
         // A request starts the pass anew, so one that runs must be left to end.
         if !must(cluster, "bucket status")?.contains("scrub: running") {
-            must(cluster, "scrub start")?;
-            std::thread::sleep(SCRUB_TIME);
+            scrub(cluster)?;
         }
         anyhow::bail!("{keys:?} is neither replaced nor reported")
     });
     note(stage, noticed);
+    note(stage, rewrite_journal(cluster, outside, &metadata));
     note(
         stage,
         eventually(|| {
