@@ -180,7 +180,7 @@ impl Autopilot {
                 is_voter: member.is_some_and(|member| member.is_voter),
                 is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),
                 is_down: record.is_none() || down.is_some(),
-                can_drain: down.is_some() || self.raft.check_room_without(id).is_ok(),
+                can_drain: self.raft.check_drain(crate::PRINCIPAL, id).is_ok(),
                 is_leaving: leaving.contains(&id),
                 is_retired: managed.is_retired,
                 is_rebalanced: managed.is_rebalanced,

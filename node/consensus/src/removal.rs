@@ -102,9 +102,8 @@ impl RaftNode {
         if let Some(is_draining) = draining.filter(|wanted| *wanted != before.is_draining) {
             // Two at once would each find room without the other.
             let _turn = self.take_turn().await?;
-            // Pushes do without one that is down already.
-            if is_draining && !before.is_down {
-                self.check_room_without(node)?;
+            if is_draining {
+                self.check_drain(principal, node)?;
             }
             let change = SetNodeState::draining(node, is_draining);
             self.decided_for(principal, Command::SetNodeState(change), deadline)
@@ -182,6 +181,26 @@ impl RaftNode {
                 Err(MembershipError::Removed { node })
             }
             None => Err(MembershipError::Unknown { node }),
+        }
+    }
+
+    /// Whether `principal` may drain the node. A drain can lower a rule's write copies, which only an operator may decide.
+    pub fn check_drain(&self, principal: &str, node: NodeId) -> Result<(), MembershipError> {
+        let before = log::read(self, Topology::load)?;
+        if principal != OPERATOR {
+            let after = before.clone().leaving(node);
+            for rule in &before.rules.rules {
+                let needed = before.least_copies(&[rule.id]);
+                let up = after.least_copies(&[rule.id]) as usize;
+                if up < needed as usize {
+                    return Err(MembershipError::TooFewNodes { up, needed });
+                }
+            }
+        }
+        match before.nodes.get(&node) {
+            // Pushes do without one that is down already.
+            Some(known) if known.state.is_down => Ok(()),
+            _ => self.check_room_without(node),
         }
     }
 

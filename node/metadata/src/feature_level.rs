@@ -56,6 +56,9 @@ pub(crate) const PRESENT_COPY_LEVEL: u32 = 6;
 /// From this level on a machine that has rejoined under a new ID counts once towards a rule's write copies.
 pub(crate) const REJOINED_HOLDER_LEVEL: u32 = 6;
 
+/// From this level on a draining holder does not count towards the write copies of a rule that can do without it.
+pub(crate) const DRAINING_HOLDER_LEVEL: u32 = 6;
+
 /// From this level on `apply` records the gaps of the history.
 pub(crate) const HISTORY_GAPS_LEVEL: u32 = 6;
 

@@ -19,7 +19,9 @@ use oci::RepositoryName;
 
 use crate::codec::Record;
 use crate::command::NodeState;
-use crate::feature_level::{PRESENT_COPY_LEVEL, REJOINED_HOLDER_LEVEL, SURVIVAL_LEVEL};
+use crate::feature_level::{
+    DRAINING_HOLDER_LEVEL, PRESENT_COPY_LEVEL, REJOINED_HOLDER_LEVEL, SURVIVAL_LEVEL,
+};
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
 use crate::profile::{BlobDuty, NodeProfile};
@@ -58,6 +60,8 @@ pub struct Topology {
     pub caps_write_copies: bool,
     /// From [`PRESENT_COPY_LEVEL`] on.
     needs_present_copy: bool,
+    /// From [`DRAINING_HOLDER_LEVEL`] on.
+    drain_lowers_cap: bool,
     /// Pairs of IDs that are registered at one address, from [`REJOINED_HOLDER_LEVEL`] on.
     rejoined: Vec<[NodeId; 2]>,
     silent: Vec<NodeId>,
@@ -169,6 +173,7 @@ impl Topology {
             lost_regions: Vec::new(),
             caps_write_copies: level >= SURVIVAL_LEVEL,
             needs_present_copy: level >= PRESENT_COPY_LEVEL,
+            drain_lowers_cap: level >= DRAINING_HOLDER_LEVEL,
             rejoined,
             silent: Vec::new(),
         };

@@ -263,3 +263,54 @@ async fn a_node_that_is_down_goes_where_a_rule_wants_every_copy() {
     };
     assert_eq!(leader.remove(node, options, soon()).await.unwrap(), []);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_operator_shrinks_a_region_below_the_write_copies() {
+    let mut cluster = TestCluster::seats(4).await;
+    cluster.adjust = |options| {
+        (options.copies, options.write_copies) = (3, 3);
+        options.profile.region = if options.node.0 < 4 { "eu" } else { "us" }.to_owned();
+    };
+    cluster.form().await;
+    let first = cluster.leader().await;
+    let leader = cluster.node(first).clone();
+    let propose = |command| leader.propose(command, "", soon());
+    let in_eu = PlacementTerms {
+        regions: vec!["eu".to_owned()],
+        ..PlacementTerms::default()
+    };
+    let rules = SetPlacementRules {
+        expected_revision: LogIndex(0),
+        rules: vec![(RepositoryPattern::parse("*").unwrap(), in_eu)],
+    };
+    propose(Command::SetPlacementRules(rules)).await.unwrap();
+    let opened = propose(open_ticket(first)).await.unwrap();
+    let push = CommitBlob {
+        ticket: TicketId::new(opened.index, 0),
+        repository: repository(),
+        digest: Digest::of(Algorithm::Sha256, b"layer"),
+        size_bytes: 5,
+        holders: [1, 2, 3].map(NodeId).to_vec(),
+        stragglers: 0,
+    };
+    propose(Command::CommitBlob(push)).await.unwrap();
+
+    let node = other(3, first);
+    let drained = leader.drain(node, Some(true), soon()).await.unwrap();
+    assert_eq!((drained.held.blobs, drained.needed.blobs), (1, 0));
+    leader.drain(node, Some(false), soon()).await.unwrap();
+
+    cluster.stop(node.0).await;
+    let down = Command::SetNodeState(SetNodeState::down(node, true));
+    propose(down).await.unwrap();
+    let refused = leader.drain_as("autopilot", node, Some(true), soon()).await;
+    assert!(
+        matches!(
+            refused,
+            Err(MembershipError::TooFewNodes { up: 2, needed: 3 })
+        ),
+        "{refused:?}"
+    );
+    let options = RemoveOptions::default();
+    assert_eq!(leader.remove(node, options, soon()).await.unwrap(), []);
+}

@@ -196,15 +196,29 @@ impl Topology {
         }
     }
 
-    /// The rule's holders, less the IDs that wiped machines have left behind. Those would ask for a copy that nobody can make.
+    /// The rule's holders, less those that drain and the IDs that wiped machines have left behind. Those would ask for a copy
+    /// that nobody can make.
     fn machines_of(&self, terms: &PlacementTerms) -> usize {
-        let holder = |id: NodeId| self.nodes.get(&id).filter(|node| node.serves(terms));
+        let may_shrink = self.drain_lowers_cap && self.fits_without_draining(terms);
+        let counts =
+            |node: &&Standing| node.serves(terms) && !(may_shrink && node.state.is_draining);
+        let holder = |id: NodeId| self.nodes.get(&id).filter(counts);
         let is_one_machine = |pair: &&[NodeId; 2]| match pair.map(holder) {
             // Two nodes that swap addresses share one for a moment, and both stay up.
             [Some(one), Some(other)] => !one.takes_copies() || !other.takes_copies(),
             _ => false,
         };
-        self.holders_of(terms).count() - self.rejoined.iter().filter(is_one_machine).count()
+        self.nodes.values().filter(counts).count()
+            - self.rejoined.iter().filter(is_one_machine).count()
+    }
+
+    /// Whether the holders that stay have the regions and the number of copies that the rule names.
+    fn fits_without_draining(&self, terms: &PlacementTerms) -> bool {
+        let staying = || {
+            self.holders_of(terms)
+                .filter(|node| !node.state.is_draining)
+        };
+        count(staying().count()) >= terms.copies && regions(staying()) >= terms.regions.len()
     }
 
     /// Why the registered nodes cannot satisfy a rule, even when all of them are up.

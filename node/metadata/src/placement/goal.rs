@@ -17,7 +17,6 @@ crate::plain_kind! {
 crate::plain_kind! {
     Lost(LostRegions) = "lost-regions",
     const FEATURE_LEVEL: u32 = SURVIVAL_LEVEL;
-    const IN_BACKUPS: bool = false;
     fn summary(body: &LostRegions) -> String {
         if body.regions.is_empty() { "none".to_owned() } else { body.regions.join(", ") }
     }

@@ -158,6 +158,27 @@ fn voters_elsewhere_do_not_stop_the_pushes_under_a_rule() {
 }
 
 #[test]
+fn a_drain_lowers_the_write_copies_only_of_a_rule_that_could_be_set_without_the_node() {
+    for (words, regions, copies, is_active, wanted) in [
+        ("eu eu eu us us", &["eu"][..], 0, true, 2),
+        ("eu eu eu us us", &["eu"], 0, false, 3),
+        ("eu eu eu us us", &["eu"], 3, true, 3),
+        ("eu eu eu eu us", &["eu"], 0, true, 3),
+        ("eu eu us us us", &["eu"], 0, true, 2),
+        ("eu eu asia us us", &["asia", "eu"], 0, true, 2),
+        ("asia eu eu us us", &["asia", "eu"], 0, true, 3),
+    ] {
+        let rule = terms(regions, copies, Acknowledgement::Majority);
+        let topology = Topology {
+            drain_lowers_cap: is_active,
+            ..spanning(words, 3, &[rule])
+        };
+        let least = topology.leaving(NodeId(1)).least_copies(&[RuleId(1)]);
+        assert_eq!(least, wanted, "{words}, {regions:?}, {copies} copies");
+    }
+}
+
+#[test]
 fn a_machine_that_rejoins_counts_once_towards_the_write_copies() {
     use crate::command::Command;
     use crate::testing::{World, only_in, register_in, set_state};
