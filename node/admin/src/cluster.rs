@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
-use crate::health::{authority, verdict};
+use crate::health::{same_cluster, speaker, verdict};
 use crate::{Principal, Result};
 
 /// However many browsers watch, the nodes are asked at most this often.
@@ -178,8 +178,8 @@ impl Cluster {
 
 fn combine(own: &StatusReply, others: &[StatusReply]) -> ClusterMap {
     let all = || others.iter().chain([own]);
-    let newest = all().max_by_key(|status| authority(status)).unwrap_or(own);
-    let committed = all()
+    let speaker = speaker(own, others);
+    let committed = same_cluster(own, others)
         .map(|status| status.committed_index)
         .max()
         .unwrap_or(0);
@@ -200,14 +200,14 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> ClusterMap {
             .find(|status| status.node_id == member.id)
             .map(|status| report(status, committed)),
     };
-    let mut nodes: Vec<MappedNode> = newest.members.iter().map(node).collect();
+    let mut nodes: Vec<MappedNode> = speaker.members.iter().map(node).collect();
     nodes.sort_by(|a, b| (&a.region, &a.zone, a.id).cmp(&(&b.region, &b.zone, b.id)));
-    let (totals, has_quorum) = (newest.totals.unwrap_or_default(), own.has_quorum());
+    let (totals, has_quorum) = (speaker.totals.unwrap_or_default(), own.has_quorum());
     ClusterMap {
         node_id: own.node_id,
         has_quorum,
         leader_id: own.leader_id.filter(|_| has_quorum),
-        copies: newest.copies,
+        copies: speaker.copies,
         blobs: totals.blobs,
         blob_bytes: totals.blob_bytes,
         missing_copies: totals.missing_copies,
@@ -247,6 +247,27 @@ mod tests {
         async fn collect_on_leader(&self) -> Result<GcRound> {
             Ok(GcRound::default())
         }
+    }
+
+    #[test]
+    fn the_leader_of_another_cluster_does_not_supply_the_map() {
+        let leader = |node_id, cluster_id: &str, index| StatusReply {
+            node_id,
+            cluster_id: cluster_id.to_owned(),
+            leader_id: Some(node_id),
+            has_quorum: Some(true),
+            applied_index: index,
+            committed_index: index,
+            members: vec![Member {
+                id: node_id,
+                ..Member::default()
+            }],
+            findings: Some(proto::admin::Findings::default()),
+            ..StatusReply::default()
+        };
+        let map = combine(&leader(1, "ours", 10), &[leader(2, "theirs", 99)]);
+        assert_eq!(Vec::from_iter(map.nodes.iter().map(|node| node.id)), [1]);
+        assert_eq!(map.nodes[0].report.as_ref().unwrap().lag_entries, 0);
     }
 
     #[tokio::test]

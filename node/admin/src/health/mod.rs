@@ -7,4 +7,4 @@ mod tokens;
 mod verdict;
 
 pub use self::tokens::expiring_tokens;
-pub(crate) use verdict::{authority, verdict};
+pub(crate) use verdict::{same_cluster, speaker, verdict};

@@ -23,15 +23,8 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
 fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
-    let ours = all
-        .iter()
-        .copied()
-        .filter(|status| status.cluster_id == own.cluster_id);
-    let has_quorum = ours.clone().any(reaches_quorum);
-    let newest = ours
-        .filter(|status| status.findings.is_some())
-        .max_by_key(|status| authority(status))
-        .unwrap_or(own);
+    let has_quorum = same_cluster(own, others).any(reaches_quorum);
+    let speaker = speaker(own, others);
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
     problems.extend(absent_members(own, &all));
@@ -45,8 +38,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
-    warnings.extend(newest.survival.iter().flat_map(super::survival::warnings));
-    if let Some(findings) = &newest.findings {
+    warnings.extend(speaker.survival.iter().flat_map(super::survival::warnings));
+    if let Some(findings) = &speaker.findings {
         problems.extend_from_slice(&findings.cluster_problems);
         warnings.extend_from_slice(&findings.cluster_warnings);
     }
@@ -75,14 +68,14 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         ));
     }
     // Not a problem: every push leaves a copy missing for a moment.
-    let missing = newest.totals.unwrap_or_default().missing_copies;
+    let missing = speaker.totals.unwrap_or_default().missing_copies;
     warnings.extend(
         (missing > 0).then(|| format!("{} missing", plural(missing, "copy is", "copies are"))),
     );
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {
-        survival: newest.survival.clone(),
+        survival: speaker.survival.clone(),
         healthy: problems.is_empty(),
         has_quorum,
         problems,
@@ -96,8 +89,25 @@ fn reaches_quorum(status: &StatusReply) -> bool {
     status.has_quorum.unwrap_or(status.ready)
 }
 
+/// The statuses with the cluster ID of `own`. After a recovery, another cluster can respond at a member's address.
+pub(crate) fn same_cluster<'a>(
+    own: &'a StatusReply,
+    others: &'a [StatusReply],
+) -> impl Iterator<Item = &'a StatusReply> {
+    let all = others.iter().chain([own]);
+    all.filter(|status| status.cluster_id == own.cluster_id)
+}
+
+/// The node whose view of the cluster is reported.
+pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'a StatusReply {
+    same_cluster(own, others)
+        .filter(|status| status.findings.is_some())
+        .max_by_key(|status| (authority(status), status.node_id))
+        .unwrap_or(own)
+}
+
 /// Ranks the nodes that could speak for the cluster. A node with cut links can have the newest state, and still miss its peers.
-pub(crate) fn authority(status: &StatusReply) -> (bool, bool, u64) {
+fn authority(status: &StatusReply) -> (bool, bool, u64) {
     let has_quorum = reaches_quorum(status);
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
@@ -325,11 +335,11 @@ mod tests {
                 risks: vec!["eu".to_owned()],
                 ..Default::default()
             };
-            let newest = StatusReply {
+            let speaker = StatusReply {
                 survival: Some(survival),
                 ..status(2, Findings::default())
             };
-            let verdict = verdict(&status(1, Findings::default()), &[newest]);
+            let verdict = verdict(&status(1, Findings::default()), &[speaker]);
             assert_eq!((verdict.healthy, verdict.warnings.len()), (true, warnings));
             assert_eq!(verdict.survival.unwrap().risks, ["eu"]);
         }
