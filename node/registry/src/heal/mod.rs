@@ -74,7 +74,7 @@ struct Memory {
     lost_regions: Option<Vec<String>>,
     counts: HealCounts,
     running: BTreeSet<Digest>,
-    /// The last repair that failed, until another succeeds or that blob needs none.
+    /// The last repair that failed, until a retry of any blob succeeds or that blob needs none.
     failed_repair: Option<repair::Failure>,
     /// Copies being looked at because a read failed.
     inspected: BTreeSet<Digest>,

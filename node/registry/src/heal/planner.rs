@@ -149,6 +149,12 @@ impl Planner {
         }
     }
 
+    pub(super) fn has_failed(&self, digest: &Digest) -> bool {
+        self.known
+            .get(digest)
+            .is_some_and(|known| known.failures > 0)
+    }
+
     pub(super) fn succeeded(&mut self, digest: &Digest) {
         self.known.remove(digest);
     }

@@ -15,6 +15,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 use tokio::sync::Semaphore;
 
+use super::Memory;
 use super::planner::{Missing, Situation};
 use crate::error::{About, RegistryError, no_answer, not_copied, not_stored, refused};
 use crate::failpoints::hit;
@@ -42,9 +43,23 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(45);
 /// A copy that could not be made.
 pub(super) struct Failure {
     digest: Digest,
-    message: String,
+    /// The job's error, until any copy succeeds.
+    message: Option<String>,
     /// By [`Registry::heal_clock`].
     tried: Duration,
+}
+
+impl Memory {
+    /// Only the copy of a blob that had failed shows that a cause of failures has gone.
+    fn note_copy(&mut self, digest: &Digest, now: Duration) {
+        if self.planner.has_failed(digest) && self.failed_repair.take().is_some() {
+            self.planner.retry_all(now);
+        }
+        if let Some(failure) = &mut self.failed_repair {
+            failure.message = None;
+        }
+        self.planner.succeeded(digest);
+    }
 }
 
 impl Registry {
@@ -107,7 +122,8 @@ impl Registry {
         memory
             .failed_repair
             .as_ref()
-            .map_or(Ok(()), |failure| Err(failure.message.clone()))
+            .and_then(|failure| failure.message.clone())
+            .map_or(Ok(()), Err)
     }
 
     /// Forgets the last failure once its blob needs no repair. Until then it has that blob tried again within a minute, so that the job
@@ -138,10 +154,7 @@ impl Registry {
         match made {
             Ok(Made::Nothing) => memory.planner.succeeded(&blob.digest),
             Ok(Made::Copied) => {
-                memory.planner.succeeded(&blob.digest);
-                if memory.failed_repair.take().is_some() {
-                    memory.planner.retry_all(now);
-                }
+                memory.note_copy(&blob.digest, now);
                 memory.counts.repaired += 1;
                 memory.counts.repaired_bytes += blob.size_bytes;
             }
@@ -167,7 +180,7 @@ impl Registry {
                 }
                 memory.failed_repair = Some(Failure {
                     digest: blob.digest,
-                    message: error.to_string(),
+                    message: Some(error.to_string()),
                     tried: now,
                 });
             }
@@ -378,6 +391,40 @@ fn missing_of(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_successful_retry_shortens_the_back_off_of_other_blobs() {
+        let [bad, recovered, new] = [1, 2, 3].map(|n| Digest::of(oci::Algorithm::Sha256, &[n]));
+        let blobs = [bad, recovered, new].map(|digest| Missing {
+            digest,
+            size_bytes: 1,
+            rules: Vec::new(),
+            holders: Vec::new(),
+            live: 0,
+            is_referenced: true,
+        });
+        let situation = Situation {
+            me: NodeId(1),
+            topology: Topology::default(),
+            peers: [].into(),
+        };
+        let mut memory = Memory::default();
+        let (now, later) = (Duration::ZERO, Duration::from_secs(90));
+        memory.planner.plan(blobs.into(), &situation, now);
+        for digest in [recovered, bad, bad] {
+            memory.planner.failed(&digest, now);
+        }
+        memory.failed_repair = Some(Failure {
+            digest: bad,
+            message: Some("no source".to_owned()),
+            tried: now,
+        });
+        memory.note_copy(&new, now);
+        assert_eq!(memory.planner.backed_off(later), 1);
+        assert_eq!(memory.failed_repair.as_ref().unwrap().message, None);
+        memory.note_copy(&recovered, now);
+        assert_eq!(memory.planner.backed_off(later), 0);
+    }
 
     #[test]
     fn the_cluster_makes_64_copies_at_once_however_small_and_many_its_nodes() {
