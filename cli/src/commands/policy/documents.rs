@@ -1,10 +1,10 @@
 //! `clusterctl apply`, `diff` and `get`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use proto::admin::{ApplyReply, ApplyRequest, GetRequest, NamedDocument};
+use proto::admin::{ApplyReply, ApplyRequest, DescribedResource, GetRequest, NamedDocument};
 use serde_json::{Value, json};
 use tonic::Request;
 
@@ -164,31 +164,79 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
         review: &review,
         works_without_plan: false,
     };
-    let outcome = change
-        .make::<ApplyReply>(endpoints, format, files.request(true)?)
-        .await;
     // As with diff(1), 1 means a difference and nothing else.
-    let plan = outcome
-        .map_err(|error| {
-            if error.exit_code() == 1 {
-                CommandError::Usage(error.to_string())
-            } else {
-                error
-            }
-        })?
-        .1;
+    let failed = |error: CommandError| {
+        if error.exit_code() == 1 {
+            CommandError::Usage(error.to_string())
+        } else {
+            error
+        }
+    };
+    let wanted = files.request(true)?;
+    let kinds = pruned_kinds(wanted.get_ref());
+    let outcome = change.make(endpoints, format, wanted).await;
+    let (reply, plan) = outcome.map_err(failed)?;
     let plan = plan.unwrap_or_default();
-    match format {
-        Format::Json => println!("{:#}", json!({ "plan": plan })),
-        Format::Table => plan::print_changes(&plan),
+    let extra = extra(endpoints, kinds, &reply).await.map_err(failed)?;
+    if format == Format::Json {
+        let extra = extra
+            .iter()
+            .map(|one| json!({ "kind": one.kind, "name": one.name }));
+        let extra = Value::from_iter(extra);
+        println!("{:#}", json!({ "plan": plan, "extra": extra }));
+    } else {
+        plan::print_changes(&plan);
+        for one in &extra {
+            println!("extra {} {}", one.kind, output::printable(&one.name));
+        }
     }
-    if plan.changed > 0 {
+    let count = plan.changed + extra.len() as u64;
+    if count > 0 {
         return Err(CommandError::Refused(format!(
-            "resources that differ: {}",
-            plan.changed
+            "resources that differ: {count}"
         )));
     }
     Ok(())
+}
+
+/// The kinds that the documents name, if the request prunes. The node reports a malformed document.
+fn pruned_kinds(wanted: &ApplyRequest) -> BTreeSet<String> {
+    let mut kinds = BTreeSet::new();
+    if !wanted.prune {
+        return kinds;
+    }
+    let texts = wanted.files.iter().map(|file| &file.text);
+    for text in texts.chain([&wanted.document]) {
+        let text = text.trim_start_matches('\u{feff}');
+        if let Ok(members) = input::members(text) {
+            kinds.extend(members.iter().map(|(key, _)| key.to_lowercase()));
+        } else if let Ok(table) = toml::de::DeTable::parse(text) {
+            let keys = table.get_ref().keys();
+            kinds.extend(keys.map(|key| key.get_ref().to_lowercase()));
+        }
+    }
+    kinds
+}
+
+/// What the documents lack and `apply --prune` leaves, such as robots.
+async fn extra(
+    endpoints: &Endpoints,
+    kinds: BTreeSet<String>,
+    reply: &ApplyReply,
+) -> Result<Vec<DescribedResource>, CommandError> {
+    if kinds.is_empty() {
+        return Ok(Vec::new());
+    }
+    let wanted = request(GetRequest {
+        kinds: Vec::from_iter(kinds),
+        mine: true,
+    });
+    let mut existing = connect(endpoints).await?.get(wanted).await?.into_inner();
+    let planned = BTreeSet::from_iter(reply.resources.iter().map(|one| (&one.kind, &one.name)));
+    existing
+        .resources
+        .retain(|one| !planned.contains(&(&one.kind, &one.name)));
+    Ok(existing.resources)
 }
 
 pub(super) async fn get(endpoints: &Endpoints, format: Format, get: Get) -> Outcome {
