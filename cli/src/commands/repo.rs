@@ -182,7 +182,7 @@ async fn delete(
             review: &review,
             works_without_plan: false,
         };
-        let (deleted, planned, _) = match change.send(endpoints, request()).await {
+        let (deleted, planned, refusal) = match change.send(endpoints, request()).await {
             Err(CommandError::NoPlans) if !review.strict => {
                 crate::confirm::confirm(
                     &format!("delete all of {}?", wanted.name),
@@ -198,6 +198,10 @@ async fn delete(
             return Ok(deleted);
         }
         let planned = planned.unwrap_or_default();
+        plan::remark(&planned);
+        if review.strict && !planned.warnings.is_empty() {
+            return Err(CommandError::Refused(refusal));
+        }
         let again = if review.dry_run {
             ""
         } else {
