@@ -9,6 +9,7 @@ use clap::{ArgMatches, Command};
 
 use crate::client::CommandError;
 use crate::review::Review;
+use crate::{empty, output};
 
 /// The flags that say which cluster is meant, and who asks.
 const CLUSTER_FLAGS: [&str; 5] = ["endpoints", "secret_file", "identity", "socket", "server"];
@@ -20,12 +21,16 @@ const CLUSTER_FLAGS: [&str; 5] = ["endpoints", "secret_file", "identity", "socke
 pub(crate) fn read(program: &Command, words: &[OsString]) -> Result<ArgMatches, CommandError> {
     let program = &with_aliases(program.clone());
     let read = program.clone().try_get_matches_from(words);
-    read.map_err(|error| {
+    let matches = read.map_err(|error| {
         if !error.use_stderr() {
             error.exit();
         }
         CommandError::Usage(explain(program, words, &error))
-    })
+    })?;
+    for warning in empty::check(program, &matches)? {
+        output::remark("warning", &warning);
+    }
+    Ok(matches)
 }
 
 fn with_aliases(command: Command) -> Command {

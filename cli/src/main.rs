@@ -10,6 +10,7 @@ mod access;
 mod client;
 mod commands;
 mod confirm;
+mod empty;
 mod hold;
 mod holders;
 mod image_list;

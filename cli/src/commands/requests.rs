@@ -1,7 +1,6 @@
 //! `clusterctl requests`.
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use proto::admin::health_client::HealthClient;
 use proto::admin::{ListRequestsRequest, RecentRequest};
 use serde_json::json;
@@ -12,13 +11,13 @@ use crate::output::{self, Format};
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Only requests for these repositories, such as shop/api or 'shop/*'.
-    #[arg(long, value_name = "PATTERN", value_parser = NonEmpty::new())]
+    #[arg(long, value_name = "PATTERN")]
     repository: Option<String>,
     /// Only requests by this principal, such as ann or 'robot:*'. It also finds their failed logins.
-    #[arg(long, value_name = "PATTERN", value_parser = NonEmpty::new())]
+    #[arg(long, value_name = "PATTERN")]
     principal: Option<String>,
     /// Only the request with this ID, from the header X-Request-Id or from an error.
-    #[arg(long, value_parser = NonEmpty::new())]
+    #[arg(long)]
     id: Option<String>,
     /// Only requests of this kind.
     #[arg(long, value_parser = ["refused", "not-found", "failed", "slow"])]

@@ -11,7 +11,6 @@ use crate::output::{self, Format};
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Only these repositories, such as 'shop/*'. The default is all, or for an owner those of their teams.
-    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pattern: Option<String>,
     /// Maximum number of repositories to list. The others are summed up.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]

@@ -29,10 +29,10 @@ const OPERATOR: &Principal = &Principal::Operator;
 #[command(next_help_heading = "Restoring")]
 pub struct Source {
     /// Restore the registry from a backup store (a directory or s3://BUCKET/PREFIX), or from the bucket that held it.
-    #[arg(long, value_name = "STORE")]
+    #[arg(long, value_name = "STORE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub restore: Option<String>,
     /// The backup's ID [default: the latest].
-    #[arg(long, value_name = "ID", requires = "restore")]
+    #[arg(long, value_name = "ID", requires = "restore", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     backup: Option<String>,
     /// The cluster secret at the time of the backup. It decrypts the CA and the stored passwords.
     #[arg(long, value_name = "FILE", requires = "restore")]

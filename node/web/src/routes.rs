@@ -36,13 +36,17 @@ impl Routes {
         body: Bytes,
         call: &mut Call,
     ) -> Result<Response, HttpError> {
+        let sent = &parts.uri;
         let mut parts = parts.clone();
         encode_repository(&mut parts.uri);
-        if parts.method.is_safe() {
+        if parts.method.is_safe() && sent.path().starts_with("/api/") {
+            let response = self.route(parts, body, call).await?;
+            Ok(api::empty::annotate(response, sent))
+        } else if parts.method.is_safe() {
             self.route(parts, body, call).await
         } else if let Some(operation) = self.operations.iter().find(|one| one.matches(&parts)) {
             let (review, body) = operation.read(&mut parts, body)?;
-            call.set_review(review);
+            call.set_review(api::empty::review(&review, sent.path(), &parts.uri, &body));
             let outcome = self.route(parts, body, call).await;
             api::with_plan(&call.review, outcome).await
         } else {

@@ -49,7 +49,7 @@ pub(crate) struct Options {
 #[derive(Debug, Default, Args)]
 pub(crate) struct Limit {
     /// The highest role that it has, such as pull. With --repos the default is maintain. It never has more than its owner.
-    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long)]
     role: Option<String>,
     /// Only these repositories, such as 'team/*'.
     #[arg(long = "repos", value_name = "PATTERN", value_delimiter = ',')]

@@ -61,7 +61,6 @@ pub(crate) enum Command {
     /// Apply the rules now, and give the reason for each tag. The leader also does so by itself.
     Run {
         /// Only these repositories. The default is all, or for an owner those of their teams.
-        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
         repositories: Option<String>,
     },
     /// Let the leader apply the rules again, after `argosy init --restore` paused them.

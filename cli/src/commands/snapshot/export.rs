@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     only: PlatformFlag,
     /// Exactly the images of this image set. The far side serves them under their original names, and needs version 0.4.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"])]
     imageset: Option<String>,
     /// Export only what changed since a receipt from the far side, or since an earlier snapshot.
     #[arg(long, value_name = "RECEIPT|ID")]

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod content;
+pub(super) mod empty;
 mod operations;
 mod plans;
 mod policies;

@@ -1,0 +1,100 @@
+//! Empty input. A script makes it of an unset variable, so it must not pass silently for input that was left out.
+
+use admin::{Review, ReviewOptions};
+use axum::response::Response;
+use http::{HeaderName, Uri};
+use input::Limits;
+use responses::headers;
+use serde_json::Value;
+
+/// Free text, and what has a documented empty value.
+const ACCEPTED: [&str; 6] = [
+    "after",
+    "ca_pem",
+    "description",
+    "format",
+    "password",
+    "reason",
+];
+/// Proxies take as little as 4 KiB of headers.
+const WARNINGS_MAX: usize = 5;
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.trim().is_empty(),
+        Value::Array(items) => items.iter().any(is_empty),
+        _ => false,
+    }
+}
+
+/// One for each query parameter, and each key of a JSON body, that is empty or has an empty item.
+fn warnings(uri: &Uri, body: &[u8]) -> Vec<String> {
+    let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let query = query.map(|(name, value)| (name.into_owned(), Value::from(value)));
+    let members: Option<serde_json::Map<String, Value>> = Limits::SMALL
+        .check_json(body)
+        .ok()
+        .and_then(|()| serde_json::from_slice(body).ok());
+    query
+        .chain(members.into_iter().flatten())
+        .filter(|(name, value)| is_empty(value) && !ACCEPTED.contains(&name.as_str()))
+        .map(|(name, _)| {
+            let name = name.escape_default().to_string();
+            format!("the input \"{name:.64}\" has an empty value")
+        })
+        .take(WARNINGS_MAX)
+        .collect()
+}
+
+/// For a change: adds the warnings to its plan. `sent_path` is the path as the client sent it.
+pub(crate) fn review(review: &Review, sent_path: &str, uri: &Uri, body: &[u8]) -> Review {
+    let mut options: ReviewOptions = review.options().clone();
+    options.warnings.extend(warnings(uri, body));
+    // `repositories/shop/$NAME` would name the repository `shop`.
+    if sent_path.ends_with('/') {
+        let text = "the last segment of the path is empty, and was ignored";
+        options.warnings.push(text.to_owned());
+    }
+    Review::new(options)
+}
+
+/// For a read, which has no plan: adds the warnings as headers.
+pub(crate) fn annotate(mut response: Response, uri: &Uri) -> Response {
+    for warning in warnings(uri, &[]) {
+        let name = HeaderName::from_static("argosy-warning");
+        response
+            .headers_mut()
+            .append(name, headers::value(&warning));
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_input_of_a_change_draws_a_warning() {
+        for (target, body, count) in [
+            ("/releases/r1/rollback?team=", "", 1),
+            ("/releases/r1/rollback?team=+", "", 1),
+            ("/releases/r1/rollback?team=shop/*", "", 0),
+            ("/repositories/shop/", "", 1),
+            ("/tokens", r#"{"role": "", "repositories": ["a", ""]}"#, 2),
+            ("/tokens", r#"{"description": "", "owner": null}"#, 0),
+            ("/webhooks", r#"{"actions": [], "format": ""}"#, 0),
+        ] {
+            let uri: Uri = target.parse().unwrap();
+            let review = review(&Review::default(), uri.path(), &uri, body.as_bytes());
+            assert_eq!(review.options().warnings.len(), count, "{target} {body}");
+        }
+    }
+
+    #[test]
+    fn an_empty_filter_draws_a_header() {
+        let uri = "/audit?target=&after=&action=tag.*".parse().unwrap();
+        let response = annotate(Response::default(), &uri);
+        let warnings = Vec::from_iter(response.headers().get_all("argosy-warning"));
+        assert_eq!(warnings, ["the input \"target\" has an empty value"]);
+    }
+}
