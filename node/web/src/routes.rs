@@ -1,5 +1,6 @@
 //! From a request to its handler, and from the handler's outcome to a response.
 
+use admin::Review;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::response::Response;
@@ -48,7 +49,7 @@ impl Routes {
             let (review, body) = operation.read(&mut parts, body)?;
             call.set_review(api::empty::review(&review, sent.path(), &parts.uri, &body));
             let outcome = self.route(parts, body, call).await;
-            api::with_plan(&call.review, outcome).await
+            api::with_plan(operation, &call.review, outcome).await
         } else {
             self.submit(parts, body, call).await
         }
@@ -79,9 +80,17 @@ impl Routes {
     async fn route(&self, parts: Parts, body: Bytes, call: &Call) -> Result<Response, HttpError> {
         let mut request = Request::from_parts(parts, Body::from(body));
         request.extensions_mut().insert(call.clone());
-        let Ok(response) = self.router.clone().oneshot(request).await;
-        error::of_response(response).await
+        dispatch(&self.router, request, &call.review).await
     }
+}
+
+async fn dispatch(
+    router: &Router,
+    request: Request<Body>,
+    review: &Review,
+) -> Result<Response, HttpError> {
+    let Ok(response) = review.guard(router.clone().oneshot(request)).await;
+    error::of_response(response).await
 }
 
 /// Puts a page, or an error under `/ui`, into the layout. Other errors become JSON.
@@ -114,9 +123,81 @@ fn encode_repository(uri: &mut Uri) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use axum::routing::any;
+    use fixture::Fixture;
+    use http::StatusCode;
+    use metadata::command::{Command, Tick};
     use proptest::prelude::*;
+    use proto::operations::OPERATIONS;
+    use serde_json::Value;
 
     use super::*;
+
+    /// Runs a handler that ignores the review and reports success. Also returns whether it changed the state.
+    async fn forget(review: &Review) -> (Result<Response, HttpError>, bool) {
+        let fixture = Fixture::default();
+        let log = fixture.log();
+        let before = log.committed();
+        let router = Router::new().fallback(any(async move || {
+            let change = Command::Tick(Tick {
+                previous_sequence: 0,
+                elapsed_ms: 1,
+            });
+            let deadline = tokio::time::Instant::now().into_std();
+            drop(log.propose(change, "", deadline).await);
+            StatusCode::NO_CONTENT
+        }));
+        let outcome = dispatch(&router, Request::default(), review).await;
+        (outcome, fixture.log().committed() != before)
+    }
+
+    #[tokio::test]
+    async fn a_rest_call_that_forgets_its_review_fails_and_no_dry_run_becomes_real() {
+        let operations = Routes::default().operations;
+        for query in ["dry_run=true", "strict=true", "plan=0", ""] {
+            let request = Request::delete(format!("/api/v1/repositories/app?{query}"));
+            let (mut parts, ()) = request.body(()).unwrap().into_parts();
+            let operation = operations.iter().find(|one| one.matches(&parts)).unwrap();
+            let (review, _) = operation.read(&mut parts, Bytes::new()).unwrap();
+            let (outcome, is_changed) = forget(&review).await;
+            assert_eq!(is_changed, query.is_empty(), "{query}");
+            let error = api::with_plan(operation, &review, outcome).await;
+            assert!(error.unwrap_err().status().is_server_error(), "{query}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_form_that_forgets_its_review_changes_nothing() {
+        for form in ["", "preview=true", "plan=0", "preview=true&password=x"] {
+            let (_, is_changed) = forget(&ui::review_of(form.as_bytes())).await;
+            assert!(!is_changed, "{form}");
+        }
+        let review = ui::review_of(b"");
+        review.proceed_without_plan().unwrap();
+        assert!(forget(&review).await.1);
+    }
+
+    #[tokio::test]
+    async fn the_table_of_operations_has_every_route_once() {
+        let request = Request::get("/api/v1/openapi.json").body(Body::empty());
+        let Ok(response) = api::router().0.oneshot(request.unwrap()).await;
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+        let document: Value = serde_json::from_slice(&body.unwrap()).unwrap();
+        let mut unlisted = BTreeSet::new();
+        for methods in document["paths"].as_object().unwrap().values() {
+            for declared in methods.as_object().unwrap().values() {
+                let id = declared["operationId"].as_str().unwrap();
+                assert!(unlisted.insert(id), "two routes are named {id}");
+            }
+        }
+        for id in OPERATIONS.iter().flat_map(|one| one.routes) {
+            let is_known = unlisted.remove(id);
+            assert!(is_known, "{id} does not exist, or is listed twice");
+        }
+        assert!(unlisted.is_empty(), "not in the table: {unlisted:?}");
+    }
 
     proptest! {
         #[test]

@@ -339,7 +339,14 @@ fn ascii(c: char) -> char {
 }
 
 /// Adds the plan and its warnings to a handler's response, or responds in its place if the review stopped the change.
-pub(crate) async fn with_plan(review: &Review, outcome: Result<Response>) -> Result<Response> {
+pub(crate) async fn with_plan(
+    operation: &Operation,
+    review: &Review,
+    outcome: Result<Response>,
+) -> Result<Response> {
+    if outcome.is_ok() && operation.is_planned() {
+        review.require_plan()?;
+    }
     let plan = review.plan();
     let warnings = plan
         .as_ref()

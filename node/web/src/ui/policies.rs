@@ -1,6 +1,6 @@
 //! Pages of the rules.
 
-use admin::Preview;
+use admin::{Preview, Review, ReviewOptions};
 use askama::Template;
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -214,13 +214,12 @@ async fn rules(
     Query(fields): Query<Fields>,
 ) -> Result<Response> {
     let plan = if fields.dry_run {
-        Some(
-            call.services
-                .governance
-                .retain(&call.who, "", true)
-                .await?
-                .into(),
-        )
+        let review = Review::new(ReviewOptions {
+            dry_run: true,
+            ..ReviewOptions::default()
+        });
+        let run = call.services.governance.retain(&call.who, "", true);
+        Some(review.guard(Box::pin(run)).await?.into())
     } else {
         None
     };
