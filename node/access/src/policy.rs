@@ -182,13 +182,18 @@ impl Permissions {
 
     /// The grant with the highest role on a repository.
     pub fn best(&self, repository: &RepositoryName) -> Option<&Rule> {
+        self.covering(repository.as_str())
+            .max_by_key(|rule| rule.role)
+    }
+
+    /// The grants that apply to a repository, or to all that a pattern matches.
+    pub fn covering(&self, pattern: &str) -> impl Iterator<Item = &Rule> {
         let lengths = self.prefix_lengths.iter();
-        let prefixes = lengths.map_while(|length| repository.as_str().get(..*length));
+        let prefixes = lengths.map_while(|length| pattern.get(..*length));
         prefixes
             .filter_map(|prefix| self.by_prefix.get(prefix))
             .flatten()
-            .filter(|rule| rule.repositories.matches(repository))
-            .max_by_key(|rule| rule.role)
+            .filter(|rule| rule.repositories.contains(pattern))
     }
 
     /// Whether the caller is this subject, or belongs to it.

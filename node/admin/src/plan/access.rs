@@ -19,8 +19,8 @@ struct Gains {
     robots: BTreeSet<String>,
     /// Any robot may be in a group.
     is_for_a_group: bool,
-    /// Each with a pattern that they come to own.
-    owners: Vec<(Subject, RepositoryPattern)>,
+    /// Each with the patterns that they come to own.
+    owners: BTreeMap<Subject, Vec<RepositoryPattern>>,
 }
 
 impl Gains {
@@ -31,8 +31,8 @@ impl Gains {
             _ => {}
         }
         if let Some(rule) = rule.filter(|rule| rule.role == Role::Owner) {
-            self.owners
-                .push((subject.clone(), rule.repositories.clone()));
+            let patterns = self.owners.entry(subject.clone()).or_default();
+            patterns.push(rule.repositories.clone());
         }
     }
 }
@@ -124,14 +124,6 @@ fn note_robots(
         });
         gains.robots.extend(in_teams?);
     }
-    // An owner must not learn the patterns of other teams.
-    let shown = |rule: &Rule| {
-        if authority.owns(rule.repositories.as_str()) {
-            format!("the grant {}", rule.name())
-        } else {
-            "a grant".to_owned()
-        }
-    };
     let mut by_team = BTreeMap::<String, Vec<(&String, Rule)>>::new();
     for robot in &gains.robots {
         let Some((team, beyond)) =
@@ -150,37 +142,43 @@ fn note_robots(
                     .or_default()
                     .push((robot, rule));
             } else if authority.owns(team.as_str()) {
-                let grant = shown(&rule);
+                let grant = shown(authority, &rule);
                 planner.warn([format!(
                     "{grant} reaches beyond the team of robot:{robot}, whose owners make its tokens"
                 )]);
             }
         }
     }
-    for (owner, pattern) in gains.owners.iter().filter(|_| !by_team.is_empty()) {
+    for (owner, patterns) in gains.owners.iter().filter(|_| !by_team.is_empty()) {
         let held = Permissions::load(view, owner, &[])?;
         let given = Permissions::load(after, owner, &[])?;
         let holds = |rule: &Rule| {
-            given.rules().any(|own| {
-                own.role >= rule.role && own.repositories.contains(rule.repositories.as_str())
-            })
+            given
+                .covering(rule.repositories.as_str())
+                .any(|own| own.role >= rule.role)
         };
-        let teams = by_team.range(pattern.prefix().to_owned()..);
-        let teams = teams.take_while(|(team, _)| team.starts_with(pattern.prefix()));
-        let was_owned = |team: &str| {
-            held.rules()
-                .any(|own| own.owns() && own.repositories.contains(team))
-        };
-        let new = teams.filter(|(team, _)| pattern.contains(team) && !was_owned(team));
-        if let Some((robot, rule)) = new
-            .flat_map(|(_, robots)| robots)
-            .find(|(_, rule)| !holds(rule))
-        {
-            let grant = shown(rule);
-            planner.warn([format!(
-                "{owner} can then make tokens of robot:{robot}, which has {grant} beyond its team"
-            )]);
+        for pattern in patterns {
+            let teams = by_team.range(pattern.prefix().to_owned()..);
+            let teams = teams.take_while(|(team, _)| team.starts_with(pattern.prefix()));
+            let new = teams
+                .filter(|(team, _)| pattern.contains(team) && !held.covering(team).any(Rule::owns));
+            if let Some((robot, rule)) = new
+                .flat_map(|(_, robots)| robots)
+                .find(|(_, rule)| !holds(rule))
+            {
+                let grant = shown(authority, rule);
+                planner.warn([format!("{owner} can then make tokens of robot:{robot}, which has {grant} beyond its team")]);
+            }
         }
     }
     Ok(())
+}
+
+/// An owner must not learn the patterns of other teams.
+fn shown(authority: &Authority, rule: &Rule) -> String {
+    if authority.owns(rule.repositories.as_str()) {
+        format!("the grant {}", rule.name())
+    } else {
+        "a grant".to_owned()
+    }
 }

@@ -3,7 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
+mod cases;
 mod content;
+mod counting;
+mod explain;
+mod growth;
 mod observe;
 mod oracles;
 mod steps;
@@ -16,7 +20,7 @@ use self::oracles::Finding;
 use self::steps::Step;
 use self::world::World;
 
-const GATE_SEEDS: Range<u64> = 0..40;
+const GATE_SEEDS: Range<u64> = 0..50;
 
 /// How often each step had each outcome, to show that the sequences reach what they are meant to.
 type Coverage = BTreeMap<String, u64>;
@@ -28,7 +32,7 @@ fn run(steps: &[Step], coverage: &mut Coverage) -> Option<Finding> {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let mut world = World::start().await;
+        let mut world = World::start(fixture::Fixture::default()).await;
         let mut before = world.observe().await;
         for step in steps {
             let outcome = Box::pin(world.take(step)).await;
@@ -84,7 +88,7 @@ fn plans_deletes_and_explanations_agree_with_real_requests() {
         println!("{oracle}, in {count} sequences; {example}\n");
     }
     assert!(found.is_empty(), "{:?}", found.keys());
-    for label in ["Apply", "Release", "DeleteImage"] {
+    for label in ["Apply", "Release", "Remove"] {
         for outcome in ["passed", "warned"] {
             let label = format!("{label} {outcome}");
             assert!(coverage.contains_key(&label), "no step was: {label}");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use access::{Access, AccessOptions, Credentials, Session};
@@ -11,6 +12,7 @@ use admin::{Admin, AdminError, Governance, Principal, Review, ReviewOptions, Rev
 use fixture::Fixture;
 use metadata::command::{CollectManifests, Command, Precondition};
 use metadata::ids::{LogIndex, NodeId};
+use metadata::log::MetadataLog;
 use metadata::policy::{ScanResults, image_name};
 use metadata::{query, resource};
 use oci::{Reference, RepositoryName, Tag};
@@ -21,6 +23,7 @@ use registry::{Caller, Chunk, Registry, RegistryError};
 use serde_json::{Map, Value, json};
 
 use crate::content::{self, Content, IMAGES};
+use crate::counting::CountingLog;
 use crate::steps::{Actor, Step};
 
 pub(crate) const OPERATOR: &Principal = &Principal::Operator;
@@ -50,10 +53,12 @@ pub(crate) struct World {
     pub(crate) registry: Arc<Registry>,
     pub(crate) policies: Arc<Policies>,
     access: Arc<Access>,
-    catalog: Catalog,
+    pub(crate) catalog: Catalog,
     tokens: BTreeMap<&'static str, String>,
     exported: Option<String>,
     releases: usize,
+    /// The lookups and scanned keys of the services `admin` and `policy`.
+    pub(crate) steps: Arc<AtomicU64>,
 }
 
 pub(crate) enum Outcome {
@@ -89,7 +94,7 @@ pub(crate) fn caller() -> Caller {
     }
 }
 
-fn request(document: &str) -> ApplyRequest {
+pub(crate) fn request(document: &str) -> ApplyRequest {
     ApplyRequest {
         document: document.to_owned(),
         ..ApplyRequest::default()
@@ -97,9 +102,13 @@ fn request(document: &str) -> ApplyRequest {
 }
 
 impl World {
-    pub(crate) async fn start() -> World {
-        let fixture = Fixture::default();
-        let (log, work) = (fixture.log(), &fixture.work);
+    pub(crate) async fn start(fixture: Fixture) -> World {
+        let steps = Arc::default();
+        let log: Arc<dyn MetadataLog> = Arc::new(CountingLog {
+            log: fixture.log(),
+            steps: Arc::clone(&steps),
+        });
+        let work = &fixture.work;
         let vault = fixture.vault.clone();
         let access = Access::new(
             log.clone(),
@@ -134,6 +143,7 @@ impl World {
             tokens: BTreeMap::new(),
             exported: None,
             releases: 0,
+            steps,
         };
         world.add_accounts().await;
         world
