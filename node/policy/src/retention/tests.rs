@@ -279,3 +279,16 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_clock_that_was_ahead_at_an_import_does_not_age_its_tags() {
+    let images = Images::new("app");
+    // They arrive on day 100 by the node's clock, which is then put back to day 92.
+    import(&images, &[("new", 91 * DAY_MS), ("old", 80 * DAY_MS)]);
+    images.apply(resource::put::<Retentions>("app *", rule(0, 5, 0), None).unwrap());
+    let mut times = today();
+    times.now.unix_ms = 92 * DAY_MS;
+    let plan = plan(&images.log.snapshot(), &images.name, times).unwrap();
+    let deleted = plan.decisions.iter().filter(|one| one.is_deleted);
+    assert_eq!(Vec::from_iter(deleted.map(|one| one.tag.as_str())), ["old"]);
+}

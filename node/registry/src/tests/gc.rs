@@ -417,3 +417,39 @@ async fn it_can_say_why_something_is_kept_and_when_it_goes() {
     registry.gc_pause("looking", "").await.unwrap();
     expect(lines(layer).await, &["paused", "looking"]);
 }
+
+#[tokio::test]
+async fn the_dry_run_and_the_explanation_know_what_a_set_keeps() {
+    let mut options = with_default_times();
+    options.gc.untagged = vec![crate::gc::UntaggedRule {
+        pattern: "*".parse().unwrap(),
+        min_age_ms: HOUR_MS,
+        only_referrers: false,
+    }];
+    let cluster = Cluster::with_options(1, 1, 1, options);
+    let registry = cluster.registry(1);
+    let old = sha256(&push_image(registry, &repository(), "v1", 1).await);
+    push_image(registry, &repository(), "v1", 2).await;
+    let candidates = async || registry.gc_candidates(None, 10).await.unwrap().items.len();
+    assert_eq!(candidates().await, 1);
+
+    let member = proto::resource::SetMember {
+        repository: repository().to_string(),
+        digest: old.to_string(),
+        ..Default::default()
+    };
+    let mut change = Default::default();
+    let view = cluster.log.snapshot();
+    metadata::imageset::change_member(&view, ("plant", "image"), |_| Ok(Some(member)), &mut change)
+        .unwrap();
+    cluster
+        .log
+        .apply(metadata::command::Command::ChangeResources(change))
+        .unwrap();
+    assert_eq!(candidates().await, 0);
+    let lines = registry.gc_explain(&old).await.unwrap().lines;
+    assert_eq!(
+        lines,
+        ["manifest in team/app: kept, in the image set plant"]
+    );
+}

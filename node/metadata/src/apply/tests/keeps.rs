@@ -8,6 +8,7 @@ use crate::command::{
 };
 use crate::entry::Entry;
 use crate::imageset::{self, Keeps};
+use crate::keep::{Deleter, Reasons};
 use crate::response::{Rejection, Response};
 use crate::testing::{World, digest, manifest, reference, repository, tag};
 use crate::view::MetadataView as _;
@@ -21,7 +22,11 @@ fn set_member(world: &mut World, member: Option<SetMember>) {
 
 /// The index `index` with the platform `child` and the referrer `signature`, which a set names.
 fn world(named_tag: &str, by_owner: bool) -> World {
-    let mut world = World::at_level(5);
+    world_at(5, named_tag, by_owner)
+}
+
+fn world_at(level: u32, named_tag: &str, by_owner: bool) -> World {
+    let mut world = World::at_level(level);
     let (mut index, mut signature) = (
         manifest("a", "index", &[], &["v1"]),
         manifest("a", "signature", &[], &[]),
@@ -162,4 +167,40 @@ fn a_digest_outlasts_its_tag_and_garbage_collection_until_it_leaves_the_set() {
         resource::list::<Keeps>(&world.view, "", None, 1).unwrap(),
         []
     );
+}
+
+#[test]
+fn from_level_6_the_cause_decides_and_agrees_with_the_reasons() {
+    let cause =
+        |world: &World, deleter, body| delete(body).caused_by(deleter, &world.view).unwrap();
+    assert_eq!(
+        cause(&world("v1", false), Deleter::Pruning, "index"),
+        delete("index")
+    );
+    for deleter in [Deleter::Person, Deleter::Pruning, Deleter::Eviction] {
+        for body in ["index", "child", "signature"] {
+            // Each subject would mean the opposite without a cause.
+            let subject = if deleter == Deleter::Person {
+                "upstream:hub"
+            } else {
+                "a new job"
+            };
+            let mut world = world_at(6, "v1", true);
+            let name = repository("a");
+            let reasons = Reasons::of(&world.view, &name)
+                .unwrap()
+                .of_manifest(digest(body), 9)
+                .unwrap();
+            let is_stopped = reasons.iter().any(|reason| reason.stops(deleter));
+            let stays = deleter == Deleter::Eviction
+                || (deleter == Deleter::Pruning && body != "signature");
+            let command = cause(&world, deleter, body);
+            assert_eq!(command.feature_level(), 6);
+            assert_eq!(
+                [is_kept(&mut world, subject, command), is_stopped],
+                [stays; 2],
+                "{deleter:?} {body}"
+            );
+        }
+    }
 }
