@@ -1,4 +1,4 @@
-"""What rules cost a push and a pull, and how retention grows with the tags."""
+"""What rules cost a push and a pull, and how retention and plans grow with the tags and teams."""
 
 import json
 import statistics
@@ -10,6 +10,7 @@ from typing import Any
 from benches.airgap import write_images
 from benches.logins import rate
 from benches.tending import argosy, ask, say
+from harness.registry import OCI_INDEX, OCI_MANIFEST, in_parallel
 from harness.remotes import client
 
 ROUNDS = 7
@@ -84,4 +85,65 @@ def retention(bench: Any) -> None:
             say("peak memory", f"{server.memory_mib('VmHWM'):.0f} MiB")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"rules": rules, "retention": retention}
+def plans(bench: Any) -> None:
+    """The same plans over 100,000 tags, in turn with the last release."""
+    with argosy(bench, 1, program=bench.options.previous) as old, argosy(bench, 1) as new:
+        layout = Path(new.home, "layout")
+        write_images(layout, bench.options.images or 100_000, 0)
+        for server in (old, new):
+            ask(bench, server, "import", str(layout), "--repository", "bench/app")
+            # The import's peak would hide that of the plans.
+            server.kill(0)
+            server.revive(0)
+            server.wait("/readyz")
+        rounds = [(plan_seconds(bench, old), plan_seconds(bench, new)) for _ in range(bench.options.rounds)]
+        for command in PLANNED:
+            seconds = statistics.median(now[command] for _, now in rounds)
+            ratio = statistics.median(now[command] / before[command] for before, now in rounds)
+            say(f"plan of {command}", f"{seconds:.2f} s, {ratio:.2f}x the last release")
+        say("peak memory", f"{new.memory_mib('VmHWM'):.0f} MiB, and {old.memory_mib('VmHWM'):.0f} MiB before")
+
+
+def team_seconds(bench: Any, count: int) -> dict[str, float]:
+    """Each team has an owner and two rules of its own, and as many indexes list one platform."""
+    teams = [f"t{number}/*" for number in range(count)]
+    document = {
+        "grant": [{"subject": f"user:u{one[:-2]}", "role": "owner", "repositories": one} for one in teams],
+        "retention": [{"repositories": one, "tags": "pr-*", "keep_last": 5, "by_owner": True} for one in teams],
+        "immutable": [{"repositories": one, "tags": "v*", "by_owner": True} for one in teams],
+    }
+    seconds = {}
+    with argosy(bench, 1) as server:
+        file = Path(server.home, "teams.json")
+        file.write_text(json.dumps(document))
+        registry = client(f"http://{server.endpoints[0]}")
+        platform = registry.image("ci/app", "platform")
+        listed = {"mediaType": OCI_MANIFEST, "digest": platform.digest, "size": len(platform.body)}
+
+        def push(number: int) -> None:
+            index = {"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [listed], "annotations": {"n": str(number)}}
+            registry.push_manifest("ci/app", f"b{number}", json.dumps(index).encode(), OCI_INDEX)
+
+        def measure(title: str, *command: str) -> None:
+            before = server.cpu_seconds()
+            for _ in range(ROUNDS):
+                ask(bench, server, *command)
+            seconds[title] = (server.cpu_seconds() - before) / ROUNDS
+
+        in_parallel(push, range(count))
+        measure("plan of the teams", "apply", "-f", str(file), "--dry-run")
+        ask(bench, server, "apply", "-f", str(file))
+        measure("get", "get")
+        measure("grant list", "grant", "list")
+        ask(bench, server, "retention", "add", "ci/*", "--keep-last", "0")
+        measure("dry run of retention", "retention", "run", "--dry-run")
+    return seconds
+
+
+def teams(bench: Any) -> None:
+    small, large = team_seconds(bench, 900), team_seconds(bench, 9000)
+    for title, seconds in large.items():
+        say(title, f"CPU {small[title]:.3f} s for 900, and {seconds:.3f} s for 9,000: {seconds / small[title]:.1f}x")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"rules": rules, "retention": retention, "plans": plans, "teams": teams}
