@@ -1,5 +1,5 @@
 //! What keeps a tag or a manifest, and from whom. `apply`, each deleter, their dry runs and the plans all ask here.
-//! See decision 65.
+//! See decision 64.
 
 use std::collections::BTreeSet;
 use std::fmt;
