@@ -60,6 +60,7 @@ impl Site {
             clock: fixture.work.clock().clone(),
             gates: Default::default(),
             pulls: Default::default(),
+            assumed: None,
         };
         Site { fixture, policies }
     }
