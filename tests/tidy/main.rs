@@ -10,6 +10,7 @@ mod faults;
 mod functions;
 mod globs;
 mod imports;
+mod kinds;
 mod layers;
 mod lexer;
 mod modules;

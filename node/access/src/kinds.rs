@@ -31,7 +31,6 @@ metadata::plain_kind! {
     /// Removed users, by name. Its revision ends the logins from other sources that came before.
     pub Removals(pb::UserRemoval) = "user-removal",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
-    const IN_BACKUPS: bool = false;
 }
 metadata::plain_kind! {
     /// Removed users who may not log in by htpasswd, LDAP or certificate, by name.
@@ -66,7 +65,6 @@ metadata::plain_kind! {
 impl Kind for Logouts {
     type Body = pb::Logout;
     const NAME: &'static str = "logout";
-    const IN_BACKUPS: bool = false;
 
     fn redact(body: pb::Logout) -> pb::Logout {
         body

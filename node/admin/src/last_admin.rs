@@ -15,7 +15,6 @@ use crate::{Admin, AdminError, Principal, Result, documents};
 metadata::plain_kind! {
     Guard(AdminGuard) = "admin-guard",
     const IS_BOOKKEEPING: bool = true;
-    const IN_BACKUPS: bool = false;
 }
 
 const RELEVANT: [&str; 6] = [

@@ -12,7 +12,6 @@ use proto::resource::BucketInUse;
 metadata::plain_kind! {
     /// Exists once pushes go to the bucket.
     pub(crate) InUse(BucketInUse) = "bucket",
-    const IN_BACKUPS: bool = false;
     fn summary(body: &BucketInUse) -> String {
         body.url.clone()
     }
@@ -20,7 +19,6 @@ metadata::plain_kind! {
 metadata::plain_kind! {
     /// By node ID: that node has reached the bucket.
     pub(crate) Reached(BucketInUse) = "bucket-node",
-    const IN_BACKUPS: bool = false;
     const IS_BOOKKEEPING: bool = true;
 }
 

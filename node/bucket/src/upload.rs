@@ -29,7 +29,6 @@ pub(crate) struct Uploads;
 impl Kind for Uploads {
     type Body = BucketUpload;
     const NAME: &'static str = "bucket-upload";
-    const IN_BACKUPS: bool = false;
     const IS_BOOKKEEPING: bool = true;
 
     fn redact(body: BucketUpload) -> BucketUpload {

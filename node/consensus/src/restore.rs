@@ -13,10 +13,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metadata::backup::{self, Incarnation};
+use metadata::backup::{Incarnation, Restoration};
 use metadata::ids::LogIndex;
 use metadata::invariants;
-use metadata::lineage::Rewriter;
 use metadata::view::ViewError;
 use openraft::vote::RaftLeaderId as _;
 use storage::error::StorageError;
@@ -277,31 +276,12 @@ fn rewrite(
         membership: convert::encode_membership(&StoredMembership::new(Some(log_id), membership)),
     };
     let mut writer = SnapshotWriter::new(sink, &applied)?;
-    let mut lineage = Rewriter::new(
-        incarnation.cluster_id.clone(),
-        index,
-        fork.unwrap_or((index, None)),
-    );
-    // Of the record which names the cluster. It has the lowest key.
-    let (mut level, mut parent) = (None, String::new());
+    let mut restoration = Restoration::new(incarnation.clone(), index, fork);
     let mut copy = |key: &[u8], value: &[u8]| {
-        if let Some(new) = lineage
-            .due(&parent, Some((key, value)))
-            .or(Err(NOT_OF_A_BACKUP))?
-        {
-            writer.record(lineage.key(), &new)?;
-        }
-        match backup::restored(key, value, incarnation).or(Err(NOT_OF_A_BACKUP))? {
-            None if key == lineage.key() => Ok(()),
-            None => writer.record(key, value),
-            Some(new) => {
-                level = backup::feature_level_of(&new).ok();
-                parent = backup::cluster_of(key, value)
-                    .or(Err(NOT_OF_A_BACKUP))?
-                    .unwrap_or_default();
-                writer.record(key, &new)
-            }
-        }
+        let records = restoration.rewrite(key, value).or(Err(NOT_OF_A_BACKUP))?;
+        records
+            .iter()
+            .try_for_each(|(key, value)| writer.record(key, value))
     };
     let mut outcome = Ok(());
     while reader.next_frame(&mut |key, value| {
@@ -310,10 +290,10 @@ fn rewrite(
         }
     })? {}
     outcome?;
-    if let Some(new) = lineage.due(&parent, None).or(Err(NOT_OF_A_BACKUP))? {
-        writer.record(lineage.key(), &new)?;
+    let (last, level) = restoration.finish().or(Err(NOT_OF_A_BACKUP))?;
+    if let Some((key, value)) = last {
+        writer.record(&key, &value)?;
     }
-    let level = level.ok_or(NOT_OF_A_BACKUP)?;
     writer.finish()?;
     Ok((applied, level))
 }

@@ -13,7 +13,6 @@ macro_rules! kind {
         crate::plain_kind! {
             $(#[$doc])* pub $kind($body) = $name,
             const IS_BOOKKEEPING: bool = true;
-            const IN_BACKUPS: bool = false;
             const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
         }
     };

@@ -12,7 +12,7 @@ const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 
 crate::plain_kind! {
     /// Written by each recovery.
-    pub Former(FormerMembers) = "former-members", const IN_BACKUPS: bool = false; const IS_BOOKKEEPING: bool = true;
+    pub Former(FormerMembers) = "former-members", const IS_BOOKKEEPING: bool = true;
 }
 
 /// The record for a recovery from this state. It leaves out edges, from which no cluster is recovered.

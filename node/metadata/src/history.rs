@@ -19,7 +19,7 @@ use crate::view::{MetadataView, ViewError};
 const GAPS_MAX: usize = 1024;
 
 crate::plain_kind! {
-    StoredGaps(Gaps) = "history-gaps", const IN_BACKUPS: bool = false; const IS_BOOKKEEPING: bool = true;
+    StoredGaps(Gaps) = "history-gaps", const IS_BOOKKEEPING: bool = true;
 }
 
 /// Empty below feature level 6.

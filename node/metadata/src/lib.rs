@@ -51,6 +51,7 @@ pub mod imageset;
 pub mod invariants;
 pub mod keep;
 pub mod key;
+pub mod kinds;
 pub mod lineage;
 pub mod log;
 pub mod managed;

@@ -11,7 +11,6 @@ crate::plain_kind! {
     /// By node ID.
     pub Managed(ManagedNode) = "autopilot-node",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
-    const IN_BACKUPS: bool = false;
     const IS_BOOKKEEPING: bool = true;
 }
 

@@ -10,6 +10,7 @@ use crate::command::{Command, DeleteResource, PutResource};
 use crate::feature_level::{RESOURCES_LEVEL, guards_if};
 use crate::ids::LogIndex;
 use crate::key::{self, Reader, Table};
+use crate::kinds;
 use crate::log::{self, MetadataLog};
 use crate::record::RevisionRecord;
 use crate::scan;
@@ -31,7 +32,8 @@ pub const ABSENT: LogIndex = LogIndex(0);
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// A type of resource. It is implemented by the resource's protobuf message, or by a wrapper of it.
+/// A type of resource. It is implemented by the resource's protobuf message, or by a wrapper of it. List it in
+/// [`kinds::KINDS`].
 pub trait Kind {
     /// The stored message.
     type Body: Message + Default;
@@ -39,8 +41,11 @@ pub trait Kind {
     const NAME: &'static str;
     /// The feature level at which every node acts on this kind.
     const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
-    /// Whether backups contain it.
-    const IN_BACKUPS: bool = true;
+    /// Whether backups contain it. [`kinds::KINDS`] decides, and a kind that it lacks is backed up.
+    const IN_BACKUPS: bool = match kinds::find(Self::NAME) {
+        Some(declared) => declared.is_in_backups(),
+        None => true,
+    };
     /// Progress that the cluster notes for itself: writing it makes no event and leaves [`revision`] as it is.
     const IS_BOOKKEEPING: bool = false;
 
@@ -108,6 +113,15 @@ pub fn put_command<K: Kind>(
     body: K::Body,
     expected: Option<LogIndex>,
 ) -> Result<PutResource, Invalid> {
+    const {
+        if let Some(declared) = kinds::find(K::NAME) {
+            assert!(
+                declared.is_in_backups() == K::IN_BACKUPS
+                    && declared.is_bookkeeping() == K::IS_BOOKKEEPING,
+                "this kind contradicts its entry in metadata::kinds"
+            );
+        }
+    }
     K::validate(name, &body)?;
     if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > K::MAX_BYTES {
         return Err(Invalid(format!(

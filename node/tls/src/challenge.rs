@@ -25,7 +25,6 @@ pub(crate) struct Challenges {
 impl Kind for Challenges {
     type Body = AcmeChallenge;
     const NAME: &'static str = "acme-challenge";
-    const IN_BACKUPS: bool = false;
 
     fn redact(body: AcmeChallenge) -> AcmeChallenge {
         body

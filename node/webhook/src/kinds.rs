@@ -2,6 +2,7 @@
 
 use access::Name;
 use metadata::event::{self, Event};
+use metadata::kinds::KINDS;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
@@ -16,11 +17,9 @@ const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
 /// The actions of the events that have a repository.
 const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
     tag.set tag.delete tag.restore";
-/// What comes before the dot in the other actions.
-const OBJECTS: &str = "acme-challenge allowed-host audit-retention auth autopilot backup backup-schedule bucket certs cluster content \
-    description disabled gc grant immutable leader logout member membership node password-policy placement quota rebalance release \
-    replication retention robot scan scrub secret signature snapshot-export snapshot-import sso-identity sync token trusted-key \
-    upgrade-hold upstream user user-lock user-removal webhook";
+/// What comes before the dot in the other actions, apart from the kinds of resources.
+const OBJECTS: &str =
+    "backup certs cluster content gc leader member node placement rebalance replication scrub";
 const DEFAULT_BACKLOG: u64 = 100_000;
 const PATTERNS_MAX: usize = 64;
 
@@ -117,7 +116,10 @@ pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
             .split_once('.')
             .map(|(object, _)| object)
             .or(pattern.ends_with('*').then_some(*pattern));
-        let is_of_cluster = object.is_some_and(|object| any(OBJECTS, object));
+        let is_of_cluster = object.is_some_and(|object| {
+            let mut audited = KINDS.iter().filter(|kind| !kind.is_bookkeeping());
+            any(OBJECTS, object) || audited.any(|kind| glob_matches(object, kind.name))
+        });
         !(any(CONTENT_ACTIONS, pattern) || (webhook.repositories.is_empty() && is_of_cluster))
     })
 }

@@ -35,7 +35,6 @@ metadata::plain_kind! {
     Progress(BackupProgress) = "backup-progress",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
-    const IN_BACKUPS: bool = false;
 }
 
 /// Checks a schedule from a command or a configuration.

@@ -2,6 +2,8 @@
 
 mod audit;
 mod backups;
+mod dry_runs;
+mod kinds;
 mod plans;
 mod tokens;
 mod usage;

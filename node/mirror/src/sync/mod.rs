@@ -109,8 +109,6 @@ impl Kind for Progress {
     type Body = SyncProgress;
     const NAME: &'static str = "sync-progress";
     const IS_BOOKKEEPING: bool = true;
-    /// Without it a rule is paused, so a restored or recovered cluster does not push old tags over newer ones.
-    const IN_BACKUPS: bool = false;
 
     fn redact(body: SyncProgress) -> SyncProgress {
         body

@@ -1,0 +1,186 @@
+//! Every kind of resource: whether it is backed up, what a restore does to it, and who may read it.
+//!
+//! The list decides what backups hold. `tests/tidy` fails if it lacks a kind or differs from the manual, and the tests of `admin`
+//! compare it with a real backup, restore, `get` and `apply`.
+
+/// The part of a backup that holds a kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backup {
+    /// Accounts, permissions and secrets.
+    Access,
+    /// Rules and other settings, with the state that belongs to them.
+    Settings,
+    /// Records of past activity.
+    Records,
+    /// Not in backups, but a cluster that is loaded from its bucket keeps it. Its name must start with `bucket`.
+    BucketOnly,
+    /// Not in backups.
+    No,
+}
+
+/// The effect of restoring a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restore {
+    /// Unchanged and active.
+    Kept,
+    /// Unchanged, but inactive until an operator resumes it.
+    Paused,
+    /// The restore adds to it.
+    Extended,
+    /// Absent from the restored cluster.
+    Dropped,
+}
+
+/// The readers of stored resources. A command that shows something derived from them, such as `scan show`, checks rights itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readers {
+    /// Bookkeeping, which is neither in `get` nor in the audit log.
+    Cluster,
+    /// Not in `get`, but its changes are audit events.
+    AuditLog,
+    /// Also in `get`, for administrators.
+    Admins,
+    /// Also in `get` for owners, as far as it concerns their patterns.
+    Owners,
+}
+
+/// One entry of [`KINDS`].
+#[derive(Clone, Copy, Debug)]
+pub struct Declaration {
+    /// [`crate::resource::Kind::NAME`].
+    pub name: &'static str,
+    /// Decides [`crate::resource::Kind::IN_BACKUPS`].
+    pub backup: Backup,
+    /// Must agree with the restore code.
+    pub restore: Restore,
+    /// Must agree with `get` and with [`crate::resource::Kind::IS_BOOKKEEPING`].
+    pub readers: Readers,
+    /// The words for it in the tables of `deploy/docs/backup.md`, without a comma. Related kinds share them.
+    pub topic: &'static str,
+}
+
+impl Declaration {
+    /// True if backups contain the kind.
+    pub const fn is_in_backups(&self) -> bool {
+        !matches!(self.backup, Backup::BucketOnly | Backup::No)
+    }
+
+    /// True if writing the kind makes no event.
+    pub const fn is_bookkeeping(&self) -> bool {
+        matches!(self.readers, Readers::Cluster)
+    }
+}
+
+/// `None` for a kind that a test or another program has defined.
+pub(crate) const fn find(name: &str) -> Option<&'static Declaration> {
+    let mut rest = KINDS;
+    while let [first, others @ ..] = rest {
+        if first.name.eq_ignore_ascii_case(name) {
+            return Some(first);
+        }
+        rest = others;
+    }
+    None
+}
+
+const fn kind(
+    name: &'static str,
+    backup: Backup,
+    restore: Restore,
+    readers: Readers,
+    topic: &'static str,
+) -> Declaration {
+    Declaration {
+        name,
+        backup,
+        restore,
+        readers,
+        topic,
+    }
+}
+
+/// All kinds, in the order of the manual.
+#[rustfmt::skip]
+pub const KINDS: &[Declaration] = &[
+    kind("user", Backup::Access, Restore::Kept, Readers::Admins, "accounts with their password and token hashes"),
+    kind("robot", Backup::Access, Restore::Kept, Readers::Owners, "accounts with their password and token hashes"),
+    kind("token", Backup::Access, Restore::Kept, Readers::Admins, "accounts with their password and token hashes"),
+    kind("sso-identity", Backup::Access, Restore::Kept, Readers::Admins, "single sign-on identities"),
+    kind("disabled", Backup::Access, Restore::Kept, Readers::Admins, "disabled and locked accounts"),
+    kind("user-lock", Backup::Access, Restore::Kept, Readers::Admins, "disabled and locked accounts"),
+    kind("membership", Backup::Access, Restore::Kept, Readers::Admins, "groups"),
+    kind("grant", Backup::Access, Restore::Kept, Readers::Owners, "grants"),
+    kind("password-policy", Backup::Access, Restore::Kept, Readers::Admins, "the password policy"),
+    kind("auth", Backup::Access, Restore::Kept, Readers::AuditLog, "whether a login is required"),
+    kind("trusted-key", Backup::Access, Restore::Kept, Readers::Admins, "trusted snapshot keys"),
+    kind("secret", Backup::Access, Restore::Kept, Readers::AuditLog, "the encrypted stored secrets"),
+
+    kind("immutable", Backup::Settings, Restore::Kept, Readers::Owners, "immutable tags"),
+    kind("quota", Backup::Settings, Restore::Kept, Readers::Owners, "quotas"),
+    kind("quota-usage", Backup::Settings, Restore::Kept, Readers::Cluster, "quotas"),
+    kind("quota-blob", Backup::Settings, Restore::Kept, Readers::Cluster, "quotas"),
+    // Only `init --restore` pauses them.
+    kind("retention", Backup::Settings, Restore::Paused, Readers::Owners, "retention rules"),
+    kind("retention-pause", Backup::Settings, Restore::Kept, Readers::AuditLog, "retention rules"),
+    kind("scan", Backup::Settings, Restore::Kept, Readers::Owners, "scan and signature rules"),
+    kind("signature", Backup::Settings, Restore::Kept, Readers::Owners, "scan and signature rules"),
+    kind("imageset", Backup::Settings, Restore::Kept, Readers::Owners, "image sets"),
+    kind("imageset-member", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),
+    kind("imageset-keep", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),
+    kind("imageset-origin", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),
+    kind("imageset-progress", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),
+    kind("description", Backup::Settings, Restore::Kept, Readers::AuditLog, "repository descriptions"),
+    kind("webhook", Backup::Settings, Restore::Kept, Readers::Owners, "webhooks with their positions"),
+    kind("webhook-progress", Backup::Settings, Restore::Kept, Readers::Cluster, "webhooks with their positions"),
+    kind("allowed-host", Backup::Settings, Restore::Kept, Readers::Owners, "allowed webhook hosts"),
+    kind("upstream", Backup::Settings, Restore::Kept, Readers::Admins, "upstreams"),
+    kind("sync", Backup::Settings, Restore::Paused, Readers::Admins, "sync rules"),
+    kind("backup-schedule", Backup::Settings, Restore::Paused, Readers::AuditLog, "the backup schedule"),
+    // These keep their regions, as image sets do, although the placement rules are dropped.
+    kind("route", Backup::Settings, Restore::Kept, Readers::Admins, "routes"),
+    kind("survival-goal", Backup::Settings, Restore::Kept, Readers::AuditLog, "the survival goal"),
+    kind("autopilot", Backup::Settings, Restore::Kept, Readers::AuditLog, "autopilot's settings"),
+    kind("upgrade-hold", Backup::Settings, Restore::Kept, Readers::AuditLog, "an upgrade hold"),
+
+    kind("pull", Backup::Records, Restore::Kept, Readers::Cluster, "pull times"),
+    kind("cached-manifest", Backup::Records, Restore::Kept, Readers::Cluster, "pull times"),
+    kind("clock-offset", Backup::Records, Restore::Kept, Readers::Cluster, "pull times"),
+    kind("token-use", Backup::Records, Restore::Kept, Readers::Cluster, "when tokens were last used"),
+    kind("scan-result", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
+    kind("scan-database", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
+    kind("scan-request", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
+    kind("release", Backup::Records, Restore::Kept, Readers::AuditLog, "releases"),
+    kind("forgotten-tags", Backup::Records, Restore::Kept, Readers::Cluster, "how far tag history reaches"),
+    kind("snapshot-export", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
+    kind("snapshot-state", Backup::Records, Restore::Kept, Readers::Cluster, "past exports and imports"),
+    kind("snapshot-import", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
+    kind("storage-import", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
+    kind("audit-retention", Backup::Records, Restore::Kept, Readers::AuditLog, "the audit log with its limits"),
+    kind("kept-event", Backup::Records, Restore::Kept, Readers::Cluster, "the audit log with its limits"),
+    kind("kept-chain", Backup::Records, Restore::Kept, Readers::Cluster, "the audit log with its limits"),
+    kind("lineage", Backup::Records, Restore::Extended, Readers::Cluster, "the clusters that this one came from"),
+
+    // Without it a rule is paused, so a restored or recovered cluster does not push old tags over newer ones.
+    kind("sync-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
+    kind("backup-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
+    kind("pulls-since", Backup::No, Restore::Dropped, Readers::Cluster, "since when pulls are recorded"),
+    kind("logout", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
+    kind("user-removal", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
+    kind("acme-challenge", Backup::No, Restore::Dropped, Readers::AuditLog, "open ACME challenges"),
+    kind("lost-regions", Backup::No, Restore::Dropped, Readers::AuditLog, "the state of the old nodes and regions"),
+    kind("autopilot-node", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+    kind("former-members", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+    kind("history-gaps", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+    kind("imageset-report", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+    kind("admin-guard", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+
+    kind("bucket", Backup::BucketOnly, Restore::Dropped, Readers::AuditLog, "the state of the bucket"),
+    kind("bucket-node", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-upload", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-history", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-trash", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-object", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-damage", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-scrub", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-versions", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+];
