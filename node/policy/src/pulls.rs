@@ -34,7 +34,7 @@ type Image = (RepositoryName, Digest);
 
 metadata::plain_kind! {
     /// Not in backups: a restored cluster lacks the pulls since.
-    PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true; const IN_BACKUPS: bool = false;
+    PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true;
 }
 
 pub(crate) fn known_since(
