@@ -114,7 +114,7 @@ fn self_test() {
         let Some(x) = "no".strip_prefix("n");"#;
     assert_eq!(in_code(code), ["a", "ELSEWHERE", "d", "e"]);
     let row = in_row(
-        "| Other | x |\n| Row | A, the [b](b.md#c), [d](d.md) |\n",
+        "| Other | x |\n| Row | A, the [b](page#c), [d](page) |\n",
         "Row",
     );
     assert_eq!(Vec::from_iter(&row), ["a", "d", "the b"]);
