@@ -78,7 +78,9 @@ fn in_one_line(page: &str) -> String {
 
 /// For a failed command about images: people paste names as docker knows them.
 pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
-    const COMMANDS: [&str; 7] = ["grant", "repo", "tag", "manifest", "scan", "usage", "can-i"];
+    const COMMANDS: [&str; 8] = [
+        "grant", "repo", "tag", "manifest", "scan", "usage", "can-i", "explain",
+    ];
     let words = words.iter().filter_map(|word| word.to_str());
     let mut names = words.skip_while(|word| !COMMANDS.contains(word));
     let mut is_value = false;
@@ -86,7 +88,8 @@ pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
         let is_name = !std::mem::replace(&mut is_value, word.starts_with('-'));
         let (host, rest) = word.split_once('/').filter(|_| is_name)?;
         let is_host = host.starts_with(char::is_alphanumeric) && host.contains(['.', ':']);
-        (is_host && !rest.starts_with('/'))
+        let is_network = rest.parse::<u8>().is_ok();
+        (is_host && !is_network && !rest.starts_with('/'))
             .then(|| format!("if {host} is this registry, leave out the host: {rest}"))
     })
 }
@@ -263,6 +266,7 @@ mod tests {
             "clusterctl tag list shop/api:v1.2",
             "clusterctl tag list a --secret-file a.b/c",
             "clusterctl import a.b/c",
+            "clusterctl route explain 10.0.0.0/8",
         ] {
             assert_eq!(hint(line), None, "{line}");
         }

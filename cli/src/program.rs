@@ -9,7 +9,7 @@ use crate::review;
 /// Every command is in one.
 const TASKS: [(&str, &[&str]); 8] = [
     ("Log in", &["login", "logout", "whoami"]),
-    ("Images", &["repo", "tag", "manifest", "release"]),
+    ("Images", &["repo", "tag", "manifest", "explain", "release"]),
     (
         "Rules",
         &[
@@ -76,12 +76,13 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
 ];
 
-const EXAMPLES: [(&str, &str); 24] = [
+const EXAMPLES: [(&str, &str); 25] = [
     ("login", "https://registry.example.com --username ann"),
     ("repo list", "shop/"),
     ("tag list", "shop/api"),
     ("tag delete", "shop/api:pr-17 --dry-run"),
     ("tag restore", "shop/api:stable --revision 4711"),
+    ("explain", "shop/api:stable --as robot:shop.ci"),
     ("release apply", "release.toml --strict"),
     ("release rewind", "'shop/*' --to '2h ago' --dry-run"),
     ("immutable add", "'shop/*' 'v*' --strict"),

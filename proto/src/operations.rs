@@ -208,7 +208,7 @@ pub const OPERATIONS: &[Operation] = &[
     ]),
     row("Policies/ApplyRelease",      Push,     Deletes, &["apply_release"],       &["release apply"]),
     row("Policies/EnsureScan",        Push,     NoPlan,  &[],                      &["scan wait"]),
-    row("Policies/Explain",           Pull,     NoPlan,  &[],                      &[]),
+    row("Policies/Explain",           Pull,     NoPlan,  &["explain_image"],       &["explain"]),
     row("Policies/FindVulnerability", Pull,     NoPlan,  &["find_vulnerability", "list_vulnerable_images"], &["scan find"]),
     row("Policies/Get",               Owner,    NoPlan,  &["list_resources"],      &[
         "get", "immutable list", "quota list", "retention list", "route list", "scan list", "signature list", "snapshot trust list",

@@ -46,6 +46,7 @@ OPEN = {
     "Policies/Apply": ("owner", "immutable add shop/app --dry-run"),
     "Policies/ApplyRelease": ("push", "release apply next.json --dry-run"),
     "Policies/EnsureScan": ("push", "scan wait shop/app:live"),
+    "Policies/Explain": ("pull", "explain shop/app:live"),
     "Policies/Inspect": ("pull", "scan show shop/app:live"),
     "Policies/Remove": ("owner", "immutable remove shop/* v* --dry-run"),
     "Policies/RequestScan": ("maintain", "scan run shop/app:live"),

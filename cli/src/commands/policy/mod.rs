@@ -1,6 +1,7 @@
 //! Commands for policies, releases and documents. A command that adds a rule applies a document of one entry.
 
 pub(crate) mod documents;
+pub(crate) mod explain;
 pub(crate) mod release;
 pub(crate) mod retention;
 pub(crate) mod rules;
@@ -46,6 +47,8 @@ pub(crate) enum Command {
     Diff(documents::Files),
     /// Print resources as a file for `apply`.
     Get(documents::Get),
+    /// Show what keeps an image, where it is stored, and whether it can be pulled and pushed.
+    Explain(explain::Arguments),
 }
 
 pub(crate) async fn run(endpoints: &Endpoints, format: Format, command: Command) -> Outcome {
@@ -59,6 +62,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format, command: Command)
         Command::Apply(files) => documents::apply(endpoints, format, files).await,
         Command::Diff(files) => documents::diff(endpoints, format, files).await,
         Command::Get(get) => documents::get(endpoints, format, get).await,
+        Command::Explain(wanted) => explain::run(endpoints, format, wanted).await,
     }
 }
 

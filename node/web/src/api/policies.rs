@@ -3,8 +3,8 @@
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use proto::admin::{
-    AccessChange, AffectedImages, ApplyReply, ApplyRequest, ImageVerdict, NamedRelease, Releases,
-    RetainReply, RewindReply, RewindRequest, ScanOverview,
+    AccessChange, AffectedImages, ApplyReply, ApplyRequest, ExplainImageRequest, ImageExplanation,
+    ImageVerdict, NamedRelease, Releases, RetainReply, RewindReply, RewindRequest, ScanOverview,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,6 +22,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(list_resources, remove_resource))
         .routes(routes!(run_retention))
         .routes(routes!(get_verdict))
+        .routes(routes!(explain_image))
         .routes(routes!(request_scan))
         .routes(routes!(list_vulnerable_images))
         .routes(routes!(find_vulnerability))
@@ -170,6 +171,33 @@ async fn get_verdict(
         call.services
             .governance
             .inspect(&call.who, &name, &reference)
+            .await?,
+    ))
+}
+
+#[derive(Deserialize, IntoParams)]
+struct AskedAs {
+    /// Such as `robot:ci` or `anonymous`; the caller by default. Owners may name their robots.
+    #[serde(rename = "as")]
+    principal: Option<String>,
+}
+
+/// Show what keeps an image, where it is stored, and whether it can be pulled and pushed.
+#[utoipa::path(get, path = "/repositories/{name}/-/images/{reference}/explanation", tag = "policies", params(AskedAs), responses((status = OK, body = ImageExplanation)))]
+async fn explain_image(
+    call: Extension<Call>,
+    Path((repository, reference)): Path<(String, String)>,
+    Query(asked): Query<AskedAs>,
+) -> Result<Json<ImageExplanation>> {
+    let request = ExplainImageRequest {
+        repository,
+        reference,
+        principal: asked.principal.unwrap_or_default(),
+    };
+    Ok(Json(
+        call.services
+            .governance
+            .explain(&call.who, &request)
             .await?,
     ))
 }

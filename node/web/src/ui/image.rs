@@ -9,7 +9,10 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use policy::scan::parse_severity;
-use proto::admin::{AffectedImages, ImageVerdict, ScanOverview, ShownFinding};
+use proto::admin::{
+    AffectedImages, ExplainImageRequest, ImageExplanation, ImageVerdict, ScanOverview, ShownFinding,
+};
+use responses::HttpError;
 use serde::Deserialize;
 
 use super::content::{Scope, kind_of, pull_command};
@@ -44,6 +47,9 @@ struct Wanted {
     fixable: bool,
     skip: usize,
     after: String,
+    /// Whose access to explain; empty: the visitor's.
+    #[serde(rename = "as")]
+    principal: String,
 }
 
 impl Wanted {
@@ -64,6 +70,9 @@ struct ImagePage<'a> {
     reference: &'a str,
     image: Image,
     verdict: ImageVerdict,
+    /// Or why there is none.
+    explanation: std::result::Result<ImageExplanation, String>,
+    may_ask_as: bool,
     /// One page of those that match.
     findings: Vec<ShownFinding>,
     matching: usize,
@@ -88,6 +97,13 @@ fn file_name(text: &str) -> String {
 }
 
 impl ImagePage<'_> {
+    /// Why the visitor's own pull would be refused.
+    fn refusal(&self) -> Option<&str> {
+        let pull = self.explanation.as_ref().ok()?.pull.as_ref()?;
+        let is_own = self.wanted.principal.trim().is_empty();
+        Some(pull.reason.as_str()).filter(|_| is_own && pull.outcome == "refused")
+    }
+
     fn file_url(&self, kind: &str, layer: &Layer) -> String {
         let extension = ["json", "xml"]
             .into_iter()
@@ -127,6 +143,12 @@ async fn image(
         .inspect(&call.who, &name, &image.digest)
         .await
         .unwrap_or_default();
+    let question = ExplainImageRequest {
+        repository: name.clone(),
+        reference: reference.clone(),
+        principal: wanted.principal.trim().to_owned(),
+    };
+    let explanation = governance.explain(&call.who, &question).await;
     let matching = verdict
         .scans
         .iter()
@@ -141,6 +163,8 @@ async fn image(
             .collect(),
         matching: matching.count(),
         verdict,
+        explanation: explanation.map_err(|error| HttpError::from(error).message().to_owned()),
+        may_ask_as: call.who.is_manager(),
         wanted,
         may_scan: governance.may_scan(&call.who, &oci::RepositoryName::parse(&name)?),
         scope: Scope::of(&call, &name)?,
