@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::policy::{Policies, Rules, scan};
-use metadata::policy::{self, Immutables};
+use metadata::keep::{Reason, Reasons};
+use metadata::policy;
 use metadata::query::browse::Attached;
 use metadata::view::MetadataView;
 use metadata::{query, resource};
@@ -78,6 +79,21 @@ fn attachments(
     Ok(found)
 }
 
+fn protections(reasons: &Reasons<'_>, tag: &Tag, digest: Digest) -> Result<TagState> {
+    let mut state = TagState::default();
+    let by_digest = reasons.sets_naming(&Reference::Digest(digest))?;
+    for reason in reasons.of_tag(tag)?.into_iter().chain(by_digest) {
+        match reason {
+            Reason::Immutable { rule, .. } if state.immutable_by.is_empty() => {
+                state.immutable_by = rule
+            }
+            Reason::Set { .. } => state.is_in_image_set = true,
+            _ => {}
+        }
+    }
+    Ok(state)
+}
+
 /// The image itself, or an index's platforms.
 fn scanned_images(
     view: &dyn MetadataView,
@@ -121,10 +137,8 @@ impl States {
         name: &RepositoryName,
         tags: &mut [ListedTag],
     ) -> Result<Pending> {
-        let (immutable, revision) = (
-            policy::matching::<Immutables>(view, name)?,
-            resource::revision(view)?,
-        );
+        let reasons = Reasons::of(view, name)?;
+        let revision = resource::revision(view)?;
         let has_scans = !resource::list::<policy::ScanResults>(view, "", None, 1)?.is_empty();
         let mut rows = Vec::new();
         for listed in tags {
@@ -135,13 +149,10 @@ impl States {
             );
             let pulls = self.policies.pulls_of(view, name, digest)?;
             let mut state = TagState {
-                immutable_by: policy::immutable_by(&immutable, &tag)
-                    .unwrap_or_default()
-                    .to_owned(),
                 pulls: pulls.count,
                 pulled_unix_ms: Some(pulls.unix_ms).filter(|ms| *ms > 0),
                 attachments: attachments(view, name, &digest)?,
-                ..TagState::default()
+                ..protections(&reasons, &tag, digest)?
             };
             let images = if has_scans {
                 scanned_images(view, name, listed, digest)?

@@ -1,5 +1,6 @@
 //! What `explain` tells whom.
 
+use admin::catalog::{Query, TagOrder};
 use admin::{AdminError, Principal};
 use proto::admin::{ExplainImageRequest, ImageExplanation};
 use serde_json::json;
@@ -150,4 +151,29 @@ async fn it_says_who_deleted_an_image_and_that_a_blob_is_unreadable() {
         .unwrap();
     assert_eq!(pull.outcome, "refused");
     assert!(pull.reason.contains(&layer.to_string()), "{pull:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_of_tags_marks_what_a_set_names() {
+    let by_digest = format!("shop/web@{}", IMAGES[1].digest);
+    let steps = [
+        Step::Push("shop/web", "v2", 1),
+        Step::Push("shop/web", "v3", 2),
+        set(Actor::Owner, &["shop/web:v1", &by_digest]),
+    ];
+    let (world, _) = take(&steps).await;
+    let query = Query {
+        limit: 10,
+        ..Query::default()
+    };
+    let page = world
+        .catalog
+        .tags(&Principal::Operator, "shop/web", query, TagOrder::default())
+        .await
+        .unwrap();
+    let marks = page
+        .tags
+        .iter()
+        .map(|tag| tag.state.as_ref().unwrap().is_in_image_set);
+    assert_eq!(Vec::from_iter(marks), [true, true, false]);
 }
