@@ -6,7 +6,7 @@ use metadata::imageset::ImageSets;
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::view::MetadataView;
 use metadata::{query, resource};
-use oci::{Digest, Tag};
+use oci::{Digest, RepositoryName, Tag};
 use policy::retention::{self, Outlook};
 use proto::admin::{ImageExplanation, KeepReason};
 
@@ -32,86 +32,61 @@ impl Question {
                 .is_some_and(|set| authority.sees::<ImageSets>(&set)))
     }
 
-    /// `kept_tag` is the tag that a retention rule keeps.
+    /// The kind and the name of a reason. The name is empty if the caller may not know it.
+    fn identify(&self, view: &dyn MetadataView, reason: &Reason) -> Result<(&'static str, String)> {
+        Ok(match reason {
+            Reason::Tag(tag) => ("tag", tag.to_string()),
+            Reason::Index(index) => ("index", index.to_string()),
+            Reason::Subject(subject) => ("subject", subject.to_string()),
+            // A refused push names the rule too.
+            Reason::Immutable { rule, .. } => ("immutable", rule.clone()),
+            Reason::Set { name, .. } if self.may_see_set(view, name)? => ("imageset", name.clone()),
+            Reason::Set { .. } => ("imageset", String::new()),
+            Reason::Retention { rule, .. } if self.may_see_rules() => ("retention", rule.clone()),
+            Reason::Retention { .. } => ("retention", String::new()),
+        })
+    }
+
+    /// `kept_tag` is the tag that the reason keeps, if it is about one.
     fn describe(
         &self,
         view: &dyn MetadataView,
         reason: &Reason,
         kept_tag: Option<&Tag>,
     ) -> Result<KeepReason> {
-        let side = |by_owner: bool| {
-            if by_owner {
+        let (kind, name) = self.identify(view, reason)?;
+        let what = match (reason, kept_tag) {
+            (
+                Reason::Set {
+                    is_attached: true, ..
+                },
+                _,
+            ) => "the image that it is attached to".to_owned(),
+            (_, Some(tag)) => format!("the tag {tag}"),
+            (_, None) => "it".to_owned(),
+        };
+        let side = |by_owner: &bool| {
+            if *by_owner {
                 "an owner's"
             } else {
                 "an administrator's"
             }
         };
-        let (kind, name, text) = match reason {
-            Reason::Tag(tag) => (
-                "tag",
-                tag.to_string(),
-                format!("the tag {tag} points to it"),
-            ),
-            Reason::Index(index) => (
-                "index",
-                index.to_string(),
-                format!("the index {index} lists it"),
-            ),
-            Reason::Subject(subject) => (
-                "subject",
-                subject.to_string(),
-                format!("it is attached to {subject}"),
-            ),
-            // A refused push names the rule too.
-            Reason::Immutable { rule, tag, .. } => (
-                "immutable",
-                rule.clone(),
-                format!("the rule {rule} makes the tag {tag} immutable"),
-            ),
-            Reason::Set {
-                name,
-                by_owner,
-                is_attached,
-            } => {
-                let what = if *is_attached {
-                    "the image that it is attached to"
-                } else {
-                    "it"
-                };
-                if self.may_see_set(view, name)? {
-                    (
-                        "imageset",
-                        name.clone(),
-                        format!("the image set {name} keeps {what}"),
-                    )
-                } else {
-                    (
-                        "imageset",
-                        String::new(),
-                        format!("{} image set keeps {what}", side(*by_owner)),
-                    )
-                }
+        let text = match reason {
+            Reason::Tag(_) => format!("the tag {name} points to it"),
+            Reason::Index(_) => format!("the index {name} lists it"),
+            Reason::Subject(_) => format!("it is attached to {name}"),
+            Reason::Immutable { tag, .. } => {
+                format!("the rule {name} makes the tag {tag} immutable")
             }
-            Reason::Retention {
-                rule,
-                by_owner,
-                condition,
-            } => {
-                let what = kept_tag.map_or("it".to_owned(), |tag| format!("the tag {tag}"));
-                if self.may_see_rules() {
-                    (
-                        "retention",
-                        rule.clone(),
-                        format!("the retention rule {rule} keeps {what}: {condition}"),
-                    )
-                } else {
-                    (
-                        "retention",
-                        String::new(),
-                        format!("{} retention rule keeps {what} for now", side(*by_owner)),
-                    )
-                }
+            Reason::Set { by_owner, .. } if name.is_empty() => {
+                format!("{} image set keeps {what}", side(by_owner))
             }
+            Reason::Set { .. } => format!("the image set {name} keeps {what}"),
+            Reason::Retention { by_owner, .. } if name.is_empty() => {
+                format!("{} retention rule keeps {what} for now", side(by_owner))
+            }
+            Reason::Retention { .. } => format!("the retention rule {name} keeps {what}: {reason}"),
         };
         let stopped = Deleter::ALL
             .into_iter()
@@ -181,26 +156,34 @@ impl Governance {
                 because(why)
             ));
         }
-        if let Some(record) = query::manifest(view, name, &digest)?
-            && let Some(since) = record.unneeded_since
-            && let Some(lifetime_ms) = self
-                .registry
-                .untagged_lifetime_ms(name, record.lost_subject)
-            && !of_manifest
-                .iter()
-                .any(|reason| reason.stops(Deleter::Collection))
+        if !of_manifest
+            .iter()
+            .any(|reason| reason.stops(Deleter::Collection))
         {
-            let left_ms = since
-                .plus_ms(lifetime_ms)
-                .0
-                .saturating_sub(query::time(view)?.0.0);
-            let left =
-                humantime::format_duration(Duration::from_secs(left_ms.div_ceil(60_000) * 60));
-            reply.deletions.push(format!(
-                "garbage collection deletes the untagged manifest in {left}"
-            ));
+            reply.deletions.extend(self.collection(view, name, digest)?);
         }
         Ok(())
+    }
+
+    /// When garbage collection deletes a manifest that nothing keeps.
+    fn collection(
+        &self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        digest: Digest,
+    ) -> Result<Option<String>> {
+        let due = query::manifest(view, name, &digest)?.and_then(|record| {
+            let lifetime_ms = self
+                .registry
+                .untagged_lifetime_ms(name, record.lost_subject)?;
+            Some(record.unneeded_since?.plus_ms(lifetime_ms))
+        });
+        let (now, _) = query::time(view)?;
+        Ok(due.map(|due| {
+            let minutes = due.0.saturating_sub(now.0).div_ceil(60_000);
+            let left = humantime::format_duration(Duration::from_secs(minutes * 60));
+            format!("garbage collection deletes the untagged manifest in {left}")
+        }))
     }
 }
 

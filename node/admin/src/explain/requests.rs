@@ -73,29 +73,12 @@ impl Governance {
             })
     }
 
-    /// `unreadable` is a blob of the image that no node can serve.
-    pub(super) async fn judge_pull(
+    /// The refusal of the scan and signature rules, with the principal's exemptions. The inner error: they could not be checked.
+    async fn judge_rules(
         &self,
         question: &Question,
-        stored: Option<Digest>,
-        unreadable: Option<Digest>,
-    ) -> Result<RequestVerdict> {
-        let Question {
-            name, reference, ..
-        } = question;
-        let access = self.judge_role(question, Role::Pull)?;
-        let target = self.cache.cached_target(name)?;
-        let digest = match stored {
-            _ if !access.is_allowed => return verdict("refused", access.reason),
-            Some(digest) => digest,
-            None if self.cache.may_fetch(name)? => {
-                return verdict(
-                    "unknown",
-                    "it is not stored here, so a pull asks the upstream",
-                );
-            }
-            None => return verdict("refused", "it does not exist"),
-        };
+        pull: &Pull<'_>,
+    ) -> Result<mirror::Result<Option<String>>> {
         let permissions = self.admin.look(|view| {
             let has_logins = resource::is_login_required(view)?;
             let subject = question.subject.as_ref().filter(|_| has_logins);
@@ -113,7 +96,31 @@ impl Governance {
         };
         let requester = Requester {
             is: &is,
-            ..Requester::anybody(reference)
+            ..Requester::anybody(&question.reference)
+        };
+        Ok(self.policies.refusal(pull, requester).await)
+    }
+
+    /// `unreadable` is a blob of the image that no node can serve.
+    pub(super) async fn judge_pull(
+        &self,
+        question: &Question,
+        stored: Option<Digest>,
+        unreadable: Option<Digest>,
+    ) -> Result<RequestVerdict> {
+        let name = &question.name;
+        let access = self.judge_role(question, Role::Pull)?;
+        let target = self.cache.cached_target(name)?;
+        let digest = match stored {
+            _ if !access.is_allowed => return verdict("refused", access.reason),
+            Some(digest) => digest,
+            None if self.cache.may_fetch(name)? => {
+                return verdict(
+                    "unknown",
+                    "it is not stored here, so a pull asks the upstream",
+                );
+            }
+            None => return verdict("refused", "it does not exist"),
         };
         let pull = Pull {
             repository: name,
@@ -134,7 +141,7 @@ impl Governance {
         } else {
             ""
         };
-        match (self.policies.refusal(&pull, requester).await, unreadable) {
+        match (self.judge_rules(question, &pull).await?, unreadable) {
             (Ok(Some(refusal)), _) => verdict("refused", format!("{refusal}{pending}")),
             (_, Some(blob)) if target.is_some() => verdict(
                 "unknown",

@@ -41,8 +41,7 @@ struct Item {
     protection: Option<Reason>,
 }
 
-/// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
-fn items(
+fn load(
     view: &dyn MetadataView,
     upstream: &str,
     now: Now,
@@ -70,6 +69,16 @@ fn items(
             item.protection = reasons.protecting_manifest(item.digest, Deleter::Eviction)?;
         }
     }
+    Ok(items)
+}
+
+/// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
+fn items(
+    view: &dyn MetadataView,
+    upstream: &str,
+    now: Now,
+) -> std::result::Result<Vec<Item>, ViewError> {
+    let mut items = load(view, upstream, now)?;
     items.sort_by_key(|item| {
         (
             item.protection.is_none(),

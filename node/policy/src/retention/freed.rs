@@ -82,15 +82,28 @@ pub(super) fn freed(
         }
     }
     freed.unlisted.retain(|(_, listed)| !gone.contains(listed));
-    for (digest, count) in released {
-        let size_bytes = query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
-        if query::referencing(view, name, &digest, count + 1)?.len() <= count
-            && !query::is_linked_by(view, &digest, |other| other != name)?
-        {
-            freed.bytes += size_bytes;
-        } else {
-            freed.shared_bytes += size_bytes;
-        }
-    }
+    freed.count_bytes(view, name, released)?;
     Ok(freed)
+}
+
+impl Freed {
+    /// `released` has each blob with the number of deleted manifests that name it.
+    fn count_bytes(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        released: HashMap<Digest, usize>,
+    ) -> Result<(), ViewError> {
+        for (digest, count) in released {
+            let size_bytes = query::blob(view, &digest)?.map_or(0, |blob| blob.size_bytes);
+            if query::referencing(view, name, &digest, count + 1)?.len() <= count
+                && !query::is_linked_by(view, &digest, |other| other != name)?
+            {
+                self.bytes += size_bytes;
+            } else {
+                self.shared_bytes += size_bytes;
+            }
+        }
+        Ok(())
+    }
 }
