@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from e2e.changes.operations import OPERATIONS, RELEASE, RETENTION, SHORTHANDS, WITHOUT_PLANS
+from e2e.changes.operations import OPERATIONS, RELEASE, RETENTION, SHORTHANDS, URL, WITHOUT_PLANS
 from harness import artifacts, interface, pki
 from harness.cluster import binary
 from harness.governance import now
@@ -175,6 +175,24 @@ def test_the_doors_agree_and_the_plan_is_what_happens(node, root, key, operation
         assert observed(before, after) == planned(plan) != {}, door
         results[door] = stage.general(after)
     assert results == dict.fromkeys(doors, results["operator"])
+
+
+def test_a_form_without_a_plan_makes_its_change_and_refuses_a_preview(node, root, name):
+    registry = caller(basic("root", root), node)
+    artifacts.image(registry, f"{name}/app", "live", text="LOW=1")
+    admin(node, "sync", "add", name, "--from", URL, "--repos", f"{name}-far")
+    headers = {"Content-Type": "application/x-www-form-urlencoded", "Origin": node.url}
+    for path, fields, status in [
+        ("gc/pause", {}, 303),
+        ("gc/resume", {}, 303),
+        (f"repositories/{name}/app/-/images/live/scan", {}, 303),
+        ("sync", {"name": name, "action": "run"}, 303),
+        (f"namespaces?pattern={name}/*", {"object": "robot", "name": "ci", "robot_role": "pull"}, 200),
+    ]:
+        preview = urlencode({**fields, "preview": "true"}).encode()
+        expect(registry.request("POST", f"/ui/{path}", headers, preview), 400)
+        expect(registry.request("POST", f"/ui/{path}", headers, urlencode(fields).encode()), status)
+    admin(node, "sync", "remove", name)
 
 
 def test_the_table_has_every_command_and_route_with_a_plan(node):

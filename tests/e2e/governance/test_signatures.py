@@ -8,7 +8,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from harness import artifacts, pki
-from harness.cluster import Cluster
+from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
 from harness.logins import PASSWORD, add_user, caller
@@ -112,6 +112,22 @@ def test_a_cache_verifies_what_its_upstream_has(cluster, name, tmp_path):
             403,
             200,
         ]
+
+
+def test_the_dry_run_of_a_release_fetches_signatures_from_the_upstream(cluster, name, tmp_path):
+    key, origin = pki.issue(tmp_path, "key"), cluster.registry()
+    cosign(origin, name, artifacts.image(origin, name, "v1"), key)
+    with Cluster(1) as cache:
+        node, registry = cache.nodes[0], cache.registry()
+        admin(node, "upstream", "add", "up", cluster.nodes[0].url)
+        admin(node, "signature", "set", "prod/*", "--key", public_key(key), "--require")
+        expect(registry.manifest(f"up/{name}", "v1"), 200)
+        wait_for(lambda: admin(node, "upstream", "list")[0]["cached_manifests"], "the image is cached", 10)
+        Path("release.toml").write_text(f'name = "r"\n[[tag]]\nsource = "up/{name}:v1"\ntarget = "prod/app:v1"')
+        plan = admin(node, "release", "apply", "release.toml", "--dry-run")["plan"]
+        expect(registry.manifest("prod/app", "v1"), 404)
+        admin(node, "release", "apply", "release.toml", "--plan", plan["id"], "--strict")
+        expect(registry.manifest("prod/app", "v1"), 200)
 
 
 @pytest.mark.full
