@@ -121,7 +121,12 @@ def team_seconds(bench: Any, count: int) -> dict[str, float]:
         listed = {"mediaType": OCI_MANIFEST, "digest": platform.digest, "size": len(platform.body)}
 
         def push(number: int) -> None:
-            index = {"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [listed], "annotations": {"n": str(number)}}
+            index = {
+                "schemaVersion": 2,
+                "mediaType": OCI_INDEX,
+                "manifests": [listed],
+                "annotations": {"n": str(number)},
+            }
             registry.push_manifest("ci/app", f"b{number}", json.dumps(index).encode(), OCI_INDEX)
 
         def measure(title: str, *command: str) -> None:
