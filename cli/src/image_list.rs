@@ -105,6 +105,7 @@ mod tests {
 
     #[test]
     fn bad_and_empty_input_is_refused() {
+        parse("kind: Pod\nspec:\n  containers:\n  - image: a:1\n  - image:\n".into()).unwrap_err();
         assert!(
             parse("a:1\n\nb: 2\n".into())
                 .unwrap_err()

@@ -66,12 +66,29 @@ impl RulesFile {
         let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
         let checked = input::Limits::SMALL.check_toml(&text);
         checked.map_err(|error| unusable(&error))?;
-        toml::from_str(&text).map_err(|error: toml::de::Error| unusable(&error.message()))
+        let file: RulesFile = toml::from_str(&text).map_err(|error| unusable(&error.message()))?;
+        match file.rules.iter().find_map(Rule::empty_key) {
+            Some(key) => Err(unusable(&format!("{key} has an empty value"))),
+            None => Ok(file),
+        }
     }
 
     /// The file, as [`RulesFile::read`] takes it.
     pub(crate) fn to_toml(&self) -> Result<String, CommandError> {
         toml::to_string(self).map_err(|error| CommandError::Refused(error.to_string()))
+    }
+}
+
+impl Rule {
+    /// The node takes an empty value for the default, which is weaker than what an unset variable was meant to say.
+    fn empty_key(&self) -> Option<&'static str> {
+        if self.acknowledge.trim().is_empty() {
+            Some("acknowledge")
+        } else if self.regions.iter().any(|region| region.trim().is_empty()) {
+            Some("regions")
+        } else {
+            None
+        }
     }
 }
 
@@ -90,6 +107,20 @@ impl From<Rule> for PlacementRule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_value_is_not_taken_for_the_default() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rules.toml");
+        for (line, is_read) in [
+            ("regions = []", true),
+            ("regions = ['']", false),
+            ("acknowledge = ''", false),
+        ] {
+            std::fs::write(&path, format!("[[rule]]\nrepositories = '*'\n{line}")).unwrap();
+            assert_eq!(RulesFile::read(&path).is_ok(), is_read, "{line}");
+        }
+    }
 
     #[test]
     fn rules_are_read_and_written_alike() {

@@ -94,7 +94,6 @@ impl<'de> Visitor<'de> for Finder<'_> {
     }
 
     ignore!(
-        visit_unit(),
         visit_none(),
         visit_bool(bool),
         visit_i64(i64),
@@ -103,6 +102,11 @@ impl<'de> Visitor<'de> for Finder<'_> {
         visit_u128(u128),
         visit_f64(f64)
     );
+
+    /// A blank `image:` is what a template leaves of an unset value.
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.visit_str("")
+    }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
         let is_named = self
