@@ -8,6 +8,7 @@ use oci::{Digest, Reference, RepositoryName};
 use proto::admin::ImageVerdict;
 use proto::resource::{ScanRequest, ScanResult, ScanRule};
 
+use super::results::lender;
 use super::{Requests, result, show};
 use crate::Policies;
 
@@ -34,7 +35,16 @@ pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: 
 }
 
 impl Policies {
+    /// A borrowed result is also replaced by the lender's next scan.
     fn pending(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<Pending>> {
+        let own = self.pending_in(repository, image)?;
+        match self.local.look(|view| lender(view, repository, image))? {
+            Some(lender) if own.is_none() => self.pending_in(&lender, image),
+            _ => Ok(own),
+        }
+    }
+
+    fn pending_in(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<Pending>> {
         let rules = self.rules(repository)?;
         let key = image_name(repository, image);
         self.local.look(|view| {

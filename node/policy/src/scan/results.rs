@@ -35,6 +35,18 @@ fn own_or_borrowed<K: Kind>(
         .max_by_key(|other| scanned_unix_ms(&other.body)))
 }
 
+/// The repository whose result an image goes by, if that is not its own.
+pub(super) fn lender(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Read<Option<RepositoryName>> {
+    let holder = counts_of(view, name, digest)?.and_then(|stored| parse_image_name(&stored.name));
+    Ok(holder
+        .map(|(holder, _)| holder)
+        .filter(|holder| holder != name))
+}
+
 /// An empty result if the image has none.
 pub(super) fn result(
     view: &dyn MetadataView,

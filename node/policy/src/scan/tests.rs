@@ -177,6 +177,23 @@ async fn a_borrowed_result_admits_pulls_but_does_not_end_a_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_borrower_awaits_the_rescan_of_its_lender() {
+    let site = Site::new();
+    let digest = site.push("sandbox", 0).await.digest;
+    site.record("sandbox", digest, false);
+    site.push("unruled", 0).await;
+    let reference = Reference::Digest(digest);
+    site.policies
+        .request_scan(&name("sandbox"), &reference)
+        .await
+        .unwrap();
+    assert!(site.awaits("unruled", digest).await);
+    assert!(is_queued(&site.ensure("unruled", digest).await));
+    site.record("sandbox", digest, true);
+    assert!(!is_queued(&site.ensure("unruled", digest).await));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_due_or_requested_rescan_is_awaited() {
     let site = Site::new();
     let digest = site.push("prod", 0).await.digest;
