@@ -1,6 +1,6 @@
-//! A plan in words, the same in `clusterctl` and the UI.
+//! A plan, and a reason to keep an image, in words: the same in `clusterctl` and the UI.
 
-use crate::admin::{Effect, Plan};
+use crate::admin::{Effect, KeepReason, Plan};
 
 /// The actions of effects, gravest first: each with its verb, its noun and the rest of its phrase.
 const ACTIONS: [(&str, &str, &str, &str); 11] = [
@@ -62,5 +62,22 @@ impl Plan {
     pub fn unlisted(&self) -> u64 {
         let all = self.changed + self.counts.values().sum::<u64>();
         all.saturating_sub((self.changes.len() + self.effects.len()) as u64)
+    }
+}
+
+impl KeepReason {
+    /// Such as "owners' retention, pruning".
+    pub fn deleters(&self) -> String {
+        let has = |name: &str| self.stops.iter().any(|one| one == name);
+        let words = self.stops.iter().filter_map(|name| match name.as_str() {
+            "person" => Some("deletes on request"),
+            "admin-retention" => Some("retention"),
+            "owner-retention" if has("admin-retention") => None,
+            "owner-retention" => Some("owners' retention"),
+            "eviction" => Some("cache eviction"),
+            "collection" => Some("garbage collection"),
+            name => Some(name),
+        });
+        Vec::from_iter(words).join(", ")
     }
 }

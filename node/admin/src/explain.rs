@@ -10,6 +10,7 @@ use metadata::view::MetadataView;
 use metadata::{difference, event};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{ExplainImageRequest, ImageChange, ImageExplanation, ImageHolder, ImageStorage};
+use proto::record::Event;
 use registry::{Caller, Copies, Freshness};
 use tokio::sync::Semaphore;
 
@@ -153,16 +154,28 @@ fn last_change(
         Reference::Digest(digest) => digest,
         Reference::Tag(tag) => {
             let history = query::tag_history(view, name, tag, 2)?;
-            let change = history.first().map(|last| ImageChange {
-                action: last.digest.map_or("deleted", |_| "set").to_owned(),
-                by: last.subject.clone(),
-                unix_ms: last.proposed_at.0,
-            });
+            let deletion = history
+                .first()
+                .map(|last| deletion(view, last.index))
+                .transpose()?;
+            let change = history
+                .first()
+                .zip(deletion)
+                .map(|(last, deletion)| ImageChange {
+                    action: last.digest.map_or(deletion, |_| "set").to_owned(),
+                    by: last.subject.clone(),
+                    unix_ms: last.proposed_at.0,
+                });
             return Ok(change.map(|change| (change, history.iter().find_map(|one| one.digest))));
         }
     };
     if let Some(record) = query::manifest(view, name, digest)? {
-        return Ok(audited(view, "pushed", record.pushed_at)?.map(|change| (change, Some(*digest))));
+        let change = event_at(view, record.pushed_at)?.map(|event| ImageChange {
+            action: "pushed".to_owned(),
+            by: event.principal,
+            unix_ms: event.unix_ms,
+        });
+        return Ok(change.map(|change| (change, Some(*digest))));
     } else if question.caller.require_restore(name).is_err() {
         return Ok(None);
     }
@@ -177,26 +190,27 @@ fn last_change(
         return Ok(None);
     };
     let change = ImageChange {
-        action: "deleted".to_owned(),
+        action: deletion(view, index)?.to_owned(),
         by: match reason {
             DeleteReason::Asked { by } => by,
             DeleteReason::Unneeded { .. } => "garbage collection".to_owned(),
         },
-        unix_ms: audited(view, "deleted", index)?.map_or(0, |change| change.unix_ms),
+        unix_ms: event_at(view, index)?.map_or(0, |event| event.unix_ms),
     };
     Ok(Some((change, Some(*digest))))
 }
 
-/// The entry at `index`, while the audit log has it.
-fn audited(view: &dyn MetadataView, action: &str, index: LogIndex) -> Result<Option<ImageChange>> {
+/// The last event of the entry at `index`, while the audit log has it.
+fn event_at(view: &dyn MetadataView, index: LogIndex) -> Result<Option<Event>> {
     let event = event::get(view, event::cursor_at(view, index)?)?;
-    Ok(event
-        .filter(|event| event.revision == index.0)
-        .map(|event| ImageChange {
-            action: action.to_owned(),
-            by: event.principal,
-            unix_ms: event.unix_ms,
-        }))
+    Ok(event.filter(|event| event.revision == index.0))
+}
+
+/// A retention run on request has the name of whoever asked for it.
+fn deletion(view: &dyn MetadataView, index: LogIndex) -> Result<&'static str> {
+    let is_retention =
+        event_at(view, index)?.is_some_and(|event| event.detail == event::BY_RETENTION);
+    Ok(if is_retention { "expired" } else { "deleted" })
 }
 
 fn note_copies(

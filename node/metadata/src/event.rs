@@ -37,6 +37,9 @@ pub const SNAPSHOT_SUBJECT_PREFIX: &str = "snapshot:";
 /// Precedes the name of the upstream in the subject of the pull-through cache.
 pub const CACHE_SUBJECT_PREFIX: &str = "upstream:";
 
+/// The detail of the deletes that retention makes.
+pub const BY_RETENTION: &str = "by retention";
+
 impl Kind for EventRetention {
     type Body = EventRetention;
     const NAME: &'static str = "audit-retention";

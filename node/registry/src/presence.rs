@@ -45,7 +45,9 @@ impl Registry {
             for digest in query::blobs_of_image(view, repository, manifest, BLOBS_MAX)? {
                 let blob = query::linked_blob(view, repository, &digest)?;
                 let holders = blob.map(|blob| blob.holders).unwrap_or_default();
-                let present = self.present_holders(view, &holders)?;
+                let mut present = self.present_holders(view, &holders)?;
+                // Without a quorum a pull tries them all, but gets only these.
+                present.retain(|node| *node == NodeId::BUCKET || self.reaches(*node));
                 for node in holders {
                     let held = copies.holders.entry(node).or_default();
                     *held = (held.0 + 1, present.contains(&node));

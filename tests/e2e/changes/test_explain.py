@@ -3,7 +3,7 @@
 import json
 
 from harness import artifacts
-from harness.cluster import Node
+from harness.cluster import Cluster, Node, wait_for
 from harness.logins import add_user, basic, caller, remote
 from harness.probes import admin
 from harness.registry import expect
@@ -35,3 +35,14 @@ def test_every_door_gives_the_same_explanation(node: Node, name: str) -> None:
     api.get(f"{path}/explanation?as=user:root", 403)
     assert "can ask as user:root" in expect(owner.request("GET", f"/ui/{path}?as=user:root"), 200).body.decode()
     assert admin(node, "explain", image, "--as", "anonymous")["pull"]["outcome"] == "refused"
+
+
+def test_a_cached_tag_depends_on_its_upstream(node: Node, name: str) -> None:
+    with Cluster(1) as origin:
+        artifacts.image(caller(None, *origin.nodes), "app", "v1")
+        admin(node, "upstream", "add", name, origin.nodes[0].url)
+        digest = expect(caller(basic("root"), node).manifest(f"{name}/app", "v1"), 200).headers["Docker-Content-Digest"]
+        wait_for(lambda: admin(node, "explain", f"{name}/app:v1")["state"] == "stored", "the image is cached", 10)
+        images = (f"{name}/app:v1", f"{name}/app@{digest}")
+        assert [admin(node, "explain", image)["pull"]["outcome"] for image in images] == ["unknown", "allowed"]
+        admin(node, "upstream", "remove", name)

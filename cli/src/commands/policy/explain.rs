@@ -55,7 +55,7 @@ fn text(reply: &ImageExplanation) -> String {
         let stops = if reason.stops.is_empty() {
             String::new()
         } else {
-            format!(" (stops {})", reason.stops.join(", "))
+            format!(" (stops {})", reason.deleters())
         };
         facts.push(("kept:", format!("{}{stops}", reason.text)));
     }

@@ -229,7 +229,14 @@ fn image(text: &str) -> Result<proto::admin::ImageRequest, CommandError> {
     } else {
         crate::reference::with_tag
     };
-    split(text, None).map(|(repository, reference)| proto::admin::ImageRequest {
+    // These commands do not take the two as separate arguments.
+    let invalid = |_| {
+        CommandError::Usage(format!(
+            "invalid reference {text:?}: expected REPOSITORY:TAG or REPOSITORY@DIGEST"
+        ))
+    };
+    let (repository, reference) = split(text, None).map_err(invalid)?;
+    Ok(proto::admin::ImageRequest {
         repository,
         reference,
     })
@@ -238,6 +245,15 @@ fn image(text: &str) -> Result<proto::admin::ImageRequest, CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_without_a_tag_gets_only_the_forms_that_work() {
+        let said = format!("{:?}", image("shop/api").unwrap_err());
+        assert!(
+            said.contains("REPOSITORY:TAG or REPOSITORY@DIGEST"),
+            "{said}"
+        );
+    }
 
     #[test]
     fn an_error_names_the_flag_that_was_typed() {

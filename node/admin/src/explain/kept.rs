@@ -72,7 +72,7 @@ impl Question {
                 "an administrator's"
             }
         };
-        let text = match reason {
+        let mut text = match reason {
             Reason::Tag(_) => format!("the tag {name} points to it"),
             Reason::Index(_) => format!("the index {name} lists it"),
             Reason::Subject(_) => format!("it is attached to {name}"),
@@ -88,6 +88,13 @@ impl Question {
             }
             Reason::Retention { .. } => format!("the retention rule {name} keeps {what}: {reason}"),
         };
+        let yields = matches!(
+            reason,
+            Reason::Immutable { by_owner: true, .. } | Reason::Set { by_owner: true, .. }
+        );
+        if yields {
+            text += ", unless an administrator's retention rule deletes it";
+        }
         let stopped = Deleter::ALL
             .into_iter()
             .filter(|deleter| reason.stops(*deleter));
@@ -98,6 +105,34 @@ impl Question {
             text,
             stops: stopped.map(|deleter| deleter.name().to_owned()).collect(),
         })
+    }
+
+    fn expiries(
+        &self,
+        view: &dyn MetadataView,
+        tags: Vec<(Tag, String)>,
+        manifest: Option<&str>,
+    ) -> Result<Vec<String>> {
+        let is_paused = resource::get::<retention::Paused>(view, resource::SINGLETON)?.is_some();
+        let run = if is_paused {
+            "retention is paused, but its next run"
+        } else {
+            "the next retention run"
+        };
+        let sentence = |what: String, why: &str| {
+            if self.may_see_rules() {
+                format!("{run} deletes {what}: {why}")
+            } else {
+                format!("{run} deletes {what}")
+            }
+        };
+        let tags = first(tags, |(tag, _)| Some(tag) == self.reference.tag());
+        let tags = tags
+            .into_iter()
+            .map(|(tag, why)| sentence(format!("the tag {tag}"), &why));
+        Ok(tags
+            .chain(manifest.map(|why| sentence("the manifest".to_owned(), why)))
+            .collect())
     }
 }
 
@@ -137,25 +172,7 @@ impl Governance {
         for reason in of_manifest.iter().filter(|reason| !of_tag.contains(reason)) {
             reply.reasons.push(question.describe(view, reason, None)?);
         }
-        let because = |why: &str| {
-            if question.may_see_rules() {
-                format!(": {why}")
-            } else {
-                String::new()
-            }
-        };
-        for (tag, why) in first(outlook.expired, |(expired, _)| Some(expired) == tag) {
-            reply.deletions.push(format!(
-                "the next retention run deletes the tag {tag}{}",
-                because(&why)
-            ));
-        }
-        if let Some(why) = outlook.deleted {
-            reply.deletions.push(format!(
-                "the next retention run deletes the manifest{}",
-                because(why)
-            ));
-        }
+        reply.deletions = question.expiries(view, outlook.expired, outlook.deleted)?;
         if !of_manifest
             .iter()
             .any(|reason| reason.stops(Deleter::Collection))

@@ -1,6 +1,6 @@
 //! What a pull or a push of one principal would get, checked in the order of a real request.
 
-use access::{Permissions, Role};
+use access::{Permissions, Role, Subject};
 use metadata::apply::full_quota;
 use metadata::keep::{Deleter, Reasons};
 use metadata::resource;
@@ -50,7 +50,10 @@ impl Governance {
                     reason: "authentication is off".to_owned(),
                 }),
                 (Some(subject), _) => {
-                    let decision = self.admin.decide(view, (subject, &[]), needed, name)?;
+                    let mut decision = self.admin.decide(view, (subject, &[]), needed, name)?;
+                    if matches!(subject, Subject::User(_)) && subject.created(view)?.is_none() {
+                        decision.reason += &format!("; {subject} is no local account, and another login source may add groups");
+                    }
                     // The reason names a grant, which may be another team's.
                     let is_shown = caller.authorize().is_ok() || subject.is_disabled(view)?;
                     Ok(if is_shown {
@@ -156,6 +159,10 @@ impl Governance {
             (Err(_), None) => verdict(
                 "unknown",
                 "the scan and signature rules cannot be checked now",
+            ),
+            (Ok(None), None) if target.is_some() && question.reference.tag().is_some() => verdict(
+                "unknown",
+                "the cached image is allowed, but a pull may ask the upstream where the tag points now",
             ),
             (Ok(None), None) => verdict("allowed", format!("{}{pending}", access.reason)),
         }

@@ -177,3 +177,16 @@ async fn the_list_of_tags_marks_what_a_set_names() {
         .map(|tag| tag.state.as_ref().unwrap().is_in_image_set);
     assert_eq!(Vec::from_iter(marks), [true, true, false]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn it_tells_retention_from_a_delete_and_a_name_from_an_account() {
+    let rule = json!({ "repositories": "shop/*", "keep_last": 0 });
+    let (world, _) = take(&[
+        apply(Actor::Admin, "retention", &rule),
+        Step::Retain(Actor::Admin),
+    ])
+    .await;
+    let seen = ask(&world, "operator", V1, "user:ghost").await.unwrap();
+    assert_eq!(seen.last_change.unwrap().action, "expired");
+    assert!(seen.pull.unwrap().reason.contains("no local account"));
+}

@@ -207,7 +207,12 @@ fn expired(command: &ExpireTags, deleter: Deleter) -> Vec<Event> {
         .map(|(digest, _)| content("manifest.delete", name, Some(digest), &[]));
     tags.chain(images)
         .map(|event| Event {
-            detail: if is_sync { "pruned" } else { "by retention" }.to_owned(),
+            detail: if is_sync {
+                "pruned"
+            } else {
+                event::BY_RETENTION
+            }
+            .to_owned(),
             ..event
         })
         .collect()

@@ -21,6 +21,7 @@ pub(super) struct LaggingLog {
     pub(super) failing: AtomicU64,
     /// The node does not belong to the cluster any more.
     pub(super) is_removed: AtomicBool,
+    pub(super) lacks_quorum: AtomicBool,
     /// While it is set, waiting does not help.
     pub(super) behind: Mutex<Option<metadata::log::Behind>>,
 }
@@ -33,6 +34,7 @@ impl LaggingLog {
             barriers: AtomicU64::new(0),
             failing: AtomicU64::new(0),
             is_removed: AtomicBool::new(false),
+            lacks_quorum: AtomicBool::new(false),
             behind: Mutex::default(),
         })
     }
@@ -111,6 +113,10 @@ impl MetadataLog for LaggingLog {
 
     fn is_leader(&self) -> bool {
         self.inner.is_leader()
+    }
+
+    fn has_quorum(&self) -> bool {
+        !self.lacks_quorum.load(Ordering::Relaxed)
     }
 
     fn committed(&self) -> Option<LogIndex> {

@@ -23,6 +23,7 @@ mod lists;
 mod manifests;
 mod owners;
 mod permits;
+mod presence;
 mod read_levels;
 mod recovery;
 mod referrers;
