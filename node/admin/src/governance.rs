@@ -139,9 +139,16 @@ impl Governance {
         let is_command = parse::is_json(&request.document)
             && lists.len() == 1
             && lists.values().all(|entries| entries.len() == 1);
+        let is_blank = lists.is_empty();
         let (mut listed, mut notes) = (Vec::new(), Vec::new());
         let prepared = self.admin.prepare(principal, |view| {
             let mut changes = documents::changes(view, &authority, lists, request.prune)?;
+            if is_blank {
+                changes.warnings.push(
+                    "the input names no kind of resource, so there is nothing to apply or prune"
+                        .to_owned(),
+                );
+            }
             imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
             self.admin.check_disabling(view, &mut changes, is_command)?;
@@ -195,14 +202,16 @@ impl Governance {
                     view,
                     &cache,
                     &prepared.resources,
-                    is_preview.then(|| admin.now_ms()),
+                    (admin.now_ms(), is_preview),
                     &mut prepared.planner,
                 )
             })?;
             Ok((prepared, pulls, (slot, turn)))
         });
         let (mut prepared, pulls, _held) = noted.await?;
-        pulls.note(&self.policies, &mut prepared.planner).await;
+        for pulls in pulls {
+            pulls.note(&self.policies, &mut prepared.planner).await;
+        }
         Ok(prepared)
     }
 

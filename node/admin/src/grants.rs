@@ -200,7 +200,6 @@ impl Admin {
         let has_foreign_groups =
             sources.contains(&LoginSource::Ldap) || sources.contains(&LoginSource::Oidc);
         let mut warnings = typos::in_grants(view, change, has_foreign_groups)?;
-        warnings.extend(shared_prefixes(view, change)?);
         for subject in subjects.iter().flat_map(|text| Subject::parse(text)) {
             warnings.extend(match &subject {
                 _ if subject.created(view)?.is_some() => None,
@@ -300,7 +299,10 @@ pub(crate) fn outranked(
 }
 
 /// Warnings for new teams whose robots and webhooks would share their prefix with another team's.
-fn shared_prefixes(view: &dyn MetadataView, change: &ChangeResources) -> Result<Vec<String>> {
+pub(crate) fn shared_prefixes(
+    view: &dyn MetadataView,
+    change: &ChangeResources,
+) -> Result<Vec<String>> {
     let mut new = Vec::new();
     for put in change.puts.iter().filter(|put| put.kind == Grants::NAME) {
         let grant = resource::get::<Grants>(view, &put.name)?.filter(|grant| !grant.body.by_owner);

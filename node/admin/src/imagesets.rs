@@ -5,13 +5,14 @@ mod status;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use metadata::difference;
 use metadata::ids::LogIndex;
 use metadata::imageset::{ImageSets, Progress, SetVersions};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind as _};
 use metadata::view::MetadataView;
 use mirror::cache::{Cache, Location, Upstreams};
-use oci::{DOCKER_HUB, ImageName, Reference, glob_matches, host_prefix};
+use oci::{DOCKER_HUB, ImageName, Platforms, Reference, glob_matches, host_prefix};
 use prost::Message as _;
 use proto::admin::{ApplyImageSetRequest, ApplyReply, ApplyRequest, Mirrors};
 use proto::resource::ImageSet;
@@ -39,6 +40,8 @@ pub(crate) struct SetOptions {
 struct Gaps {
     hosts: BTreeSet<String>,
     absent: Vec<String>,
+    /// Indexes that have none of the set's platforms.
+    unmatched: Vec<String>,
     outside: Vec<String>,
     /// Those of them whose repository is the team's, but under a host that the cluster does not know as its own.
     misnamed: Vec<String>,
@@ -46,6 +49,7 @@ struct Gaps {
 
 fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> {
     let mut gaps = Gaps::default();
+    let platforms = Platforms::parse(&set.platforms).unwrap_or_default();
     for text in &set.images {
         let image = ImageName::parse(text).map_err(|error| Invalid(error.to_string()))?;
         let (location, _) = cache.locate(view, &image)?;
@@ -61,6 +65,13 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> 
             }
             gaps.outside.push(text.clone());
             continue;
+        }
+        if let Some(name) = location.repository().filter(|_| !platforms.is_all())
+            && let Some(digest) = difference::resolve(view, name, &image.reference)?
+            && let Some(index) = query::parsed_manifest(view, name, &digest)?
+            && platforms.miss(&index)
+        {
+            gaps.unmatched.push(text.clone());
         }
         match (location, &image.reference) {
             (Location::Unknown(host), _) => gaps.hosts.extend([host]),
@@ -159,14 +170,10 @@ pub(crate) fn complete(
                 stored.body.signer
             )));
         }
-        let Gaps {
-            mut hosts,
-            absent,
-            outside,
-            misnamed,
-        } = gaps(view, cache, &set)?;
+        let mut gaps = gaps(view, cache, &set)?;
+        let hosts = &mut gaps.hosts;
         if options.add_upstreams && authority.is_admin() && !hosts.is_empty() {
-            add_upstreams(view, cache, &hosts, changes)?;
+            add_upstreams(view, cache, hosts, changes)?;
         }
         for put in changes
             .command
@@ -185,23 +192,27 @@ pub(crate) fn complete(
             format!("the image set {name} names {host}, which has no upstream; add one, or use --add-upstreams{hint}")
         }));
 
-        changes.warnings.extend(
-            some_images(&absent)
-                .map(|some| format!("the cluster lacks {some}, of the image set {name}")),
-        );
-        note_outside(&name, &set, [&outside, &misnamed], changes);
+        note_images(&name, &set, &gaps, changes);
     }
     Ok(())
 }
 
 /// A team's pods also run other people's images, so leaving those out is only a note.
-fn note_outside(
-    name: &str,
-    set: &ImageSet,
-    [outside, misnamed]: [&[String]; 2],
-    changes: &mut Changes,
-) {
+fn note_images(name: &str, set: &ImageSet, gaps: &Gaps, changes: &mut Changes) {
+    let Gaps {
+        outside, misnamed, ..
+    } = gaps;
     let team = &set.team;
+    if let Some(some) = some_images(&gaps.absent) {
+        changes
+            .warnings
+            .push(format!("the cluster lacks {some}, of the image set {name}"));
+    }
+    if let Some(some) = some_images(&gaps.unmatched) {
+        changes.warnings.push(format!(
+            "the image set {name} selects no platform of {some}"
+        ));
+    }
     if let Some(some) = some_images(misnamed) {
         changes.warnings.push(format!(
             "the image set {name} does not keep {some}, because this registry does not know that host as its own; leave out the host"

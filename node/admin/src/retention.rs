@@ -1,7 +1,7 @@
 //! Retention runs on request.
 
 use metadata::pattern::RepositoryPattern;
-use metadata::{difference, query, resource};
+use metadata::{query, resource};
 use oci::{Reference, RepositoryName};
 use policy::retention::{Deletions, Fingerprints};
 use policy::signature::Signatures;
@@ -103,12 +103,7 @@ impl Governance {
             ));
         }
         let admin = self.admin.clone();
-        blocking(move || {
-            admin.look(|view| {
-                Pulls::of_changes(view, difference::without(view, gone)?, |_, _, _, _| ())
-            })
-        })
-        .await
+        blocking(move || admin.look(|view| Pulls::without(view, gone))).await
     }
 
     async fn plan_of(&self, pattern: &str, (reply, deletions): &Run) -> Result<Planner> {

@@ -175,6 +175,12 @@ impl Platforms {
         others
     }
 
+    /// Whether the index has platforms, and none of them is wanted.
+    pub fn miss(&self, index: &Manifest) -> bool {
+        let has_platforms = index.manifests().any(|child| child.platform.is_some());
+        !self.is_all() && has_platforms && self.wanted(index).is_empty()
+    }
+
     /// The listed manifests that are not left out.
     pub fn children(&self, index: &Manifest) -> Vec<Digest> {
         let left_out = self.left_out(index);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use metadata::changes::Changes;
-use metadata::query;
+use metadata::{difference, query};
 use mirror::{Assumed, Result};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
@@ -26,7 +26,8 @@ impl Rules {
         self.require_signature() || self.block_findings()
     }
 
-    fn require_signature(&self) -> bool {
+    /// Whether an unsigned image is refused.
+    pub fn require_signature(&self) -> bool {
         self.signatures.iter().any(|rule| rule.body.is_required)
     }
 
@@ -49,6 +50,18 @@ impl Policies {
             pulls: Default::default(),
             assumed: Some(assumed),
         }
+    }
+
+    /// The scanner's database, if `before` has it and this state does not.
+    pub fn loses_scan_database(&self, before: &Policies) -> Option<&(RepositoryName, Reference)> {
+        let database @ (name, reference) = self.scan_database()?;
+        let has = |state: &Policies| {
+            let found = state
+                .local
+                .look(|view| difference::resolve(view, name, reference));
+            found.is_ok_and(|digest| digest.is_some())
+        };
+        (has(before) && !has(self)).then_some(database)
     }
 
     /// What a pull of a stored manifest would get under `rules`, from the code that serves it.

@@ -89,6 +89,11 @@ impl Policies {
         self.options.scanner.is_some()
     }
 
+    /// The image in this registry that the scanner takes its database from.
+    pub fn scan_database(&self) -> Option<&(oci::RepositoryName, oci::Reference)> {
+        self.options.scanner.as_ref()?.database.as_ref()
+    }
+
     /// Counts what was stored before new quotas, and forgets removed ones.
     pub async fn count_quotas(&self) -> Result<()> {
         loop {

@@ -96,8 +96,15 @@ impl Catalog {
         self.may_delete(principal, &name)?;
         self.admin.read_unchecked(|_| Ok(())).await?;
         let (admin, repository) = (self.admin.clone(), name.clone());
-        let (planner, planned_at) =
+        let (mut planner, planned_at) =
             blocking(move || admin.look(|view| plan_repository(view, &repository))).await?;
+        let database = self
+            .states
+            .as_ref()
+            .and_then(|states| states.policies.scan_database());
+        if let Some((_, reference)) = database.filter(|(holder, _)| *holder == name) {
+            planner.warn([plan::scan_database_warning(&name, reference)]);
+        }
         self.admin.admit(planner, false)?;
         let confirmed_at = (!self.admin.review.options().plan_id.is_empty()).then_some(planned_at);
         let (catalog, who) = (self.clone(), principal.name().to_owned());

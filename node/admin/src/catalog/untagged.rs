@@ -10,14 +10,14 @@ use metadata::query;
 use metadata::query::usage::Contents;
 use metadata::response::Response;
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
-use policy::Policies;
+use oci::{Digest, Reference, RepositoryName};
+use policy::{Policies, Rules};
 use proto::admin::DeleteUntaggedReply;
 use proto::resource::LastPull;
 
 use super::Catalog;
 use crate::change::PROPOSALS_AT_ONCE;
-use crate::plan::{self, Action, Planner};
+use crate::plan::{self, Action, Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
 /// No further repository is planned beyond this many manifests.
@@ -37,7 +37,7 @@ fn plan(
     pattern: &RepositoryPattern,
     policies: Option<&Policies>,
     now_ms: u64,
-) -> Result<(Doomed, Planner)> {
+) -> Result<(Doomed, Planner, Pulls)> {
     let names =
         query::matching_repositories(view, std::slice::from_ref(pattern), None, usize::MAX)?;
     let (mut doomed, mut planner) = (Doomed::default(), Planner::default());
@@ -75,7 +75,23 @@ fn plan(
         format!("clients have pulled {images} in the last week, such as {first}; a deployment may name such a digest")
     }));
     doomed.planned_at = view.applied();
-    Ok((doomed, planner))
+    let pulls = unsigned_platforms(view, &doomed)?;
+    Ok((doomed, planner, pulls))
+}
+
+/// A platform that stays may lose the signature of its index.
+fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls> {
+    let mut gone = Vec::new();
+    for (name, round) in &doomed.rounds {
+        if Rules::load(view, name)?.can_refuse() {
+            gone.extend(
+                round
+                    .iter()
+                    .map(|digest| (name.clone(), Reference::Digest(*digest))),
+            );
+        }
+    }
+    Pulls::without(view, gone)
 }
 
 /// By tag or by digest: a deployment often pins a digest while that still has its tag. The HEAD of a push alone does not count.
@@ -105,7 +121,10 @@ impl Catalog {
         let planned = blocking(move || {
             admin.look(|view| plan(view, &pattern, policies.as_deref(), admin.now_ms()))
         });
-        let (doomed, planner) = planned.await?;
+        let (doomed, mut planner, pulls) = planned.await?;
+        if let Some(states) = &self.states {
+            pulls.note(&states.policies, &mut planner).await;
+        }
         self.admin.admit(planner, false)?;
         let (catalog, who) = (self.clone(), principal.name().to_owned());
         self.admin

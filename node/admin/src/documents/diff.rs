@@ -40,6 +40,7 @@ pub(crate) fn compare(
             (codec.compare)(states, authority, name, planner)?;
         }
     }
+    planner.warn(crate::grants::shared_prefixes(states[1], change)?);
     Ok(())
 }
 

@@ -6,6 +6,7 @@ mod others;
 pub(crate) mod parse;
 mod policies;
 mod sites;
+mod sync;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
 use metadata::resource::{self, ABSENT, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
-use mirror::{cache, sync};
+use mirror::cache;
 use policy::retention::Retentions;
 use policy::scan::Scans;
 use policy::signature::Signatures;
@@ -167,7 +168,7 @@ const CODECS: [Codec; 21] = [
     codec::<Scans>(),
     codec::<Signatures>(),
     codec::<cache::Upstreams>(),
-    codec::<sync::Rules>(),
+    codec::<mirror::sync::Rules>(),
     codec::<metadata::imageset::ImageSets>(),
     codec::<registry::routes::Routes>(),
     codec::<TrustedKeys>(),

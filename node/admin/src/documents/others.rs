@@ -3,9 +3,9 @@
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
-use access::{Name, Rule, Subject};
+use access::{Name, Role, Rule, Subject};
 use metadata::query::browse;
-use metadata::resource::{Invalid, SINGLETON};
+use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use mirror::cache::Upstreams;
 use mirror::normalize_endpoint;
@@ -16,7 +16,7 @@ use trust::signing::PublicKey;
 use webhook::{AllowedHosts, Webhooks};
 
 use super::fields::{Fields, Parsed, show_duration, show_size};
-use super::{Described, Handling};
+use super::{Described, Handling, sync};
 use crate::Remotes;
 use crate::snapshot::TrustedKeys;
 use crate::teams::Delegated;
@@ -227,12 +227,26 @@ impl Described for Upstreams {
         before: Option<&pb::Upstream>,
         _: Option<&pb::Upstream>,
     ) -> Result<Option<String>, ViewError> {
-        let pushed = browse::repositories(view, &[&format!("{name}/")], None, 1, false, |_| {
-            before.is_none()
-        })?
-        .0
-        .pop();
-        Ok(pushed.map(|pushed| format!("leaves out the repositories that exist under {name}/, such as {pushed}: they stay local")))
+        if before.is_some() {
+            return Ok(None);
+        }
+        let prefix = format!("{name}/");
+        if let Some(pushed) = browse::repositories(view, &[&prefix], None, 1, false, |_| true)?
+            .0
+            .pop()
+        {
+            return Ok(Some(format!(
+                "leaves out the repositories that exist under {prefix}, such as {pushed}: they stay local"
+            )));
+        }
+        let mut writers = resource::select::<Grants, _>(view, None, 1, |grant| {
+            let rule = Rule::of(&grant.body).ok()?;
+            (rule.role > Role::Pull && rule.repositories.prefix().starts_with(&prefix))
+                .then_some(grant.name)
+        })?;
+        Ok(writers.pop().map(|grant| {
+            format!("stops all pushes under {prefix}, which the grant {grant} allows")
+        }))
     }
 
     fn write(name: &str, one: &pb::Upstream) -> Value {
@@ -273,6 +287,29 @@ impl Described for Rules {
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), rule))
+    }
+
+    fn transition(
+        view: &dyn MetadataView,
+        _: &str,
+        before: Option<&pb::SyncRule>,
+        after: Option<&pb::SyncRule>,
+    ) -> Result<Option<String>, ViewError> {
+        let patterns = after
+            .iter()
+            .flat_map(|rule| rule.repositories.iter().map(move |pattern| (rule, pattern)));
+        for (rule, pattern) in patterns {
+            let is_new = before.is_none_or(|before| !before.repositories.contains(pattern));
+            let warning = if is_new {
+                sync::warning(view, rule, pattern)?
+            } else {
+                None
+            };
+            if warning.is_some() {
+                return Ok(warning);
+            }
+        }
+        Ok(None)
     }
 
     fn write(name: &str, rule: &pb::SyncRule) -> Value {

@@ -68,13 +68,21 @@ impl Described for Immutables {
         Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
     }
 
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&ImmutableRule>,
-        after: Option<&ImmutableRule>,
+    fn leftover(
+        [_, view]: [&dyn MetadataView; 2],
+        name: &str,
+        removed: &ImmutableRule,
     ) -> Result<Option<String>, ViewError> {
-        Ok((before.is_some() && after.is_none()).then(|| "no longer protects its tags".to_owned()))
+        let (repositories, tags) = policy::patterns(name);
+        let wider = policy::find_overlapping::<Immutables>(view, repositories, |other| {
+            let (other_repositories, other_tags) = policy::patterns(&other.name);
+            oci::glob_matches(other_repositories, repositories)
+                && oci::glob_matches(other_tags, tags)
+                && (removed.by_owner || !other.body.by_owner)
+        })?;
+        Ok(wider
+            .is_none()
+            .then(|| "no longer protects its tags".to_owned()))
     }
 
     fn status(view: &dyn MetadataView, rule: &Stored<ImmutableRule>) -> Result<String, ViewError> {

@@ -15,7 +15,7 @@ use oci::{Algorithm, Digest, Hasher, Reference, RepositoryName, Tag};
 use proto::admin::{Effect, Plan, ResourceChange};
 
 pub(crate) use self::access::note_access;
-pub(crate) use self::pulls::Pulls;
+pub(crate) use self::pulls::{Pulls, scan_database_warning};
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
 pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
 

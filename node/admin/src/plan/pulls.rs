@@ -41,6 +41,8 @@ pub(crate) struct Pulls {
     unchecked: u64,
     /// Of a trial. Empty if only the rules change.
     changes: Changes,
+    /// The changes are those of the next retention run, so they have warnings but no effects.
+    pub(super) is_forecast: bool,
     /// The repositories that a release takes its blobs from.
     pub(crate) lenders: BTreeSet<RepositoryName>,
 }
@@ -111,8 +113,16 @@ impl Pulls {
         })
     }
 
+    /// For deletes that are too many for a trial, and whose effects the caller lists.
+    pub(crate) fn without(
+        view: &dyn MetadataView,
+        gone: Vec<(RepositoryName, Reference)>,
+    ) -> Result<Pulls> {
+        Pulls::of_changes(view, difference::without(view, gone)?, |_, _, _, _| ())
+    }
+
     /// `visit` sees each tag and manifest that changes, with its digests before and after, and a set that names it.
-    pub(crate) fn of_changes(
+    fn of_changes(
         view: &dyn MetadataView,
         changes: Changes,
         mut visit: impl FnMut(&RepositoryName, &Reference, [Option<Digest>; 2], Option<&String>),
@@ -140,10 +150,7 @@ impl Pulls {
         for touched in repositories.values() {
             pulls.add_neighbours([view, &after], touched)?;
         }
-        if !pulls.checks.is_empty() {
-            pulls.changes = changes;
-        }
-        Ok(pulls)
+        Ok(Pulls { changes, ..pulls })
     }
 
     fn add_change(
@@ -261,6 +268,13 @@ impl Pulls {
         let assumed = (!self.changes.is_empty())
             .then(|| Box::new(policies.assuming(self.changes, self.lenders)));
         let states = [policies, assumed.as_deref().unwrap_or(policies)];
+        if let Some(assumed) = &assumed {
+            planner.warn(
+                assumed
+                    .loses_scan_database(policies)
+                    .map(|(name, reference)| scan_database_warning(name, reference)),
+            );
+        }
         let unbound = planner.hasher.clone();
         let mut unchecked = self.unchecked;
         let mut is_late = false;
@@ -289,18 +303,23 @@ impl Pulls {
                         Some(Forecast::Allowed) => (Refused::Working, Action::Refuse),
                         _ => (Refused::Published, Action::Refuse),
                     };
-                    let first = || (format!("{}: {reason}", target()), 0);
+                    let first = || (format!("{}: {reason}", check.example(assumed.is_some())), 0);
                     refused.entry(which).or_insert_with(first).1 += 1;
-                    planner.effect(action, target(), &reason);
+                    if !self.is_forecast {
+                        planner.effect(action, target(), &reason);
+                    }
                 }
             }
             tokio::task::coop::consume_budget().await;
         }
-        planner.warn(
-            refused
-                .into_iter()
-                .map(|(which, (first, count))| which.warning(&first, count)),
-        );
+        let cause = if self.is_forecast {
+            "the next retention run deletes a signed index, and so"
+        } else {
+            "this"
+        };
+        for (which, (first, count)) in refused {
+            planner.warn([format!("{cause} {}", which.warning(&first, count))]);
+        }
         if unchecked > 0 {
             let tags = counted(unchecked, "tag");
             planner.warn([format!(
@@ -316,6 +335,16 @@ impl Pulls {
 }
 
 impl Check {
+    /// A tag that a trial leaves in place has lost a signature, so its digest is what must be signed again.
+    fn example(&self, is_trial: bool) -> String {
+        let image = image(&self.repository.name, &self.reference);
+        if is_trial && self.reference.tag().is_some() && self.before == Some(self.after) {
+            format!("{image}@{}", self.after)
+        } else {
+            image
+        }
+    }
+
     /// The first is `None` where the tag does not exist yet.
     async fn verdicts(&self, states: [&Policies; 2]) -> (Option<Forecast>, Forecast) {
         let Ruled { name, rules } = &*self.repository;
@@ -350,6 +379,13 @@ impl Refused {
             Refused::Deployed => format!("{} that an image set names", counted(count, "digest")),
         };
         let example = if count == 1 { "," } else { ", such as" };
-        format!("this refuses pulls of {what}{example} {first}")
+        format!("refuses pulls of {what}{example} {first}")
     }
+}
+
+pub(crate) fn scan_database_warning(name: &RepositoryName, reference: &Reference) -> String {
+    let database = image(name, reference);
+    format!(
+        "this deletes {database}, which is the scanner's database (scan.database), so scans will fail"
+    )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ::policy::Rules;
 use ::policy::retention::{self, Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
@@ -72,17 +73,19 @@ pub(crate) fn each_tag(
 struct Touched {
     immutability: bool,
     retention: bool,
+    sets: bool,
     pulls: bool,
 }
 
-/// `preview_ms`: the time for which to forecast retention, which takes as long as a dry run of it; `None`: no forecast.
+/// Returns the pulls to check now, and those after the next retention run. Only a preview forecasts that run, because that takes as
+/// long as its dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
     cache: &Cache,
     change: &ChangeResources,
-    preview_ms: Option<u64>,
+    (now_ms, is_preview): (u64, bool),
     planner: &mut Planner,
-) -> Result<Pulls> {
+) -> Result<[Pulls; 2]> {
     let saved = state_after(view, change);
     let mut members = ChangeResources::default();
     for (_, set, _) in rules(change).filter(|(kind, ..)| *kind == ImageSets::NAME) {
@@ -91,25 +94,55 @@ pub(crate) fn note_rules(
     let after = &state_after(&saved, &members);
     drop(members);
     let mut pulls = Pulls::default();
-    for (name, one) in &touched([view, after], change, preview_ms.is_some(), planner)? {
+    let mut expiring = Vec::new();
+    for (name, one) in &touched([view, after], change, is_preview, planner)? {
         if one.immutability {
             note_immutability([view, after], name, planner)?;
         }
-        if one.retention {
+        if one.retention || one.sets {
             note_overruled([view, after], name, planner)?;
+            if is_preview {
+                forecast([view, after], name, now_ms, one.retention, planner)?;
+            }
         }
-        if let Some(now_ms) = preview_ms.filter(|_| one.retention) {
-            retention::each_expired(after, name, now_ms, |tag, digest, reason| {
-                let target =
-                    tag.map_or_else(|| format!("{name}@{digest}"), |tag| format!("{name}:{tag}"));
-                planner.effect(Action::Expire, target, reason);
-            })?;
+        if (one.retention || one.sets || one.pulls) && Rules::load(after, name)?.require_signature()
+        {
+            let gone = retention::unlisting(after, name, now_ms)?.into_iter();
+            expiring.extend(gone.map(|reference| (name.clone(), reference)));
         }
         if one.pulls {
             pulls.add_repository(view, after, name)?;
         }
     }
-    Ok(pulls)
+    let mut later = Pulls::without(after, expiring)?;
+    later.is_forecast = true;
+    Ok([pulls, later])
+}
+
+/// What the next run deletes. Unless the rules change, that is only what it would not have deleted anyway.
+fn forecast(
+    [view, after]: [&dyn MetadataView; 2],
+    name: &RepositoryName,
+    now_ms: u64,
+    rules_change: bool,
+    planner: &mut Planner,
+) -> Result<()> {
+    let target = |tag: Option<&Tag>, digest| {
+        tag.map_or_else(|| format!("{name}@{digest}"), |tag| format!("{name}:{tag}"))
+    };
+    let mut anyway = BTreeSet::new();
+    if !rules_change {
+        retention::each_expired(view, name, now_ms, |tag, digest, _| {
+            anyway.extend([target(tag, digest)])
+        })?;
+    }
+    retention::each_expired(after, name, now_ms, |tag, digest, reason| {
+        let target = target(tag, digest);
+        if !anyway.contains(&target) {
+            planner.effect(Action::Expire, target, reason);
+        }
+    })?;
+    Ok(())
 }
 
 /// The repositories that the changed rules and sets bear on. Also warns of each rule that misses what it names.
@@ -144,13 +177,12 @@ fn touched(
         if let Some(put) = quotas.get(rule).filter(|_| kind == Quotas::NAME) {
             note_quota([view, after], put, &names, is_preview, planner)?;
         }
-        let frees = kind == Retentions::NAME
-            || kind == ImageSets::NAME
-            || (kind == Immutables::NAME && !exists);
+        let frees = kind == Retentions::NAME || (kind == Immutables::NAME && !exists);
         for name in names {
             let one = touched.entry(name).or_default();
             one.immutability |= kind == Immutables::NAME;
             one.retention |= frees;
+            one.sets |= kind == ImageSets::NAME;
             one.pulls |= kind == Scans::NAME || kind == Signatures::NAME;
         }
     }

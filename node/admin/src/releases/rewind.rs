@@ -52,9 +52,14 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
         .undone
         .iter()
         .filter_map(|subject| subject.strip_prefix(SYNC_SUBJECT_PREFIX));
-    let mut warnings = Vec::from_iter(syncs.map(|rule| {
-        format!("the sync rule {rule} made some of these changes, and may make them again")
-    }));
+    let mut warnings = Vec::new();
+    for rule in syncs {
+        if resource::get::<mirror::sync::Rules>(view, rule)?.is_some() {
+            warnings.push(format!(
+                "the sync rule {rule} made some of these changes, and may make them again"
+            ));
+        }
+    }
     let threat = |rule: &str| {
         format!(
             "the retention rule {rule} may delete what is restored; if it is wrong, change it now"

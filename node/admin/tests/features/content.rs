@@ -64,7 +64,12 @@ fn image(letter: &str) -> Content {
 fn index(images: &[Content], platforms: Vec<usize>) -> Content {
     let listed = platforms
         .iter()
-        .map(|at| descriptor(media_type::OCI_MANIFEST, &images[*at].body));
+        .zip(["amd64", "arm64"])
+        .map(|(at, architecture)| {
+            let mut listed = descriptor(media_type::OCI_MANIFEST, &images[*at].body);
+            listed["platform"] = json!({ "os": "linux", "architecture": architecture });
+            listed
+        });
     let manifest = json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": Vec::from_iter(listed) });
     content(&manifest, Vec::new(), platforms)
 }

@@ -65,26 +65,30 @@ async fn crowded(size: usize) -> World {
     world
 }
 
+async fn dry_run(world: &World, who: &Principal, document: &Value, prune: bool) {
+    let review = Review::new(ReviewOptions {
+        dry_run: true,
+        ..ReviewOptions::default()
+    });
+    let request = ApplyRequest {
+        prune,
+        ..request(&document.to_string())
+    };
+    world
+        .governance
+        .reviewed(&review)
+        .apply(who, &request)
+        .await
+        .unwrap_err();
+    assert!(review.plan().unwrap().changed > 0);
+}
+
 async fn costs(size: usize) -> Vec<(&'static str, u64)> {
     let world = crowded(size).await;
     let mut costs = Vec::new();
     let mut count = |name| costs.push((name, world.steps.swap(0, Ordering::Relaxed)));
     let plan = async |who: &Principal, document: Value, prune| {
-        let review = Review::new(ReviewOptions {
-            dry_run: true,
-            ..ReviewOptions::default()
-        });
-        let request = ApplyRequest {
-            prune,
-            ..request(&document.to_string())
-        };
-        world
-            .governance
-            .reviewed(&review)
-            .apply(who, &request)
-            .await
-            .unwrap_err();
-        assert!(review.plan().unwrap().changed > 0);
+        dry_run(&world, who, &document, prune).await
     };
     let owner = Principal::Client(world.session(Some("ann")).await);
     count("setup");

@@ -290,6 +290,10 @@ fn explanations_agree(
             is_wrong.then_some(explained),
         )?;
     }
+    reasons_were_true(step, before, after)
+}
+
+fn reasons_were_true(step: &Step, before: &Observed, after: &Observed) -> Verdict {
     let deleters: &[&str] = match step {
         Step::Retain(_) => &["admin-retention", "owner-retention"],
         Step::Collect => &["collection"],

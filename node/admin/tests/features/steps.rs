@@ -47,6 +47,10 @@ pub(crate) enum Step {
     DeleteImage(&'static str, usize),
     DeleteReferrer(&'static str, usize),
     Restore(&'static str, usize),
+    RestoreTag(&'static str, &'static str),
+    DeleteUntagged,
+    /// To the time before the first wait.
+    Rewind,
     Retain(Actor),
     Collect,
     /// Two hours pass.
@@ -188,7 +192,7 @@ impl Dice {
     fn step(&mut self) -> Step {
         let repository = self.repository();
         let image = self.image();
-        match self.below(36) {
+        match self.below(40) {
             0..=2 => self.push(),
             3..=6 => Step::Sign {
                 repository,
@@ -216,7 +220,10 @@ impl Dice {
             17 => Step::Restore(repository, image),
             18 | 19 => Step::Retain(self.actor()),
             20 => Step::Collect,
-            21 => Step::Wait,
+            21 | 22 => Step::Wait,
+            23 => Step::RestoreTag(repository, self.pick(&TAGS)),
+            24 => Step::DeleteUntagged,
+            25 => Step::Rewind,
             _ => self.document(),
         }
     }

@@ -17,7 +17,7 @@ use metadata::policy::{ScanResults, image_name};
 use metadata::{query, resource};
 use oci::{Reference, RepositoryName, Tag};
 use policy::Policies;
-use proto::admin::{ApplyRequest, Plan};
+use proto::admin::{ApplyRequest, Plan, RewindRequest};
 use proto::resource::{Finding, ScanResult, Severity};
 use registry::{Caller, Chunk, Registry, RegistryError};
 use serde_json::{Map, Value, json};
@@ -103,6 +103,13 @@ pub(crate) fn request(document: &str) -> ApplyRequest {
 
 impl World {
     pub(crate) async fn start(fixture: Fixture) -> World {
+        World::with_scanner(fixture, None).await
+    }
+
+    pub(crate) async fn with_scanner(
+        fixture: Fixture,
+        scanner: Option<policy::scan::ScannerOptions>,
+    ) -> World {
         let steps = Arc::default();
         let log: Arc<dyn MetadataLog> = Arc::new(CountingLog {
             log: fixture.log(),
@@ -129,7 +136,7 @@ impl World {
         let options = policy::Options {
             retention_interval: Duration::ZERO,
             pull_interval: Duration::from_secs(3600),
-            scanner: None,
+            scanner,
         };
         let policies = Policies::start(local, cache.clone(), options, work);
         let mut world = World {
@@ -418,6 +425,19 @@ impl World {
                     .restore(OPERATOR, repository, &digest)
                     .await
                     .map(drop)
+            }
+            Step::RestoreTag(repository, tag) => catalog
+                .restore_tag(OPERATOR, repository, tag, None)
+                .await
+                .map(drop),
+            Step::DeleteUntagged => catalog.delete_untagged(OPERATOR, "*").await.map(drop),
+            Step::Rewind => {
+                let request = RewindRequest {
+                    repositories: "*".to_owned(),
+                    to: "2030-01-01T01:00:00Z".to_owned(),
+                    ..RewindRequest::default()
+                };
+                governance.rewind(OPERATOR, &request).await.map(drop)
             }
             Step::Retain(actor) => {
                 let who = self.principal(*actor).await;

@@ -10,7 +10,8 @@ use metadata::{imageset, policy, query};
 use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
-use super::plan::{Retentions, deleter_of, is_deciding, plan, untagged_rule};
+use super::freed::freed;
+use super::plan::{Retentions, decide, deleter_of, is_deciding, untagged_rule};
 use super::{UNTAGGED_REASON, times_of};
 
 type Read<T> = Result<T, ViewError>;
@@ -33,11 +34,15 @@ pub fn outlook(
     digest: Digest,
     now_ms: u64,
 ) -> Read<Outlook> {
-    let plan = plan(view, name, times_of(view, now_ms)?)?;
+    let plan = decide(view, name, times_of(view, now_ms)?)?;
     let mut outlook = Outlook::default();
     let is_untagged = query::manifest(view, name, &digest)?
         .is_some_and(|record| record.unneeded_since.is_some() && record.subject.is_none());
-    if plan.freed.manifests.contains(&digest) {
+    let keeps_a_tag = plan
+        .decisions
+        .iter()
+        .any(|one| one.digest == digest && !one.is_deleted);
+    if !keeps_a_tag && freed(view, name, &plan)?.manifests.contains(&digest) {
         outlook.deleted = Some(if is_untagged {
             UNTAGGED_REASON
         } else {
@@ -68,6 +73,26 @@ pub fn outlook(
         }
     }
     Ok(outlook)
+}
+
+/// If the next run deletes an index and leaves one of its platforms: those indexes, and all tags that it deletes.
+pub fn unlisting(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    now_ms: u64,
+) -> Read<Vec<Reference>> {
+    let plan = decide(view, name, times_of(view, now_ms)?)?;
+    let unlisted = freed(view, name, &plan)?.unlisted;
+    let mut gone = Vec::from_iter(
+        unlisted
+            .into_iter()
+            .map(|(index, _)| Reference::Digest(index)),
+    );
+    if !gone.is_empty() {
+        let expired = plan.decisions.into_iter().filter(|one| one.is_deleted);
+        gone.extend(expired.map(|one| Reference::Tag(one.tag)));
+    }
+    Ok(gone)
 }
 
 /// The rule that may one day delete a tag: no protection stops it, and no rule keeps the tag by its name.
