@@ -1,5 +1,6 @@
 """`explain` through the command line, the REST API and the web UI."""
 
+import html
 import json
 
 from harness import artifacts
@@ -30,18 +31,23 @@ def test_every_door_gives_the_same_explanation(node: Node, name: str) -> None:
     page = expect(owner.request("GET", f"/ui/{path}?as={robot}"), 200).body.decode()
     for phrase in (f"set by user:{name}", reply["pull"]["reason"], *(one["text"] for one in reply["reasons"])):
         assert phrase in text
-        assert phrase in page
+        assert phrase in html.unescape(page)
 
     api.get(f"{path}/explanation?as=user:root", 403)
     assert "can ask as user:root" in expect(owner.request("GET", f"/ui/{path}?as=user:root"), 200).body.decode()
     assert admin(node, "explain", image, "--as", "anonymous")["pull"]["outcome"] == "refused"
 
+    artifacts.image(owner, f"{name}/app", "gone")
+    admin(node, "tag", "delete", f"{name}/app:gone")
+    page = expect(owner.request("GET", f"/ui/repositories/{name}/app/-/images/gone"), 404).body.decode()
+    assert "deleted by clusterctl" in page
+
 
 def test_a_cached_tag_depends_on_its_upstream(node: Node, name: str) -> None:
     with Cluster(1) as origin:
-        artifacts.image(caller(None, *origin.nodes), "app", "v1")
+        digest = artifacts.image(caller(None, *origin.nodes), "app", "v1")["digest"]
         admin(node, "upstream", "add", name, origin.nodes[0].url)
-        digest = expect(caller(basic("root"), node).manifest(f"{name}/app", "v1"), 200).headers["Docker-Content-Digest"]
+        expect(caller(basic("root"), node).manifest(f"{name}/app", "v1"), 200)
         wait_for(lambda: admin(node, "explain", f"{name}/app:v1")["state"] == "stored", "the image is cached", 10)
         images = (f"{name}/app:v1", f"{name}/app@{digest}")
         assert [admin(node, "explain", image)["pull"]["outcome"] for image in images] == ["unknown", "allowed"]

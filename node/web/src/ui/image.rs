@@ -126,29 +126,42 @@ impl ImagePage<'_> {
     }
 }
 
+/// The page of an image that is gone says who deleted it.
+fn with_deletion(error: HttpError, explanation: Option<&ImageExplanation>) -> HttpError {
+    let deleted = explanation.filter(|one| one.state == "deleted");
+    let Some(change) = deleted.and_then(|one| one.last_change.as_ref()) else {
+        return error;
+    };
+    let mut message = format!("it was {}", change.action);
+    if !change.by.is_empty() {
+        message += &format!(" by {}", change.by);
+    }
+    error.because(&message)
+}
+
 async fn image(
     call: Extension<Call>,
     Path((name, reference)): Path<(String, String)>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Response> {
-    let (image, governance) = (
-        call.services
-            .catalog
-            .image(&call.who, &name, &reference)
-            .await?,
-        &call.services.governance,
-    );
-    // The page also serves without a quorum, and says nothing of what cannot be determined.
-    let verdict = governance
-        .inspect(&call.who, &name, &image.digest)
-        .await
-        .unwrap_or_default();
+    let governance = &call.services.governance;
+    let image = call
+        .services
+        .catalog
+        .image(&call.who, &name, &reference)
+        .await;
     let question = ExplainImageRequest {
         repository: name.clone(),
         reference: reference.clone(),
         principal: wanted.principal.trim().to_owned(),
     };
     let explanation = governance.explain(&call.who, &question).await;
+    let image = image.map_err(|error| with_deletion(error.into(), explanation.as_ref().ok()))?;
+    // The page also serves without a quorum, and says nothing of what cannot be determined.
+    let verdict = governance
+        .inspect(&call.who, &name, &image.digest)
+        .await
+        .unwrap_or_default();
     let matching = verdict
         .scans
         .iter()
