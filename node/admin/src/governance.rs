@@ -194,13 +194,13 @@ impl Governance {
         };
         // A forecast holds all tags of a repository.
         let turn = FORECASTS.acquire().await.ok();
-        let admin = self.admin.clone();
-        let cache = self.cache.clone();
+        let governance = self.clone();
         let noted = blocking(move || {
+            let admin = &governance.admin;
             let pulls = admin.look(|view| {
                 plan::note_rules(
                     view,
-                    &cache,
+                    &governance,
                     &prepared.resources,
                     (admin.now_ms(), is_preview),
                     &mut prepared.planner,

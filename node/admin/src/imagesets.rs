@@ -8,11 +8,13 @@ use std::time::Duration;
 use metadata::difference;
 use metadata::ids::LogIndex;
 use metadata::imageset::{ImageSets, Progress, SetVersions};
-use metadata::query::{self, browse};
+use metadata::query::{self, Attachments, browse};
 use metadata::resource::{self, Invalid, Kind as _};
 use metadata::view::MetadataView;
 use mirror::cache::{Cache, Location, Upstreams};
-use oci::{DOCKER_HUB, ImageName, Platforms, Reference, glob_matches, host_prefix};
+use oci::{
+    DOCKER_HUB, Digest, ImageName, Platforms, Reference, RepositoryName, glob_matches, host_prefix,
+};
 use prost::Message as _;
 use proto::admin::{ApplyImageSetRequest, ApplyReply, ApplyRequest, Mirrors};
 use proto::resource::ImageSet;
@@ -25,6 +27,8 @@ use crate::teams::Authority;
 use crate::{AdminError, Governance, Principal, Result};
 
 const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Of one image, to find its platforms.
+const MANIFESTS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What `imageset apply` does beyond a document.
@@ -47,6 +51,30 @@ struct Gaps {
     misnamed: Vec<String>,
 }
 
+/// Whether no index of an image, nested ones included, has one of the platforms.
+fn misses_platforms(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: Digest,
+    platforms: &Platforms,
+) -> Result<bool> {
+    let mut misses = false;
+    for (digest, record, _) in
+        query::closure(view, name, [digest], Attachments::None, MANIFESTS_MAX)?.manifests
+    {
+        if record.is_index
+            && let Some(index) = query::parsed_manifest(view, name, &digest)?
+            && index.manifests().any(|child| child.platform.is_some())
+        {
+            if !platforms.miss(&index) {
+                return Ok(false);
+            }
+            misses = true;
+        }
+    }
+    Ok(misses)
+}
+
 fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> {
     let mut gaps = Gaps::default();
     let platforms = Platforms::parse(&set.platforms).unwrap_or_default();
@@ -58,9 +86,11 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> 
                 .repository()
                 .is_some_and(|name| glob_matches(&set.team, name.as_str()))
         {
-            if glob_matches(&set.team, image.repository.as_str())
-                && query::repository_exists(view, &image.repository)?
-            {
+            let is_teams = glob_matches(&set.team, image.repository.as_str());
+            if is_teams && image.host.is_none() {
+                gaps.absent.push(text.clone());
+                continue;
+            } else if is_teams && query::repository_exists(view, &image.repository)? {
                 gaps.misnamed.push(text.clone());
             }
             gaps.outside.push(text.clone());
@@ -68,8 +98,7 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> 
         }
         if let Some(name) = location.repository().filter(|_| !platforms.is_all())
             && let Some(digest) = difference::resolve(view, name, &image.reference)?
-            && let Some(index) = query::parsed_manifest(view, name, &digest)?
-            && platforms.miss(&index)
+            && misses_platforms(view, name, digest, &platforms)?
         {
             gaps.unmatched.push(text.clone());
         }

@@ -116,7 +116,10 @@ impl Governance {
                 &one.reason,
             );
         }
-        planner.count(Action::DeleteTag, reply.deleted_tags - tags.count() as u64);
+        planner.count(
+            Action::DeleteTag,
+            reply.deleted_tags - tags.clone().count() as u64,
+        );
         for target in &deletions.manifests {
             planner.effect(Action::DeleteImage, target.clone(), "");
         }
@@ -140,6 +143,13 @@ impl Governance {
             planner.warn([format!(
                 "an administrator's rule deletes {images} that an owner keeps in an image set"
             )]);
+        }
+        if let Some((name, reference)) = self.policies.scan_database()
+            && tags
+                .clone()
+                .any(|one| one.repository == name.as_str() && one.tag == reference.to_string())
+        {
+            planner.warn([plan::scan_database_warning(name, reference)]);
         }
         if !deletions.unlisted.is_empty() {
             self.unsigned_platforms(reply, deletions)

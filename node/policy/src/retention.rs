@@ -23,7 +23,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
 use runtime::{Job, Shutdown};
 
-pub use self::outlook::{Outlook, outlook, overruled, unlisting};
+pub use self::outlook::{NextRun, Outlook, expiring_rule, next_run, outlook, overruled};
 use self::plan::{Plan, Times, decide, plan};
 pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;

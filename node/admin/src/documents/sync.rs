@@ -3,7 +3,7 @@
 use metadata::pattern::RepositoryPattern;
 use metadata::query::{self, browse};
 use metadata::view::{MetadataView, ViewError};
-use oci::glob_matches;
+use oci::{RepositoryName, glob_matches};
 use policy::Rules;
 use proto::resource::SyncRule;
 
@@ -15,15 +15,34 @@ pub(super) fn warning(
     rule: &SyncRule,
     pattern: &str,
 ) -> Result<Option<String>, ViewError> {
-    let matching = |pattern: &str, limit| {
+    let matching = |pattern: &str| {
         let patterns = Vec::from_iter(RepositoryPattern::parse(pattern));
-        query::matching_repositories(view, &patterns, None, limit)
+        query::matching_repositories(view, &patterns, None, usize::MAX)
+    };
+    let is_copied = |tag: &str| {
+        rule.tags.is_empty() || rule.tags.iter().any(|wanted| glob_matches(wanted, tag))
+    };
+    let first_tag = |name: &RepositoryName| {
+        let page = browse::tags(view, name, None, 1, is_copied)?;
+        Ok::<_, ViewError>(page.and_then(|mut page| page.0.pop()).map(|(tag, _)| tag))
     };
     if rule.is_push {
-        let is_unmatched = matching(pattern, 1)?.is_empty();
-        return Ok(
-            is_unmatched.then(|| format!("covers no repository by {pattern}{}", hint(pattern)))
-        );
+        let names = matching(pattern)?;
+        if names.is_empty() {
+            return Ok(Some(format!(
+                "covers no repository by {pattern}{}",
+                hint(pattern)
+            )));
+        }
+        for name in &names {
+            if rule.tags.is_empty() || first_tag(name)?.is_some() {
+                return Ok(None);
+            }
+        }
+        return Ok(Some(format!(
+            "covers no tag of {pattern} by {}",
+            rule.tags.join(", ")
+        )));
     } else if rule.no_overwrite {
         return Ok(None);
     }
@@ -31,13 +50,9 @@ pub(super) fn warning(
         .strip_prefix(&format!("{}/", rule.strip_prefix))
         .unwrap_or(pattern);
     let local = format!("{}/{rest}", rule.add_prefix);
-    let is_copied = |tag: &str| {
-        rule.tags.is_empty() || rule.tags.iter().any(|wanted| glob_matches(wanted, tag))
-    };
-    for name in matching(local.trim_start_matches('/'), usize::MAX)? {
+    for name in matching(local.trim_start_matches('/'))? {
         if Rules::load(view, &name)?.can_refuse()
-            && let Some((tag, _)) =
-                browse::tags(view, &name, None, 1, is_copied)?.and_then(|mut page| page.0.pop())
+            && let Some(tag) = first_tag(&name)?
         {
             return Ok(Some(format!(
                 "may overwrite tags such as {name}:{tag} with images that the scan and signature rules refuse"

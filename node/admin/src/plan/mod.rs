@@ -3,6 +3,7 @@
 //! An operation fills a [`Planner`], and proposes nothing until the caller's [`Review`] has admitted the plan.
 
 mod access;
+mod expiry;
 mod pulls;
 mod quotas;
 mod review;

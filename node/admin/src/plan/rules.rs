@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::policy::Rules;
-use ::policy::retention::{self, Retentions, UNTAGGED};
+use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
 use metadata::command::ChangeResources;
@@ -13,13 +12,13 @@ use metadata::policy::{self, Immutables, Quotas};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
-use mirror::cache::Cache;
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 
+use super::expiry::Expiry;
 use super::quotas::note_quota;
 use super::{Action, Planner, Pulls};
-use crate::Result;
 use crate::documents::state_after;
+use crate::{Governance, Result};
 
 const KINDS: [&str; 6] = [
     ImageSets::NAME,
@@ -81,7 +80,7 @@ struct Touched {
 /// long as its dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
-    cache: &Cache,
+    governance: &Governance,
     change: &ChangeResources,
     (now_ms, is_preview): (u64, bool),
     planner: &mut Planner,
@@ -89,60 +88,27 @@ pub(crate) fn note_rules(
     let saved = state_after(view, change);
     let mut members = ChangeResources::default();
     for (_, set, _) in rules(change).filter(|(kind, ..)| *kind == ImageSets::NAME) {
-        cache.settle_set(&saved, set, &mut members)?;
+        governance.cache.settle_set(&saved, set, &mut members)?;
     }
     let after = &state_after(&saved, &members);
     drop(members);
     let mut pulls = Pulls::default();
-    let mut expiring = Vec::new();
+    let mut expiry = Expiry::new([view, after], now_ms);
     for (name, one) in &touched([view, after], change, is_preview, planner)? {
         if one.immutability {
             note_immutability([view, after], name, planner)?;
         }
-        if one.retention || one.sets {
-            note_overruled([view, after], name, planner)?;
-            if is_preview {
-                forecast([view, after], name, now_ms, one.retention, planner)?;
-            }
+        if one.retention || one.sets || one.pulls {
+            expiry.add(name)?;
         }
-        if (one.retention || one.sets || one.pulls) && Rules::load(after, name)?.require_signature()
-        {
-            let gone = retention::unlisting(after, name, now_ms)?.into_iter();
-            expiring.extend(gone.map(|reference| (name.clone(), reference)));
+        if is_preview && (one.retention || one.sets) {
+            expiry.forecast(name, one.retention, planner)?;
         }
         if one.pulls {
             pulls.add_repository(view, after, name)?;
         }
     }
-    let mut later = Pulls::without(after, expiring)?;
-    later.is_forecast = true;
-    Ok([pulls, later])
-}
-
-/// What the next run deletes. Unless the rules change, that is only what it would not have deleted anyway.
-fn forecast(
-    [view, after]: [&dyn MetadataView; 2],
-    name: &RepositoryName,
-    now_ms: u64,
-    rules_change: bool,
-    planner: &mut Planner,
-) -> Result<()> {
-    let target = |tag: Option<&Tag>, digest| {
-        tag.map_or_else(|| format!("{name}@{digest}"), |tag| format!("{name}:{tag}"))
-    };
-    let mut anyway = BTreeSet::new();
-    if !rules_change {
-        retention::each_expired(view, name, now_ms, |tag, digest, _| {
-            anyway.extend([target(tag, digest)])
-        })?;
-    }
-    retention::each_expired(after, name, now_ms, |tag, digest, reason| {
-        let target = target(tag, digest);
-        if !anyway.contains(&target) {
-            planner.effect(Action::Expire, target, reason);
-        }
-    })?;
-    Ok(())
+    Ok([pulls, expiry.finish(&governance.policies, planner)?])
 }
 
 /// The repositories that the changed rules and sets bear on. Also warns of each rule that misses what it names.
@@ -187,32 +153,6 @@ fn touched(
         }
     }
     Ok(touched)
-}
-
-/// Warns of the images that an owner's set no longer protects, or never will.
-fn note_overruled(
-    [view, after]: [&dyn MetadataView; 2],
-    name: &RepositoryName,
-    planner: &mut Planner,
-) -> Result<()> {
-    let exposed = retention::overruled(after, name)?;
-    if exposed.is_empty() {
-        return Ok(());
-    }
-    let known = retention::overruled(view, name)?;
-    let mut new = BTreeMap::<(String, String), Vec<String>>::new();
-    for ((set, image), rule) in exposed
-        .into_iter()
-        .filter(|(key, _)| !known.contains_key(key))
-    {
-        new.entry((set, rule)).or_default().push(image);
-    }
-    for ((set, rule), images) in new {
-        let first = &images[0];
-        let more = if images.len() > 1 { " and others" } else { "" };
-        planner.warn([format!("the image set {set} yields to the administrator's retention rule {rule}, which may delete {first}{more}")]);
-    }
-    Ok(())
 }
 
 fn note_immutability(

@@ -1,6 +1,5 @@
 //! Warnings that the short run in the gate may not draw, and changes that must pass without one.
 
-use metadata::command::{Command, DeleteTag, Precondition};
 use serde_json::{Value, json};
 
 use crate::content::{IMAGES, KEYS};
@@ -30,7 +29,7 @@ pub(crate) fn require_key(key: usize) -> Step {
     apply(Admin, "signature", &rule)
 }
 
-fn sign(image: usize, key: usize) -> Step {
+pub(crate) fn sign(image: usize, key: usize) -> Step {
     Step::Sign {
         repository: "shop/web",
         image,
@@ -70,7 +69,7 @@ pub(crate) async fn take(steps: &[Step]) -> (World, Vec<String>) {
 }
 
 /// The last step of each has one warning with this text, or with an empty text none.
-async fn check(table: Vec<(Vec<Step>, &str)>) {
+pub(crate) async fn check(table: Vec<(Vec<Step>, &str)>) {
     for (steps, wanted) in table {
         let (_, warnings) = take(&steps).await;
         assert_eq!(
@@ -188,7 +187,49 @@ async fn a_set_that_does_not_keep_what_it_names_is_warned_of() {
         ),
         (vec![second(), rule(Admin, "live"), deployed()], ""),
         (vec![rule(Owner, "*"), deployed()], ""),
+        (
+            vec![
+                rule(Admin, "*"),
+                deployed(),
+                Step::Push("shop/web", "v2", 1),
+                set(Owner, &["shop/web:v2"]),
+            ],
+            "",
+        ),
+        (
+            vec![
+                rule(Admin, "*"),
+                deployed(),
+                second(),
+                set(Owner, &["shop/web:v1", "shop/web:live"]),
+            ],
+            "whose next run deletes",
+        ),
+        (
+            vec![
+                apply(
+                    Admin,
+                    "retention",
+                    &json!({ "repositories": "*", "untagged": "7d" }),
+                ),
+                deployed(),
+            ],
+            "rule * (untagged)",
+        ),
+        (
+            vec![set(Owner, &["shop/web:v1", "shop/wbe:v1"])],
+            "the cluster lacks 1 image",
+        ),
         (vec![rule(Admin, "*"), set(Admin, &["shop/web:v1"])], ""),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_that_misses_its_images_or_is_undone_is_warned_of() {
+    let deployed = || set(Owner, &["shop/web:v1"]);
+    let second = || Step::Push("shop/web", "live", 1);
+    check(vec![
         (
             vec![set(Owner, &["lb.example.com/shop/web:v1"])],
             "does not know that host",
@@ -321,150 +362,4 @@ async fn a_release_passes_no_image_on_a_result_that_a_scan_will_replace() {
         .apply_release(OPERATOR, &file)
         .await
         .unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn what_a_change_sets_going_is_warned_of() {
-    let platform = format!("shop/web@{}", IMAGES[1].digest);
-    let signed = [
-        sign(0, 0),
-        Step::Push("shop/web", "v2", 3),
-        sign(3, 0),
-        require_key(0),
-    ];
-    let expire = apply(
-        Admin,
-        "retention",
-        &json!({ "repositories": "shop/*", "tags": "v2", "keep_last": 0 }),
-    );
-    let after_signing = |more: &[Step]| [&signed[..], more].concat();
-    let sync = |direction: &str, pattern: &str| {
-        apply(
-            Admin,
-            "sync",
-            &json!({ "name": "b", direction: "http://127.0.0.1:9", "repositories": pattern }),
-        )
-    };
-    let upstream = || {
-        apply(
-            Admin,
-            "upstream",
-            &json!({ "name": "new", "url": "http://127.0.0.1:9" }),
-        )
-    };
-    check(vec![
-        (
-            after_signing(&[set(Admin, &[&platform]), expire.clone()]),
-            "deletes a signed index, and so refuses pulls of 1 digest",
-        ),
-        (after_signing(&[expire]), ""),
-        (
-            after_signing(&[sync("from", "shop/*")]),
-            "may overwrite tags such as shop/web:",
-        ),
-        (vec![sync("from", "shop/*")], ""),
-        (
-            vec![sync("to", "other/*")],
-            "covers no repository by other/*",
-        ),
-        (vec![sync("to", "shop/*")], ""),
-        (
-            vec![grant("robot:bob", "push", "new/*"), upstream()],
-            "stops all pushes under new/",
-        ),
-        (vec![upstream()], ""),
-    ])
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_real_miss_or_loss_is_warned_of() {
-    let immutable = |pattern| apply(Admin, "immutable", &json!({ "repositories": pattern }));
-    let of_platform = |platform| {
-        apply(
-            Admin,
-            "imageset",
-            &json!({ "name": "a", "images": "shop/web:v2", "platforms": platform }),
-        )
-    };
-    let index = || Step::Push("shop/web", "v2", 3);
-    check(vec![
-        (
-            vec![
-                immutable("shop/*"),
-                immutable("shop/web"),
-                Step::Remove(Admin, 1),
-            ],
-            "",
-        ),
-        (
-            vec![
-                immutable("shop/*"),
-                immutable("shop/web"),
-                Step::Remove(Admin, 0),
-            ],
-            "no longer protects",
-        ),
-        (
-            vec![index(), of_platform("linux/s390x")],
-            "selects no platform",
-        ),
-        (vec![index(), of_platform("linux/amd64")], ""),
-        (vec![Step::Apply(Admin, String::new())], "names no kind"),
-    ])
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn deleting_the_scanners_database_is_warned_of() {
-    let scanner = policy::scan::ScannerOptions {
-        program: "trivy".into(),
-        arguments: Vec::new(),
-        database: Some((
-            crate::world::name("prod/api"),
-            oci::Reference::parse("v1").unwrap(),
-        )),
-        directory: std::env::temp_dir(),
-        timeout: std::time::Duration::from_secs(1),
-        parallel: 1,
-        image_max_bytes: 1,
-    };
-    let mut world = World::with_scanner(fixture::Fixture::default(), Some(scanner)).await;
-    for (tag, warnings) in [("v2", 0), ("v1", 1)] {
-        world.take(&Step::Push("prod/api", tag, 0)).await;
-        let deleted = world
-            .take(&Step::DeleteTag("prod/api", tag.to_owned()))
-            .await;
-        assert!(
-            matches!(deleted, Outcome::Changed(plan) if plan.warnings.len() == warnings),
-            "{tag}"
-        );
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_rewind_warns_of_a_sync_rule_only_while_that_exists() {
-    let rule = json!({ "name": "b", "from": "http://127.0.0.1:9", "repositories": "shop/*" });
-    for (steps, warnings) in [
-        (vec![Step::Wait], 0),
-        (vec![Step::Wait, apply(Admin, "sync", &rule)], 1),
-    ] {
-        let (mut world, _) = take(&steps).await;
-        let tag = Command::DeleteTag(DeleteTag {
-            repository: crate::world::name("shop/web"),
-            tag: oci::Tag::parse("v1").unwrap(),
-            precondition: Precondition::None,
-        });
-        let deadline = crate::world::caller().deadline;
-        world
-            .fixture
-            .log()
-            .propose(tag, "sync:b", deadline)
-            .await
-            .unwrap();
-        let Outcome::Changed(plan) = world.take(&Step::Rewind).await else {
-            panic!("the rewind was refused");
-        };
-        assert_eq!(plan.warnings.len(), warnings, "{plan:?}");
-    }
 }

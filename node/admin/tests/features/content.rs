@@ -19,11 +19,15 @@ pub(crate) struct Content {
     pub(crate) platforms: Vec<usize>,
 }
 
-/// Three images, and two indexes that share one of them.
+/// Three images, and two indexes that share one of them, and an index of the first index.
 pub(crate) static IMAGES: LazyLock<Vec<Content>> = LazyLock::new(|| {
     let mut all = Vec::from_iter(["a", "b", "c"].map(image));
     all.push(index(&all, vec![0, 1]));
     all.push(index(&all, vec![1, 2]));
+    let nested = [descriptor(media_type::OCI_INDEX, &all[3].body)];
+    let manifest =
+        json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": nested });
+    all.push(content(&manifest, Vec::new(), vec![3]));
     all
 });
 

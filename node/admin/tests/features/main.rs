@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 mod cases;
+mod consequences;
 mod content;
 mod counting;
 mod explain;

@@ -75,24 +75,43 @@ pub fn outlook(
     Ok(outlook)
 }
 
-/// If the next run deletes an index and leaves one of its platforms: those indexes, and all tags that it deletes.
-pub fn unlisting(
+/// What the next run deletes in one repository.
+pub struct NextRun {
+    /// Its tags and manifests.
+    pub deleted: Vec<Reference>,
+    /// Whether an index goes while one of its platforms stays.
+    pub leaves_platform: bool,
+}
+
+/// On any state, such as one with a rule that is not saved yet.
+pub fn next_run(view: &dyn MetadataView, name: &RepositoryName, now_ms: u64) -> Read<NextRun> {
+    let plan = decide(view, name, times_of(view, now_ms)?)?;
+    let freed = freed(view, name, &plan)?;
+    let expired = plan.decisions.into_iter().filter(|one| one.is_deleted);
+    let tags = expired.map(|one| Reference::Tag(one.tag));
+    Ok(NextRun {
+        deleted: tags
+            .chain(freed.manifests.into_iter().map(Reference::Digest))
+            .collect(),
+        leaves_platform: !freed.unlisted.is_empty(),
+    })
+}
+
+/// The rule that deletes a tag once it is old enough, even if it is the newest.
+pub fn expiring_rule(
     view: &dyn MetadataView,
     name: &RepositoryName,
-    now_ms: u64,
-) -> Read<Vec<Reference>> {
-    let plan = decide(view, name, times_of(view, now_ms)?)?;
-    let unlisted = freed(view, name, &plan)?.unlisted;
-    let mut gone = Vec::from_iter(
-        unlisted
-            .into_iter()
-            .map(|(index, _)| Reference::Digest(index)),
-    );
-    if !gone.is_empty() {
-        let expired = plan.decisions.into_iter().filter(|one| one.is_deleted);
-        gone.extend(expired.map(|one| Reference::Tag(one.tag)));
+    tag: &Tag,
+) -> Read<Option<String>> {
+    let rules = policy::matching::<Retentions>(view, name)?;
+    let deleter = deleter_of(&rules, tag);
+    if rules
+        .iter()
+        .any(|rule| rule.body.keep_last > 0 && is_deciding(rule, tag, deleter))
+    {
+        return Ok(None);
     }
-    Ok(gone)
+    Ok(threat(&rules, &Reasons::of(view, name)?, tag)?.map(|rule| rule.name.clone()))
 }
 
 /// The rule that may one day delete a tag: no protection stops it, and no rule keeps the tag by its name.
@@ -124,14 +143,20 @@ fn threat_to_manifest<'r>(
     {
         return Ok(None);
     }
-    let mut worst = untagged_rule(rules);
+    let untagged = untagged_rule(rules);
+    let mut worst = untagged;
     let safe = keep::find_tag_above(view, name, digest, |tag| {
         match threat(rules, reasons, &tag) {
             Ok(Some(rule)) => {
                 worst = worst.filter(|worst| !worst.body.by_owner).or(Some(rule));
                 None
             }
-            other => Some(other),
+            // A tag that stays may still move on, and leave the manifest untagged.
+            Ok(None) => {
+                let immutable = reasons.protecting_tag(&tag, Deleter::Person);
+                Some(immutable.map(|immutable| untagged.filter(|_| immutable.is_none())))
+            }
+            Err(error) => Some(Err(error)),
         }
     })?;
     safe.unwrap_or(Ok(worst))
