@@ -51,6 +51,8 @@ pub(crate) struct Proposal {
     pub(crate) warnings: Vec<String>,
     /// What the plan's ID covers, although the plan does not show it.
     pub(crate) hidden: String,
+    /// The command asks for a replacement by name and notes what that drops, so it draws no warning.
+    pub(crate) notes_dropped_fields: bool,
 }
 
 impl Proposal {
@@ -127,6 +129,7 @@ impl Admin {
             self.keep_an_admin(view, principal, &mut proposal)?;
             planner.warn(std::mem::take(&mut proposal.warnings));
             planner.bind(&[proposal.hidden.as_bytes()]);
+            planner.notes_dropped_fields = proposal.notes_dropped_fields;
             let after = documents::state_after(view, &resources);
             documents::compare([view, &after], authority.as_ref(), &resources, &mut planner)?;
             if let Some(authority) = &authority {

@@ -285,7 +285,10 @@ impl Remotes {
             let before = resource::get::<Upstreams>(view, &name)?;
             reset = before.and_then(|before| omitted(&before.body, &upstream));
             let put = put::<Upstreams>(view, &name, upstream, request.replace)?;
-            self.proposal(view, put, secret)
+            Ok(Proposal {
+                notes_dropped_fields: true,
+                ..self.proposal(view, put, secret)?
+            })
         };
         let mut prepared = self.admin.prepare(principal, propose).await?;
         let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));

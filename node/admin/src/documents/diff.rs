@@ -92,11 +92,12 @@ pub(super) fn one<K: Described>(
         (None, None) => None,
     };
     let transition = K::transition(view, name, before.as_ref(), after.as_ref())?;
+    let lost = dropped::<K>(&old, &new).filter(|_| !planner.notes_dropped_fields);
     planner.warn(
         transition
             .into_iter()
             .chain(warning)
-            .chain(dropped::<K>(&old, &new))
+            .chain(lost)
             .map(|text| about::<K>(name, &text)),
     );
     planner.bind(&[old.to_string().as_bytes(), new.to_string().as_bytes()]);

@@ -66,6 +66,8 @@ pub(crate) struct Planner {
     hasher: Hasher,
     warned: BTreeSet<String>,
     unlisted_warnings: u64,
+    /// See [`crate::change::Proposal::notes_dropped_fields`].
+    pub(crate) notes_dropped_fields: bool,
 }
 
 impl Default for Planner {
@@ -75,6 +77,7 @@ impl Default for Planner {
             hasher: Hasher::new(Algorithm::Sha256),
             warned: BTreeSet::new(),
             unlisted_warnings: 0,
+            notes_dropped_fields: false,
         }
     }
 }
