@@ -17,6 +17,7 @@ use proto::admin::{Effect, Plan, ResourceChange};
 
 pub(crate) use self::access::note_access;
 pub(crate) use self::pulls::{Pulls, scan_database_warning};
+pub(crate) use self::quotas::note_filled_quotas;
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
 pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
 

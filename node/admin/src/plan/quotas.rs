@@ -1,12 +1,15 @@
 //! Whether a quota will stop pushes, by the steps that count it.
 
+use std::collections::BTreeSet;
+
 use bytesize::ByteSize;
-use metadata::apply::try_on;
+use metadata::apply::{full_quota, try_on};
 use metadata::changes::Overlay;
 use metadata::command::{Command, PutResource};
 use metadata::policy::{QuotaUsages, Quotas, quota_id};
 use metadata::query::browse;
 use metadata::resource;
+use metadata::response::Rejection;
 use metadata::view::MetadataView;
 use oci::RepositoryName;
 
@@ -47,6 +50,24 @@ pub(super) fn note_quota(
         None => "may be below what is stored, which is too much to count in a plan",
     };
     planner.warn([format!("the quota rule {rule} {text}")]);
+    Ok(())
+}
+
+/// Warns of each quota whose last bytes a change of content takes in one of `names`.
+pub(crate) fn note_filled_quotas(
+    [view, after]: [&dyn MetadataView; 2],
+    names: BTreeSet<&RepositoryName>,
+    planner: &mut Planner,
+) -> Result<()> {
+    for name in names {
+        if let Some(Rejection::QuotaExceeded { rule, .. }) = full_quota(after, name)?
+            && full_quota(view, name)?.is_none()
+        {
+            planner.warn([format!(
+                "the quota rule {rule} becomes full, so pushes of new layers are refused"
+            )]);
+        }
+    }
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
 use oci::RepositoryName;
 
-use crate::plan::{Planner, Pulls};
+use crate::plan::{Planner, Pulls, note_filled_quotas};
 use crate::{Governance, Principal, Result, blocking, deadline};
 
 /// Applies the entry to the state, and notes what it changes there. Returns whether its blobs lack copies, and the pulls to check;
@@ -34,6 +34,9 @@ fn try_out(
     if !is_accepted(response)? {
         return Ok(None);
     }
+    let added = publish.manifests.iter().map(|put| &put.repository);
+    let restored = publish.restored.iter().map(|one| &one.repository);
+    note_filled_quotas([view, &state], added.chain(restored).collect(), planner)?;
     Ok(Some((
         needs_copies,
         Pulls::of_trial(view, state.into_changes(), planner)?,

@@ -329,6 +329,22 @@ async fn full_quotas_and_lost_fields_are_warned_of() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_release_that_fills_a_quota_is_warned_of() {
+    let release_under = |limit| {
+        let quota = json!({ "repositories": "prod/*", "limit": limit });
+        vec![
+            apply(Admin, "quota", &quota),
+            Step::Release("shop/web:v1".to_owned(), "prod/api:live".to_owned()),
+        ]
+    };
+    check(vec![
+        (release_under("1002B"), "the quota rule prod/* becomes full"),
+        (release_under("1003B"), ""),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_release_passes_no_image_on_a_result_that_a_scan_will_replace() {
     let block = |pattern| {
         apply(
