@@ -174,7 +174,11 @@ fn protections_are_no_worse(step: &Step, before: &Observed, after: &Observed) ->
         if old == new {
             continue;
         }
-        let mut keys = old.as_object().into_iter().flat_map(|entry| entry.keys());
+        // `keep_last: 0` is how a rule without conditions is written, so there is nothing to drop.
+        let fields = old.as_object().into_iter().flatten();
+        let mut keys = fields
+            .filter(|(key, value)| *key != "keep_last" || **value != 0)
+            .map(|(key, _)| key);
         none(
             "strict passed a dropped field",
             keys.find(|key| new.get(key).is_none()),
@@ -185,8 +189,10 @@ fn protections_are_no_worse(step: &Step, before: &Observed, after: &Observed) ->
                 "strict passed a set that keeps nothing",
                 keeps_nothing.then_some(key),
             )?;
-            let is_undone =
-                new.get("team").is_some() && !matches!(step, Step::Apply(Actor::Owner, _));
+            // A new set replaces no list of an owner, and only adds protection.
+            let is_undone = !old.is_null()
+                && new.get("team").is_some()
+                && !matches!(step, Step::Apply(Actor::Owner, _));
             none(
                 "strict let a file undo an owner's set",
                 is_undone.then_some(key),
