@@ -96,17 +96,7 @@ async fn what_becomes_unpullable_is_warned_of() {
         key: 0,
         is_referrer: false,
     };
-    let untagged_index = [
-        Step::Push("shop/web", "v2", 3),
-        sign(3, 0),
-        require_key(0),
-        Step::DeleteTag("shop/web", "v2".to_owned()),
-    ];
     check(vec![
-        (
-            [&untagged_index[..], &[Step::DeleteUntagged]].concat(),
-            "that can be pulled now, shop/web:v1@sha256:",
-        ),
         (
             vec![
                 sign(0, 0),
@@ -133,6 +123,23 @@ async fn what_becomes_unpullable_is_warned_of() {
                 promote,
             ],
             "",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_that_makes_another_image_unpullable_is_warned_of() {
+    let untagged_index = [
+        Step::Push("shop/web", "v2", 3),
+        sign(3, 0),
+        require_key(0),
+        Step::DeleteTag("shop/web", "v2".to_owned()),
+    ];
+    check(vec![
+        (
+            [&untagged_index[..], &[Step::DeleteUntagged]].concat(),
+            "that can be pulled now, shop/web:v1@sha256:",
         ),
         (
             vec![

@@ -365,8 +365,6 @@ impl World {
 
     async fn change(&self, step: &Step, review: &Review) -> admin::Result<()> {
         let governance = self.governance.reviewed(review);
-        let catalog = self.catalog.reviewed(review);
-        let nothing = || AdminError::NotFound("what the step needs".to_owned());
         let release = format!("r{}", self.releases);
         match step {
             Step::Apply(actor, document) => {
@@ -407,6 +405,25 @@ impl World {
                 .roll_back_release(OPERATOR, &release)
                 .await
                 .map(drop),
+            Step::Rewind => {
+                let request = RewindRequest {
+                    repositories: "*".to_owned(),
+                    to: "2030-01-01T01:00:00Z".to_owned(),
+                    ..RewindRequest::default()
+                };
+                governance.rewind(OPERATOR, &request).await.map(drop)
+            }
+            Step::Retain(actor) => {
+                let who = self.principal(*actor).await;
+                governance.retain(&who, "", false).await.map(drop)
+            }
+            _ => self.change_content(step, review).await,
+        }
+    }
+
+    async fn change_content(&self, step: &Step, review: &Review) -> admin::Result<()> {
+        let catalog = self.catalog.reviewed(review);
+        match step {
             Step::DeleteTag(repository, tag) => catalog.delete_tag(OPERATOR, repository, tag).await,
             Step::DeleteImage(repository, image) => {
                 let digest = IMAGES[*image].digest.to_string();
@@ -431,19 +448,11 @@ impl World {
                 .await
                 .map(drop),
             Step::DeleteUntagged => catalog.delete_untagged(OPERATOR, "*").await.map(drop),
-            Step::Rewind => {
-                let request = RewindRequest {
-                    repositories: "*".to_owned(),
-                    to: "2030-01-01T01:00:00Z".to_owned(),
-                    ..RewindRequest::default()
-                };
-                governance.rewind(OPERATOR, &request).await.map(drop)
-            }
-            Step::Retain(actor) => {
-                let who = self.principal(*actor).await;
-                governance.retain(&who, "", false).await.map(drop)
-            }
             _ => unreachable!("{step:?} has no plan"),
         }
     }
+}
+
+fn nothing() -> AdminError {
+    AdminError::NotFound("what the step needs".to_owned())
 }
