@@ -73,14 +73,15 @@ def peer(webhook_status: int = 200) -> Iterator[Peer]:
         def log_message(self, *_: object) -> None:
             pass
 
-    with ThreadingHTTPServer(ADDRESS, Handler, bind_and_activate=False) as server:
+    servers: list[ThreadingHTTPServer] = []
 
-        def listen() -> bool:
-            server.server_bind()
-            server.server_activate()
-            return True
+    def listen() -> bool:
+        # A new socket each time: two runs can both bind, and the one that then fails to listen cannot bind again.
+        servers.append(ThreadingHTTPServer(ADDRESS, Handler))
+        return True
 
-        wait_for(listen, f"{URL} is free", 60)
+    wait_for(listen, f"{URL} is free", 60)
+    with servers[0] as server:
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield state
