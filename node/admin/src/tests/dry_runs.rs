@@ -55,20 +55,7 @@ async fn a_dry_run_of_retention_stores_no_bookkeeping_and_its_plan_holds() {
     let fixture = Fixture::default();
     fixture.push("v1");
     fixture.push("v2");
-    let registry = fixture.registry();
-    let local = mirror::Local {
-        log: fixture.log(),
-        registry: registry.clone(),
-        subject: String::new(),
-    };
-    let options = policy::Options {
-        retention_interval: Duration::ZERO,
-        pull_interval: Duration::from_secs(60),
-        scanner: None,
-    };
-    let cache = fixture.cache(&registry);
-    let policies = policy::Policies::start(local, cache.clone(), options, &fixture.work);
-    let governance = Governance::new(start(&fixture), registry, cache, policies);
+    let governance = start_governance(&fixture);
     let rule = ApplyRequest {
         document: "retention = [{repositories='app', keep_last=1}]".to_owned(),
         ..ApplyRequest::default()

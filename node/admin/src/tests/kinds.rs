@@ -51,20 +51,7 @@ struct Cluster {
 
 impl Cluster {
     fn on(fixture: Fixture) -> Cluster {
-        let registry = fixture.registry();
-        let local = mirror::Local {
-            log: fixture.log(),
-            registry: registry.clone(),
-            subject: String::new(),
-        };
-        let options = policy::Options {
-            retention_interval: Duration::ZERO,
-            pull_interval: Duration::from_secs(60),
-            scanner: None,
-        };
-        let cache = fixture.cache(&registry);
-        let policies = policy::Policies::start(local, cache.clone(), options, &fixture.work);
-        let governance = Governance::new(start(&fixture), registry, cache, policies);
+        let governance = start_governance(&fixture);
         Cluster {
             fixture,
             governance,

@@ -38,3 +38,20 @@ fn start(fixture: &Fixture) -> Admin {
         fixture.work.clone(),
     )
 }
+
+fn start_governance(fixture: &Fixture) -> Governance {
+    let registry = fixture.registry();
+    let local = mirror::Local {
+        log: fixture.log(),
+        registry: registry.clone(),
+        subject: String::new(),
+    };
+    let options = policy::Options {
+        retention_interval: Duration::ZERO,
+        pull_interval: Duration::from_secs(60),
+        scanner: None,
+    };
+    let cache = fixture.cache(&registry);
+    let policies = policy::Policies::start(local, cache.clone(), options, &fixture.work);
+    Governance::new(start(fixture), registry, cache, policies)
+}

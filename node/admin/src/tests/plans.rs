@@ -17,22 +17,11 @@ impl Services {
     fn new(tags: &[&str]) -> Services {
         let fixture = Fixture::default();
         tags.iter().for_each(|tag| fixture.push(tag));
-        let (admin, registry) = (start(&fixture), fixture.registry());
-        let local = mirror::Local {
-            log: fixture.log(),
-            registry: registry.clone(),
-            subject: String::new(),
-        };
-        let options = policy::Options {
-            retention_interval: Duration::ZERO,
-            pull_interval: Duration::from_secs(60),
-            scanner: None,
-        };
-        let cache = fixture.cache(&registry);
-        let policies = policy::Policies::start(local, cache.clone(), options, &fixture.work);
+        let governance = start_governance(&fixture);
         Services {
-            catalog: Catalog::new(admin.clone(), registry.clone()).with_policies(policies.clone()),
-            governance: Governance::new(admin, registry, cache, policies),
+            catalog: Catalog::new(governance.admin.clone(), governance.registry.clone())
+                .with_policies(governance.policies.clone()),
+            governance,
             fixture,
         }
     }
