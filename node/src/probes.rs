@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use oci::{Algorithm, Digest};
+use proto::blob::{DownloadCertificate, DownloadState, Downloads};
 use runtime::{Job, Shutdown};
 
+use crate::config::Config;
 use crate::fronts::Parts;
 use crate::http::{Probes, Readiness};
 use crate::metrics::Collector;
@@ -69,20 +72,48 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
         .map_or(&**address, |(host, _)| host)
         .trim_matches(['[', ']'])
         .to_owned();
+    let (raft, has_proxy) = (parts.raft.clone(), expects_tls_proxy(parts.config));
     let mut job = Job::new(work, "offer-downloads", "offer downloads", OFFER_INTERVAL);
     work.background("offer downloads", async move {
         loop {
             let offer = async {
                 let is_pending = pending.borrow().is_some();
-                registry.offer_downloads(proto::blob::Downloads {
+                if has_proxy {
+                    registry.note_tls_proxy();
+                }
+                registry.offer_downloads(Downloads {
                     url: url.clone(),
                     is_ready: !is_pending && ready().await.is_ok(),
                     lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
+                    state: Some(DownloadState {
+                        is_behind: !raft.can_serve(),
+                        ..DownloadState::default()
+                    }),
+                    certificate: tls.as_deref().and_then(offered_certificate),
                 });
             };
             job.observe(offer).await;
         }
     });
+}
+
+/// With the PROXY protocol a load balancer may work either way, and only its requests tell.
+fn expects_tls_proxy(config: &Config) -> bool {
+    if config.tls.is_some() {
+        !config.trusted_proxies.is_empty() && !config.raw.http.proxy_protocol
+    } else {
+        config.origin().starts_with("https:")
+    }
+}
+
+fn offered_certificate(tls: &tls::Tls) -> Option<DownloadCertificate> {
+    let (leaf, (issuer, is_public)) = tls.certificate().zip(tls.issuer())?;
+    Some(DownloadCertificate {
+        issuer: format!("{:.16}", Digest::of(Algorithm::Sha256, &issuer).hex()),
+        is_public,
+        not_before_ms: leaf.not_before_ms,
+        not_after_ms: leaf.not_after_ms,
+    })
 }
 
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {

@@ -22,6 +22,9 @@ pub(crate) enum Command {
         /// The region whose nodes serve it.
         #[arg(long)]
         region: String,
+        /// The network's clients trust the CA of these nodes. Needed behind a proxy that terminates TLS.
+        #[arg(long)]
+        clients_trust_ca: bool,
     },
     /// List the routes.
     List,
@@ -43,18 +46,28 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
-        Command::Add { network, region } => {
+        Command::Add {
+            network,
+            region,
+            clients_trust_ca,
+        } => {
             let done = format!("routed {network} to the region {region}");
-            policy::set(
+            let mut entry = json!({ "network": network, "region": region });
+            // Version 0.4.0 refuses the key.
+            if clients_trust_ca {
+                entry["clients_trust_ca"] = true.into();
+            }
+            policy::set(endpoints, format, KIND, entry, &done).await
+        }
+        Command::List => {
+            policy::list(
                 endpoints,
                 format,
                 KIND,
-                json!({ "network": network, "region": region }),
-                &done,
+                ["network", "region", "clients_trust_ca"],
             )
             .await
         }
-        Command::List => policy::list(endpoints, format, KIND, ["network", "region"]).await,
         Command::Remove { network } => {
             policy::unset(
                 endpoints,
@@ -100,6 +113,9 @@ fn explain(address: IpAddr, route: &RouteExplanation) {
                 printable(&node.url)
             ),
             obstacle => println!("node {} gets none: {obstacle}", node.node_id),
+        }
+        if !node.warning.is_empty() {
+            println!("  {}", printable(&node.warning));
         }
     }
     if route.nodes.iter().all(|node| !node.obstacle.is_empty()) {

@@ -151,6 +151,7 @@ impl Governance {
             }
             imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
+            self.check_routes(&mut changes)?;
             self.admin.check_disabling(view, &mut changes, is_command)?;
             let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
             if !authority.is_admin() && puts(Retentions::NAME) {

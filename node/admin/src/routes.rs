@@ -1,11 +1,31 @@
 //! Where a client's downloads go.
 
-use metadata::resource::Invalid;
+use metadata::resource::{Invalid, Kind as _};
+use prost::Message as _;
 use proto::admin::RouteExplanation;
+use proto::resource::Route;
+use registry::routes::Routes;
 
+use crate::documents::Changes;
 use crate::{Governance, Principal, Result};
 
 impl Governance {
+    /// Warns of the routes of a document that would redirect nobody.
+    pub(crate) fn check_routes(&self, changes: &mut Changes) -> Result<()> {
+        for put in changes
+            .command
+            .puts
+            .iter()
+            .filter(|put| put.kind == Routes::NAME)
+        {
+            let route = Route::decode(put.body.clone()).unwrap_or_default();
+            changes
+                .warnings
+                .extend(self.registry.warnings_of_route(&put.name, &route)?);
+        }
+        Ok(())
+    }
+
     /// As this node would decide.
     pub async fn explain_route(
         &self,

@@ -44,6 +44,7 @@ mod backup;
 pub mod blobs;
 mod confirmed;
 mod consistency;
+mod download;
 pub mod error;
 mod facts;
 mod failpoints;
@@ -81,6 +82,7 @@ mod tests;
 
 pub use backup::{HOLD_TTL_MS, Located, is_hold_open};
 pub use blobs::BlobInfo;
+pub use download::{Client, Connection, Download};
 pub use error::RegistryError;
 pub use freshness::Freshness;
 pub use lists::PageOf;
@@ -179,6 +181,7 @@ pub struct Registry {
     heal: Heal,
     warming: prefetch::Warming,
     routes: routes::CachedTable,
+    proxied: routes::Proxied,
     started: Instant,
 }
 
@@ -218,6 +221,7 @@ impl Registry {
             heal,
             warming: prefetch::Warming::default(),
             routes: routes::CachedTable::default(),
+            proxied: routes::Proxied::default(),
             started: runtime::now(),
         });
         tend::start(&registry);

@@ -1,8 +1,10 @@
 //! Routes: the node to which a client's blob download is redirected. See decision 58.
 
+mod report;
+mod targets;
+
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
 use ipnet::IpNet;
 use metadata::feature_level::SITES_LEVEL;
@@ -12,16 +14,16 @@ use metadata::profile::{BlobDuty, MAX_PLACE_BYTES};
 use metadata::query;
 use metadata::resource::{self, Invalid};
 use oci::{Digest, RepositoryName};
-use proto::admin::{RouteExplanation, RouteTarget};
 use proto::blob::Downloads;
 use proto::resource::Route;
 
+pub(crate) use self::report::Proxied;
+use self::targets::{Obstacle, Routed, Verdict};
+use crate::download::{Client, Connection, count};
 use crate::{Caller, Registry, Result};
 
 /// A redirect would cost such a blob more than it saves.
 const SMALL_BYTES: u64 = 64 << 10;
-/// Pings are a second apart, and wait two for a peer that is down.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 metadata::plain_kind! {
     /// Routes, by their network.
@@ -66,15 +68,15 @@ pub fn network_name(text: &str) -> std::result::Result<String, Invalid> {
 pub(crate) struct Table {
     revision: Option<LogIndex>,
     /// The narrowest first.
-    routes: Vec<(IpNet, String)>,
+    routes: Vec<(IpNet, Route)>,
 }
 
 pub(crate) type CachedTable = RwLock<Arc<Table>>;
 
 impl Table {
-    fn new(revision: LogIndex, routes: impl Iterator<Item = (String, String)>) -> Table {
+    fn new(revision: LogIndex, routes: impl Iterator<Item = (String, Route)>) -> Table {
         let mut routes = Vec::from_iter(
-            routes.filter_map(|(name, region)| Some((name.parse::<IpNet>().ok()?, region))),
+            routes.filter_map(|(name, route)| Some((name.parse::<IpNet>().ok()?, route))),
         );
         routes.sort_by_key(|(network, _)| std::cmp::Reverse(network.prefix_len()));
         Table {
@@ -83,39 +85,10 @@ impl Table {
         }
     }
 
-    fn find(&self, client: IpAddr) -> Option<&(IpNet, String)> {
+    fn find(&self, client: IpAddr) -> Option<&(IpNet, Route)> {
         self.routes
             .iter()
             .find(|(network, _)| network.contains(&client.to_canonical()))
-    }
-}
-
-/// Why a node gets no downloads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-enum Obstacle {
-    #[error("it is unreachable")]
-    Unreachable,
-    #[error("it is not ready")]
-    NotReady,
-    #[error("it is drained")]
-    Drained,
-    #[error("its certificate is not valid for the host of http.advertise")]
-    Certificate,
-    #[error("it serves plain HTTP, and clients of HTTPS are not sent there")]
-    PlainHttp,
-}
-
-fn is_https(downloads: &Downloads) -> bool {
-    downloads.url.starts_with("https://")
-}
-
-fn obstacle(offer: Option<&(Downloads, Duration)>, needs_tls: bool) -> Option<Obstacle> {
-    match offer.filter(|(_, silence)| *silence < SILENCE_MAX) {
-        None => Some(Obstacle::Unreachable),
-        Some((downloads, _)) if !downloads.is_ready => Some(Obstacle::NotReady),
-        Some((downloads, _)) if downloads.lacks_name => Some(Obstacle::Certificate),
-        Some((downloads, _)) if needs_tls && !is_https(downloads) => Some(Obstacle::PlainHttp),
-        Some(_) => None,
     }
 }
 
@@ -150,7 +123,7 @@ impl Registry {
             let stored = resource::list::<Routes>(view, "", None, usize::MAX)?.into_iter();
             let table = Arc::new(Table::new(
                 revision,
-                stored.map(|route| (route.name, route.body.region)),
+                stored.map(|route| (route.name, route.body)),
             ));
             *self.routes.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
             Ok(table)
@@ -168,28 +141,58 @@ impl Registry {
         });
     }
 
-    /// The URL, up to `/v2/`, of the node from which a client should get a blob; `None`: this one.
+    fn own_offer(&self) -> Downloads {
+        self.replication
+            .downloads(self.log.node_id())
+            .unwrap_or_default()
+            .0
+    }
+
+    /// The URL, up to `/v2/`, of the node from which an unknown client should get a blob; `None`: this one.
     ///
     /// # Errors
     /// Those of [`Registry::open_blob`].
     pub async fn nearer_node(
         &self,
         caller: &Caller,
-        (repository, digest): (&RepositoryName, &Digest),
+        blob: (&RepositoryName, &Digest),
         client: IpAddr,
         needs_tls: impl FnOnce() -> bool,
     ) -> Result<Option<String>> {
+        let client = Client {
+            address: Some(client),
+            connection: if needs_tls() {
+                Connection::Tls
+            } else {
+                Connection::Plain
+            },
+            ..Client::default()
+        };
+        self.route_download(caller, blob, &client).await
+    }
+
+    pub(crate) async fn route_download(
+        &self,
+        caller: &Caller,
+        (repository, digest): (&RepositoryName, &Digest),
+        client: &Client<'_>,
+    ) -> Result<Option<String>> {
         let table = self.route_table()?;
-        let Some((_, region)) = table.find(client) else {
+        let Some((_, route)) = client.address.and_then(|address| table.find(address)) else {
             return Ok(None);
         };
-        let (topology, blob) = self
-            .look(|view| Ok((Topology::load(view)?, query::blob(view, digest)?)))?
-            .value;
-        let (nodes, needs_tls) = (Vec::from_iter(nodes_in(&topology, region)), needs_tls());
-        let Some(blob) = blob
-            .filter(|blob| blob.size_bytes > SMALL_BYTES && !nodes.contains(&self.log.node_id()))
-        else {
+        let seen = self.look(|view| {
+            let linked_at = query::blob_touched_at(view, repository, digest)?;
+            Ok((
+                Topology::load(view)?,
+                query::blob(view, digest)?.zip(linked_at),
+            ))
+        })?;
+        let (topology, blob) = seen.value;
+        let nodes = Vec::from_iter(nodes_in(&topology, &route.region));
+        let Some((blob, linked_at)) = blob.filter(|(blob, _)| {
+            blob.size_bytes > SMALL_BYTES && !nodes.contains(&self.log.node_id())
+        }) else {
             return Ok(None);
         };
         // Each blob has one node of the region, so that the caches there add up.
@@ -197,92 +200,38 @@ impl Registry {
             replication::placement::order(&digest.to_key(), &Topology::default(), &nodes);
         // The blob learns of a new rule later than its repository.
         let rules = [blob.rule_ids(), vec![topology.rule_of(repository)]];
-        nodes.retain(|node| {
-            !is_draining(&topology, *node)
-                && rules.iter().all(|rules| topology.may_store(rules, *node))
-        });
+        nodes.retain(|node| rules.iter().all(|rules| topology.may_store(rules, *node)));
         nodes.sort_by_key(|node| !blob.holders.contains(node));
-        let mut offers = nodes
-            .into_iter()
-            .filter_map(|node| self.replication.downloads(node));
-        let Some((downloads, _)) = offers.find(|offer| obstacle(Some(offer), needs_tls).is_none())
-        else {
-            return Ok(None);
+        let own = self.own_offer().certificate.unwrap_or_default();
+        let routed = Routed {
+            client,
+            trusts_ca: route.clients_trust_ca,
+            own_issuer: &own.issuer,
+            now_ms: self.shutdown.clock().unix_ms(),
         };
-        self.read_blob(caller, |view| self.linked(view, repository, digest))
-            .await?;
-        Ok(Some(downloads.url))
-    }
-
-    fn route_targets(
-        &self,
-        topology: &Topology,
-        region: &str,
-    ) -> Vec<(NodeId, String, Option<Obstacle>)> {
-        let needs_tls = self
-            .replication
-            .downloads(self.log.node_id())
-            .is_some_and(|(own, _)| is_https(&own));
-        let target = |node| {
+        let mut first_obstacle = None;
+        for node in nodes {
             let offer = self.replication.downloads(node);
-            let obstacle = obstacle(offer.as_ref(), needs_tls)
-                .or(is_draining(topology, node).then_some(Obstacle::Drained));
-            (node, offer.unwrap_or_default().0.url, obstacle)
-        };
-        nodes_in(topology, region).map(target).collect()
-    }
-
-    /// Where this node sends a client.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    pub fn explain_route(&self, client: IpAddr) -> Result<RouteExplanation> {
-        let Some((network, region)) = self.route_table()?.find(client).cloned() else {
-            return Ok(RouteExplanation::default());
-        };
-        let targets = self
-            .route_targets(&self.look(Topology::load)?.value, &region)
-            .into_iter();
-        let nodes = targets.map(|(node, url, obstacle)| RouteTarget {
-            node_id: node.0,
-            url,
-            obstacle: obstacle
-                .map(|obstacle| obstacle.to_string())
-                .unwrap_or_default(),
-        });
-        Ok(RouteExplanation {
-            network: network.to_string(),
-            region,
-            nodes: nodes.collect(),
-        })
-    }
-
-    /// The routed regions and nodes that get no downloads because of how they are set up.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    pub fn route_warnings(&self) -> Result<Vec<String>> {
-        let (table, topology, mut warnings) = (
-            self.route_table()?,
-            self.look(Topology::load)?.value,
-            Vec::new(),
-        );
-        for region in
-            std::collections::BTreeSet::from_iter(table.routes.iter().map(|(_, region)| region))
-        {
-            let targets = self.route_targets(&topology, region);
-            warnings.extend(targets.is_empty().then(|| {
-                format!("a route names the region {region}, which has no node that serves blobs")
-            }));
-            for (node, url, obstacle) in targets {
-                if let Some(obstacle @ (Obstacle::Certificate | Obstacle::PlainHttp)) = obstacle {
-                    warnings.push(format!(
-                        "node {node} gets no routed downloads at {url}: {obstacle}"
-                    ));
+            let verdict = routed.judge(offer.as_ref(), is_draining(&topology, node));
+            let offer = offer.unwrap_or_default().0;
+            // The log may bring a new blob slowly, or not at all.
+            let lacks_blob = offer.state.is_some_and(|state| {
+                state.applied < seen.revision.0 && state.log_time_ms <= linked_at.0
+            });
+            let obstacle = match verdict {
+                Verdict::Blocked(obstacle) => obstacle,
+                _ if lacks_blob => Obstacle::Behind,
+                Verdict::Takes | Verdict::Doubtful(_) => {
+                    self.read_blob(caller, |view| self.linked(view, repository, digest))
+                        .await?;
+                    count("node", "redirected");
+                    return Ok(Some(offer.url));
                 }
-            }
+            };
+            first_obstacle.get_or_insert(obstacle);
         }
-        Ok(warnings)
+        count("node", first_obstacle.map_or("no-node", Obstacle::label));
+        Ok(None)
     }
 }
 
@@ -299,14 +248,21 @@ mod tests {
         ];
         let table = Table::new(
             LogIndex(1),
-            routes
-                .into_iter()
-                .map(|(name, region)| (name.to_owned(), region.to_owned())),
+            routes.into_iter().map(|(name, region)| {
+                let region = region.to_owned();
+                (
+                    name.to_owned(),
+                    Route {
+                        region,
+                        ..Route::default()
+                    },
+                )
+            }),
         );
         let region = |client: &str| {
             table
                 .find(client.parse().unwrap())
-                .map(|(_, region)| region.as_str())
+                .map(|(_, route)| route.region.as_str())
         };
         let found = [
             "10.4.1.1",
@@ -335,46 +291,5 @@ mod tests {
         for text in ["", "asia", "10.4/16", "10.4.0.0/33", "::ffff:10.4.0.0/112"] {
             assert!(network_name(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn only_a_ready_node_that_the_client_can_trust_is_a_target() {
-        let offer = |url: &str, is_ready, lacks_name, seconds| {
-            (
-                Downloads {
-                    url: url.to_owned(),
-                    is_ready,
-                    lacks_name,
-                },
-                Duration::from_secs(seconds),
-            )
-        };
-        for (offer, needs_tls, expected) in [
-            (offer("https://a", true, false, 3), true, None),
-            (offer("http://a", true, false, 0), false, None),
-            (
-                offer("http://a", true, false, 0),
-                true,
-                Some(Obstacle::PlainHttp),
-            ),
-            (
-                offer("https://a", true, true, 0),
-                false,
-                Some(Obstacle::Certificate),
-            ),
-            (
-                offer("https://a", false, false, 0),
-                true,
-                Some(Obstacle::NotReady),
-            ),
-            (
-                offer("https://a", true, false, 4),
-                true,
-                Some(Obstacle::Unreachable),
-            ),
-        ] {
-            assert_eq!(obstacle(Some(&offer), needs_tls), expected, "{offer:?}");
-        }
-        assert_eq!(obstacle(None, false), Some(Obstacle::Unreachable));
     }
 }

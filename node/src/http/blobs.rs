@@ -10,7 +10,7 @@ use http::header::{
 use http::{HeaderValue, StatusCode, response};
 use metadata::ids::LogIndex;
 use oci::{Digest, ErrorCode, RangeSet, RepositoryName};
-use registry::{Piece, Segment};
+use registry::{BlobInfo, Download, Piece, Seen, Segment};
 use responses::HttpError;
 
 use super::headers::{self, EntityTags, value, with_digest, with_revision};
@@ -73,20 +73,28 @@ impl Front {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Response, HttpError> {
-        if let Some(url) = self.nearer_url(head, repository, digest).await? {
-            return redirect(digest, &url);
-        }
-        if let Some(url) = self
+        let client = self.client(head, digest);
+        let download = self
             .registry
-            .blob_redirect(&head.caller, repository, digest)
-            .await?
-        {
-            return redirect(digest, &url);
-        }
-        let found = self
-            .registry
-            .open_blob(&head.caller, repository, digest)
-            .await?;
+            .download(&head.caller, repository, digest, &client);
+        self.send_blob(head, repository, digest, download.await?)
+            .await
+    }
+
+    pub(super) async fn send_blob(
+        &self,
+        head: &Head,
+        repository: &RepositoryName,
+        digest: &Digest,
+        download: Download,
+    ) -> Result<Response, HttpError> {
+        let found = match download {
+            Download::Node(base) => {
+                return redirect(digest, &self.signed_url(head, &base, repository, digest)?);
+            }
+            Download::Bucket(url) => return redirect(digest, &url),
+            Download::Here(found) => found,
+        };
         let size_bytes = found.value.info.size_bytes;
         if not_modified(head, digest) {
             let builder = blob_headers(StatusCode::NOT_MODIFIED, digest, found.revision);
@@ -143,13 +151,7 @@ impl Front {
             .registry
             .blob_info(&head.caller, repository, digest)
             .await?;
-        if not_modified(head, digest) {
-            let builder = blob_headers(StatusCode::NOT_MODIFIED, digest, found.revision);
-            return finish(builder, Body::empty());
-        }
-        let builder = blob_headers(StatusCode::OK, digest, found.revision)
-            .header(CONTENT_LENGTH, HeaderValue::from(found.value.size_bytes));
-        finish(builder, Body::empty())
+        describe(head, &found)
     }
 
     pub(super) async fn delete_blob(
@@ -164,6 +166,18 @@ impl Front {
             .await?;
         accepted(done.revision)
     }
+}
+
+/// The response to a HEAD.
+pub(super) fn describe(head: &Head, found: &Seen<BlobInfo>) -> Result<Response, HttpError> {
+    let digest = &found.value.digest;
+    if not_modified(head, digest) {
+        let builder = blob_headers(StatusCode::NOT_MODIFIED, digest, found.revision);
+        return finish(builder, Body::empty());
+    }
+    let builder = blob_headers(StatusCode::OK, digest, found.revision)
+        .header(CONTENT_LENGTH, HeaderValue::from(found.value.size_bytes));
+    finish(builder, Body::empty())
 }
 
 /// 202 without a body.

@@ -2,9 +2,10 @@
 
 use axum::response::Response;
 use http::StatusCode;
-use http::header::ORIGIN;
+use http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};
+use http::uri::Authority;
 use oci::{Digest, ErrorCode, RepositoryName};
-use registry::Freshness;
+use registry::{Client, Connection, Freshness};
 use responses::HttpError;
 
 use super::Front;
@@ -17,6 +18,8 @@ use super::request::Head;
 const PARAMETER: &str = "argosy-download=";
 /// An open cluster has no keys. The parameter still ends the redirects.
 const UNSIGNED: &str = "open";
+/// A proxy that adds one of these has read the request, and so has terminated any TLS.
+const PROXY_HEADERS: [&str; 3] = ["x-forwarded-for", "x-forwarded-proto", "forwarded"];
 
 /// The right that a redirected request carries.
 pub(super) fn signature(head: &Head) -> Option<&str> {
@@ -28,47 +31,64 @@ pub(super) fn signature(head: &Head) -> Option<&str> {
 }
 
 impl Front {
-    /// The URL from which the client should get the blob instead.
-    pub(super) async fn nearer_url(
+    /// What the request shows of its client.
+    pub(super) fn client<'h>(&self, head: &'h Head, digest: &Digest) -> Client<'h> {
+        let (parts, sent) = (&head.parts, &head.parts.headers);
+        // A page's script may not follow a redirect to another origin.
+        let stays =
+            signature(head).is_some() || sent.contains_key(ORIGIN) || not_modified(head, digest);
+        let gate = self.gate.as_ref().filter(|_| !stays);
+        let peer = Peer::of(parts);
+        let address = gate.map(|gate| Peer::client(parts, &gate.trusted_proxies));
+        let is_proxied = PROXY_HEADERS.iter().any(|name| sent.contains_key(*name));
+        let is_https = |origin: &str| origin.starts_with("https:");
+        let connection = if peer.is_tls && !is_proxied {
+            Connection::Tls
+        } else if matches!(&self.options.locations, Locations::External(origin) if is_https(origin))
+            || (is_proxied
+                && Locations::OfRequest
+                    .origin(parts)
+                    .is_some_and(|origin| is_https(&origin)))
+        {
+            Connection::TlsProxy
+        } else {
+            Connection::Plain
+        };
+        if connection == Connection::TlsProxy
+            && address.is_some_and(|address| address != peer.address)
+        {
+            self.registry.note_tls_proxy();
+        }
+        let host = headers::text(sent, "x-forwarded-host")
+            .or(parts.uri.authority().map(Authority::as_str));
+        Client {
+            address,
+            connection,
+            host: host
+                .or_else(|| headers::text(sent, HOST))
+                .unwrap_or_default(),
+            user_agent: headers::text(sent, USER_AGENT).unwrap_or_default(),
+            has_login: sent.contains_key(AUTHORIZATION),
+        }
+    }
+
+    /// The URL of a blob at the node whose address is `base`.
+    pub(super) fn signed_url(
         &self,
         head: &Head,
+        base: &str,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> Result<Option<String>, HttpError> {
-        // A page's script may not follow a redirect to another origin.
-        let stays = signature(head).is_some()
-            || head.parts.headers.contains_key(ORIGIN)
-            || not_modified(head, digest);
-        let Some(gate) = self.gate.as_ref().filter(|_| !stays) else {
-            return Ok(None);
-        };
-        let client = Peer::client(&head.parts, &gate.trusted_proxies);
-        let needs_tls = || {
-            let origins = [&self.options.locations, &Locations::OfRequest]
-                .map(|locations| locations.origin(&head.parts));
-            Peer::of(&head.parts).is_tls
-                || origins
-                    .iter()
-                    .flatten()
-                    .any(|origin| origin.starts_with("https:"))
-        };
-        let Some(base) = self
-            .registry
-            .nearer_node(&head.caller, (repository, digest), client, needs_tls)
-            .await?
-        else {
-            return Ok(None);
-        };
-        let signed = match &head.session {
-            Some(session) => gate
-                .access
-                .sign_download(session.principal(), repository, digest)?,
+    ) -> Result<String, HttpError> {
+        let signed = match self.gate.as_ref().zip(head.session.as_ref()) {
+            Some((gate, session)) => {
+                gate.access
+                    .sign_download(session.principal(), repository, digest)?
+            }
             None => UNSIGNED.to_owned(),
         };
-        Ok(Some(format!(
-            "{base}{}?{PARAMETER}{signed}",
-            headers::blob_path(repository, digest)
-        )))
+        let path = headers::blob_path(repository, digest);
+        Ok(format!("{base}{path}?{PARAMETER}{signed}"))
     }
 
     /// Never a challenge: a client would answer it with the login for another host.

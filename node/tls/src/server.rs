@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use access::vault::Vault;
 use metadata::log::MetadataLog;
@@ -40,6 +40,8 @@ struct Active {
     clients: Arc<dyn ClientCertVerifier>,
     /// `None` until ACME has delivered.
     config: Option<Arc<ServerConfig>>,
+    /// Verified on first use.
+    is_public: Arc<OnceLock<bool>>,
 }
 
 impl Active {
@@ -54,6 +56,7 @@ impl Active {
             config: config.transpose()?,
             key,
             clients,
+            is_public: Arc::default(),
         })
     }
 
@@ -155,6 +158,22 @@ impl Tls {
                 .first()
                 .is_some_and(|leaf| trust::x509::is_valid_for(leaf, host))
         })
+    }
+
+    /// Bytes that identify the CA of the certificate in use, and whether the system's CAs vouch for it.
+    pub fn issuer(&self) -> Option<(Vec<u8>, bool)> {
+        // Clients are given the old and the new CA before a rotation.
+        if matches!(self.options.certificate, CertificateSource::Cluster(_)) {
+            return Some((Vec::new(), false));
+        }
+        let active = self.active();
+        let (key, is_public) = (active.key.clone()?, active.is_public.clone());
+        drop(active);
+        let verify = || trust::x509::chains_to(&key.cert, trust::web::roots());
+        Some((
+            trust::x509::root_of(&key.cert)?,
+            *is_public.get_or_init(verify),
+        ))
     }
 
     /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.

@@ -49,6 +49,16 @@ pub(crate) fn not_after_ms(der: &[u8]) -> Option<u64> {
     Certificate::parse(der).map(|certificate| certificate.not_after_ms)
 }
 
+/// Bytes that are equal for the chains of one CA: the name of its root, and the key if the certificate is its own root.
+pub fn root_of(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
+    let (leaf, last) = (parse(chain.first()?)?, parse(chain.last()?)?);
+    let mut root = last.issuer().as_raw().to_vec();
+    if leaf.subject() == leaf.issuer() {
+        root.extend_from_slice(leaf.public_key().raw);
+    }
+    Some(root)
+}
+
 /// Whether the certificate is for this DNS name or IP address.
 pub fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let both = EndEntityCert::try_from(certificate)

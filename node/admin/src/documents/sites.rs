@@ -27,6 +27,7 @@ impl Described for Routes {
             name,
             Route {
                 region: fields.required("region")?,
+                clients_trust_ca: Some(fields.flag("clients_trust_ca")?.unwrap_or_default()),
             },
         ))
     }
@@ -52,7 +53,7 @@ impl Described for Routes {
     }
 
     fn write(name: &str, route: &Route) -> Value {
-        json!({ "network": name, "region": route.region })
+        json!({ "network": name, "region": route.region, "clients_trust_ca": route.clients_trust_ca.filter(|trusts| *trusts) })
     }
 }
 

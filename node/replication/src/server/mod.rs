@@ -422,10 +422,7 @@ impl BlobService for BlobServer {
                 .is_some_and(|own| !own.log.has_quorum()),
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
-            downloads: self
-                .0
-                .replication()
-                .and_then(|own| Some(own.downloads(own.log.node_id())?.0)),
+            downloads: self.0.replication().and_then(|own| own.current_downloads()),
             refuses_copies: self.0.refuses_copies.load(Ordering::Relaxed),
             ..self.0.report().clone()
         }))

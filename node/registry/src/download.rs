@@ -1,0 +1,209 @@
+//! Who serves a client's download of a stored blob: a nearer node, the bucket, or this node.
+
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
+
+use oci::{Digest, RepositoryName};
+use runtime::metrics::Counter;
+
+use crate::{Caller, OpenBlob, Registry, Result, Seen};
+
+/// Programs on go-containerregistry, such as crane, cosign, kaniko and Trivy, name it in their `User-Agent`.
+const REFUSES_PRIVATE_ADDRESSES: [&str; 1] = ["go-containerregistry"];
+/// They leave redirects to Go's HTTP client, which keeps `Authorization` within a domain, whatever the port.
+const KEEPS_LOGIN: [&str; 9] = [
+    "containerd",
+    "buildkit",
+    "oras",
+    "helm",
+    "notation",
+    "containers/",
+    "skopeo",
+    "buildah",
+    "cri-o",
+];
+
+static REDIRECTS: LazyLock<Counter<2>> = LazyLock::new(|| {
+    Counter::new(
+        "argosy_redirects_total",
+        "Downloads that a route or bucket.redirect applied to, by whether they were redirected or why not.",
+        ["target", "outcome"],
+    )
+});
+
+pub(crate) fn count(target: &str, outcome: &str) {
+    REDIRECTS.add([target, outcome], 1);
+}
+
+/// How a client has reached this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Connection {
+    /// Without TLS.
+    #[default]
+    Plain,
+    /// It has accepted this node's certificate.
+    Tls,
+    /// It has seen only the certificate of a proxy.
+    TlsProxy,
+}
+
+/// What a request shows of its client. The default is an unknown one, to which no route applies.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Client<'a> {
+    /// `None` if no route applies.
+    pub address: Option<IpAddr>,
+    /// Tells which certificates it can be expected to trust.
+    pub connection: Connection,
+    /// The host that it has asked, perhaps with a port.
+    pub host: &'a str,
+    /// Its `User-Agent`.
+    pub user_agent: &'a str,
+    /// It has sent `Authorization`.
+    pub has_login: bool,
+}
+
+/// The host of a URL or of `HOST:PORT`.
+fn host_of(url: &str) -> &str {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    match authority.strip_prefix('[') {
+        Some(address) => address.split(']').next(),
+        None => authority.split(':').next(),
+    }
+    .unwrap_or_default()
+}
+
+/// Whether the URL names a private, loopback or link-local IP address.
+pub(crate) fn has_private_address(url: &str) -> bool {
+    match host_of(url)
+        .parse::<IpAddr>()
+        .map(|address| address.to_canonical())
+    {
+        Ok(IpAddr::V4(address)) => {
+            address.is_private() || address.is_loopback() || address.is_link_local()
+        }
+        Ok(IpAddr::V6(address)) => {
+            address.is_unique_local() || address.is_loopback() || address.is_unicast_link_local()
+        }
+        Err(_) => false,
+    }
+}
+
+impl Client<'_> {
+    fn is_one_of(&self, programs: &[&str]) -> bool {
+        let user_agent = self.user_agent.to_ascii_lowercase();
+        programs.iter().any(|name| user_agent.contains(name))
+    }
+
+    /// Whether it is known not to follow a redirect to this URL.
+    pub(crate) fn refuses(&self, url: &str) -> bool {
+        has_private_address(url)
+            && host_of(url) != host_of(self.host)
+            && self.is_one_of(&REFUSES_PRIVATE_ADDRESSES)
+    }
+
+    /// An object store refuses a presigned URL that comes with a login.
+    fn sends_login_to(&self, url: &str) -> bool {
+        let target = format!(".{}", host_of(url)).to_ascii_lowercase();
+        let domain = format!(".{}", host_of(self.host)).to_ascii_lowercase();
+        self.has_login && target.ends_with(&domain) && self.is_one_of(&KEEPS_LOGIN)
+    }
+}
+
+/// Where a client gets a stored blob.
+#[allow(clippy::large_enum_variant, reason = "one per request, moved once")]
+pub enum Download {
+    /// From the node at this URL, which lacks the path.
+    Node(String),
+    /// From this presigned URL.
+    Bucket(String),
+    /// From this node.
+    Here(Seen<OpenBlob>),
+}
+
+impl Registry {
+    /// A redirect has no way back, so this node serves the blob wherever it has reason to expect a failure.
+    ///
+    /// # Errors
+    /// Those of [`Registry::open_blob`].
+    pub async fn download(
+        self: &Arc<Self>,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: &Digest,
+        client: &Client<'_>,
+    ) -> Result<Download> {
+        if let Some(url) = self
+            .route_download(caller, (repository, digest), client)
+            .await?
+        {
+            return Ok(Download::Node(url));
+        }
+        if let Some(url) = self.blob_redirect(caller, repository, digest).await? {
+            if client.refuses(&url) {
+                count("bucket", "private-address");
+            } else if client.sends_login_to(&url) {
+                count("bucket", "same-host");
+            } else {
+                count("bucket", "redirected");
+                return Ok(Download::Bucket(url));
+            }
+        }
+        Ok(Download::Here(
+            self.open_blob(caller, repository, digest).await?,
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(user_agent: &str) -> Client<'_> {
+        Client {
+            host: "Registry.example.com:5000",
+            user_agent,
+            has_login: true,
+            ..Client::default()
+        }
+    }
+
+    #[test]
+    fn only_known_clients_are_kept_from_private_addresses() {
+        let crane = client("crane/0.21.6 go-containerregistry/v0.21.6");
+        for (url, is_refused) in [
+            ("https://10.0.0.4:5000", true),
+            ("http://[fd00::1]:9000/bucket?signed", true),
+            ("https://192.0.2.1", false),
+            ("https://edge.example.com", false),
+        ] {
+            assert_eq!(crane.refuses(url), is_refused, "{url}");
+            assert!(!client("curl/8").refuses(url));
+        }
+        let on_same_host = Client {
+            host: "10.0.0.4",
+            ..crane
+        };
+        assert!(!on_same_host.refuses("https://10.0.0.4:5001"));
+    }
+
+    #[test]
+    fn a_login_follows_within_the_domain() {
+        let oras = client("oras/1.2.3");
+        for (url, is_sent) in [
+            ("http://registry.example.com:9000/bucket", true),
+            ("https://s3.registry.example.com/bucket", true),
+            ("https://myregistry.example.com/bucket", false),
+        ] {
+            assert_eq!(oras.sends_login_to(url), is_sent, "{url}");
+            assert!(
+                !Client {
+                    has_login: false,
+                    ..oras
+                }
+                .sends_login_to(url)
+            );
+            assert!(!client("docker/28.2.2 go/go1.24").sends_login_to(url));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! What the routes do for the clients that this node expects, for `route explain`, `route add` and `health`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use metadata::ids::NodeId;
+use metadata::placement::Topology;
+use proto::admin::{RouteExplanation, RouteTarget};
+use proto::resource::Route;
+use runtime::Age as _;
+
+use super::targets::{Obstacle, Routed, Verdict, is_https};
+use super::{is_draining, nodes_in};
+use crate::download::{Client, Connection, has_private_address};
+use crate::{Registry, Result};
+
+/// A proxy that has sent nothing for this long is taken to be gone.
+const PROXY_REMEMBERED: Duration = Duration::from_secs(86_400);
+
+/// When this node last had reason to expect clients through a proxy that terminates TLS.
+#[derive(Default)]
+pub(crate) struct Proxied(Mutex<Option<Instant>>);
+
+type Target = (NodeId, String, Verdict);
+
+/// The lasting problems of routes to one region. `routes` is their name in a sentence.
+fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
+    if targets.is_empty() {
+        return vec![format!(
+            "a route names the region {region}, which has no node that serves blobs"
+        )];
+    }
+    let obstacle = |(.., verdict): &Target| match verdict {
+        Verdict::Blocked(obstacle) => Some(*obstacle).filter(|obstacle| obstacle.needs_operator()),
+        Verdict::Takes | Verdict::Doubtful(_) => None,
+    };
+    let is_idle = targets
+        .iter()
+        .all(|target| matches!(target.2, Verdict::Blocked(_)));
+    let mut warnings = Vec::new();
+    for target @ (node, url, verdict) in targets {
+        match (obstacle(target), verdict) {
+            (Some(obstacle), _) if is_idle => {
+                return vec![format!("{routes} redirects nobody, because of node {node} at {url}: {obstacle}")];
+            }
+            (Some(Obstacle::Drained), _) | (None, Verdict::Takes | Verdict::Blocked(_)) => {}
+            (Some(obstacle), _) => {
+                warnings.push(format!("node {node} gets no routed downloads at {url}: {obstacle}"));
+            }
+            (None, Verdict::Doubtful(doubt)) => warnings.push(format!(
+                "{routes} redirects to node {node} as in version 0.4.0, which may break pulls: {doubt}; otherwise remove the route"
+            )),
+        }
+    }
+    warnings
+}
+
+impl Registry {
+    /// A proxy in `http.trusted_proxies` has terminated a client's TLS, or the configuration says that one will.
+    pub fn note_tls_proxy(&self) {
+        *self
+            .proxied
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
+    }
+
+    fn route_targets(&self, topology: &Topology, route: &Route) -> Vec<Target> {
+        let own = self.own_offer();
+        let proxied = *self
+            .proxied
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let connection = if proxied.is_some_and(|at| at.age() < PROXY_REMEMBERED) {
+            Connection::TlsProxy
+        } else if is_https(&own) {
+            Connection::Tls
+        } else {
+            Connection::Plain
+        };
+        let routed = Routed {
+            client: &Client {
+                connection,
+                ..Client::default()
+            },
+            trusts_ca: route.clients_trust_ca,
+            own_issuer: own.certificate.as_ref().map_or("", |own| &own.issuer),
+            now_ms: self.shutdown.clock().unix_ms(),
+        };
+        let target = |node| {
+            let offer = self.replication.downloads(node);
+            let verdict = routed.judge(offer.as_ref(), is_draining(topology, node));
+            (node, offer.unwrap_or_default().0.url, verdict)
+        };
+        nodes_in(topology, &route.region).map(target).collect()
+    }
+
+    /// Where this node sends a client.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn explain_route(&self, client: IpAddr) -> Result<RouteExplanation> {
+        let Some((network, route)) = self.route_table()?.find(client).cloned() else {
+            return Ok(RouteExplanation::default());
+        };
+        let targets = self.route_targets(&self.look(Topology::load)?.value, &route);
+        let describe = |(node, url, verdict): Target| {
+            let (obstacle, warning) = match verdict {
+                Verdict::Blocked(obstacle) => (obstacle.to_string(), String::new()),
+                Verdict::Doubtful(doubt) => (String::new(), doubt.to_string()),
+                Verdict::Takes if has_private_address(&url) => (
+                    String::new(),
+                    "crane and its like refuse a private IP address, and are not sent there; to include them, set http.advertise to a DNS name".to_owned(),
+                ),
+                Verdict::Takes => (String::new(), String::new()),
+            };
+            RouteTarget {
+                node_id: node.0,
+                url,
+                obstacle,
+                warning,
+            }
+        };
+        Ok(RouteExplanation {
+            network: network.to_string(),
+            region: route.region,
+            nodes: targets.into_iter().map(describe).collect(),
+        })
+    }
+
+    /// What `health` would say of a route once it is added, unless its region has no node.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn warnings_of_route(&self, network: &str, route: &Route) -> Result<Vec<String>> {
+        let targets = self.route_targets(&self.look(Topology::load)?.value, route);
+        if targets.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(warnings(
+            &format!("the route {network}"),
+            &route.region,
+            &targets,
+        ))
+    }
+
+    /// The routes and nodes that get no downloads because of how they are set up.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn route_warnings(&self) -> Result<Vec<String>> {
+        let (table, topology) = (self.route_table()?, self.look(Topology::load)?.value);
+        let mut alike = BTreeMap::<_, Vec<_>>::new();
+        for entry @ (_, route) in &table.routes {
+            alike
+                .entry((&route.region, route.clients_trust_ca))
+                .or_default()
+                .push(entry);
+        }
+        let mut all = Vec::new();
+        for routes in alike.values() {
+            let (network, route) = routes[0];
+            // A node of the region serves these clients itself.
+            if nodes_in(&topology, &route.region).any(|node| node == self.log.node_id()) {
+                continue;
+            }
+            let name = match routes.len() - 1 {
+                0 => format!("the route {network}"),
+                more => format!("the route {network}, like {more} more to {},", route.region),
+            };
+            all.extend(warnings(
+                &name,
+                &route.region,
+                &self.route_targets(&topology, route),
+            ));
+        }
+        all.dedup();
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_named_when_only_an_operator_can_make_it_redirect() {
+        use Obstacle::{BehindProxy, Drained, Unreachable};
+        use Verdict::{Blocked, Doubtful, Takes};
+        for (verdicts, expected) in [
+            (vec![Blocked(Unreachable)], None),
+            (vec![Takes, Blocked(Drained)], None),
+            (vec![Blocked(Drained)], Some("redirects nobody")),
+            (
+                vec![Blocked(Unreachable), Blocked(BehindProxy)],
+                Some("--clients-trust-ca"),
+            ),
+            (
+                vec![Takes, Blocked(BehindProxy)],
+                Some("gets no routed downloads"),
+            ),
+            (vec![Doubtful(BehindProxy)], Some("may break pulls")),
+        ] {
+            let targets =
+                Vec::from_iter(verdicts.iter().map(|one| (NodeId(2), String::new(), *one)));
+            let found = warnings("the route", "asia", &targets);
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{verdicts:?}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(text, part)| text.contains(part)),
+                "{found:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Whether a node can take a routed client's download. Redirects, `route explain`, `route add` and `health` all ask here.
+
+use std::time::Duration;
+
+use proto::blob::Downloads;
+
+use crate::download::{Client, Connection};
+
+/// Pings are a second apart, and wait two for a peer that is down.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A signed URL lasts five minutes, and a client may need some of them to retry.
+const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(120);
+
+/// Why a node gets no downloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("it is unreachable")]
+    Unreachable,
+    #[error("it is not ready")]
+    NotReady,
+    #[error("it is catching up")]
+    Behind,
+    #[error("it is drained")]
+    Drained,
+    #[error("its clock is ahead, so it would refuse the signed URLs; set its clock")]
+    Clock,
+    #[error("its certificate is not valid for the host of http.advertise")]
+    Certificate,
+    #[error("its certificate has expired, or is not valid yet; replace it")]
+    Expired,
+    #[error("it serves plain HTTP, and clients of HTTPS are not sent there; enable TLS on it")]
+    PlainHttp,
+    #[error("clients behind a proxy that terminates TLS may not trust its CA; {VOUCH}")]
+    BehindProxy,
+    #[error("clients of this node may not trust its CA; {VOUCH}")]
+    OtherCa,
+    #[error("the client refuses redirects to private addresses")]
+    PrivateAddress,
+}
+
+const VOUCH: &str = "if they do, add the route again with --clients-trust-ca";
+
+impl Obstacle {
+    /// For metrics.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Obstacle::Unreachable => "unreachable",
+            Obstacle::NotReady | Obstacle::Drained => "not-ready",
+            Obstacle::Behind => "behind",
+            Obstacle::Clock => "clock",
+            Obstacle::Certificate | Obstacle::Expired | Obstacle::PlainHttp => "certificate",
+            Obstacle::BehindProxy | Obstacle::OtherCa => "untrusted",
+            Obstacle::PrivateAddress => "private-address",
+        }
+    }
+
+    /// Whether it lasts until an operator acts. `health` reports the others as the node's own state.
+    pub(super) fn needs_operator(self) -> bool {
+        !matches!(
+            self,
+            Obstacle::Unreachable | Obstacle::NotReady | Obstacle::Behind
+        )
+    }
+}
+
+/// The decision about one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Takes,
+    /// Version 0.4.0 runs the node or has stored the route, and redirected in spite of this.
+    Doubtful(Obstacle),
+    Blocked(Obstacle),
+}
+
+/// A client on its route, as the node that it has asked sees it.
+pub(super) struct Routed<'a> {
+    pub(super) client: &'a Client<'a>,
+    /// See `Route::clients_trust_ca`.
+    pub(super) trusts_ca: Option<bool>,
+    /// Of this node's certificate.
+    pub(super) own_issuer: &'a str,
+    pub(super) now_ms: u64,
+}
+
+impl Routed<'_> {
+    /// `offer` is the node's last response to a ping, with its age.
+    pub(super) fn judge(&self, offer: Option<&(Downloads, Duration)>, is_drained: bool) -> Verdict {
+        let Some((offer, silence)) = offer.filter(|(_, silence)| *silence < SILENCE_MAX) else {
+            return Verdict::Blocked(Obstacle::Unreachable);
+        };
+        if let Some(obstacle) = self
+            .failure(offer, *silence)
+            .or(is_drained.then_some(Obstacle::Drained))
+        {
+            return Verdict::Blocked(obstacle);
+        }
+        match self.distrust(offer) {
+            None => Verdict::Takes,
+            Some(doubt) if self.trusts_ca.is_none() || offer.state.is_none() => {
+                Verdict::Doubtful(doubt)
+            }
+            Some(obstacle) => Verdict::Blocked(obstacle),
+        }
+    }
+
+    /// Why the download is sure to fail.
+    fn failure(&self, offer: &Downloads, silence: Duration) -> Option<Obstacle> {
+        let state = offer.state.as_ref();
+        let ahead = state.map(|state| {
+            (Duration::from_millis(state.unix_ms) + silence)
+                .saturating_sub(Duration::from_millis(self.now_ms))
+        });
+        let certificate = offer.certificate.as_ref();
+        let is_expired = certificate
+            .is_some_and(|one| !(one.not_before_ms..one.not_after_ms).contains(&self.now_ms));
+        let needs_tls = self.client.connection != Connection::Plain;
+        let checks = [
+            (!offer.is_ready, Obstacle::NotReady),
+            (state.is_some_and(|state| state.is_behind), Obstacle::Behind),
+            (ahead > Some(CLOCK_AHEAD_MAX), Obstacle::Clock),
+            (offer.lacks_name, Obstacle::Certificate),
+            (is_expired, Obstacle::Expired),
+            (needs_tls && !is_https(offer), Obstacle::PlainHttp),
+            (self.client.refuses(&offer.url), Obstacle::PrivateAddress),
+        ];
+        checks
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map(|(_, obstacle)| obstacle)
+    }
+
+    /// Why the client cannot be expected to trust the node's certificate.
+    fn distrust(&self, offer: &Downloads) -> Option<Obstacle> {
+        let certificate = offer.certificate.as_ref();
+        if !is_https(offer)
+            || self.trusts_ca == Some(true)
+            || certificate.is_some_and(|one| one.is_public)
+        {
+            return None;
+        }
+        match self.client.connection {
+            Connection::Tls if certificate.is_none_or(|one| one.issuer == self.own_issuer) => None,
+            Connection::Tls | Connection::Plain => Some(Obstacle::OtherCa),
+            Connection::TlsProxy => Some(Obstacle::BehindProxy),
+        }
+    }
+}
+
+pub(super) fn is_https(offer: &Downloads) -> bool {
+    offer.url.starts_with("https://")
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::blob::{DownloadCertificate, DownloadState};
+
+    use super::*;
+
+    const NOW_MS: u64 = 1_000_000;
+
+    fn judge(
+        connection: Connection,
+        trusts_ca: Option<bool>,
+        change: fn(&mut Downloads),
+    ) -> Verdict {
+        let mut offer = Downloads {
+            url: "https://10.0.0.4:5000".to_owned(),
+            is_ready: true,
+            lacks_name: false,
+            state: Some(DownloadState {
+                unix_ms: NOW_MS,
+                ..DownloadState::default()
+            }),
+            certificate: Some(DownloadCertificate {
+                issuer: "cluster".to_owned(),
+                not_after_ms: 2 * NOW_MS,
+                ..DownloadCertificate::default()
+            }),
+        };
+        change(&mut offer);
+        let client = &Client {
+            connection,
+            ..Client::default()
+        };
+        let routed = Routed {
+            client,
+            trusts_ca,
+            own_issuer: "cluster",
+            now_ms: NOW_MS,
+        };
+        assert_eq!(
+            routed.judge(Some(&(offer.clone(), SILENCE_MAX)), false),
+            Verdict::Blocked(Obstacle::Unreachable)
+        );
+        routed.judge(Some(&(offer, Duration::ZERO)), false)
+    }
+
+    fn state(offer: &mut Downloads) -> &mut DownloadState {
+        offer.state.as_mut().unwrap()
+    }
+
+    fn certificate(offer: &mut Downloads) -> &mut DownloadCertificate {
+        offer.certificate.as_mut().unwrap()
+    }
+
+    #[test]
+    fn a_sure_failure_stops_every_route() {
+        let cases: [(fn(&mut Downloads), _); 6] = [
+            (|offer| offer.is_ready = false, Obstacle::NotReady),
+            (|offer| state(offer).is_behind = true, Obstacle::Behind),
+            (|offer| state(offer).unix_ms += 360_000, Obstacle::Clock),
+            (|offer| offer.lacks_name = true, Obstacle::Certificate),
+            (
+                |offer| certificate(offer).not_after_ms = NOW_MS,
+                Obstacle::Expired,
+            ),
+            (
+                |offer| offer.url = "http://a".to_owned(),
+                Obstacle::PlainHttp,
+            ),
+        ];
+        for (change, obstacle) in cases {
+            for trusts_ca in [None, Some(false), Some(true)] {
+                assert_eq!(
+                    judge(Connection::Tls, trusts_ca, change),
+                    Verdict::Blocked(obstacle)
+                );
+            }
+        }
+        let slow_clock = judge(Connection::Tls, Some(false), |offer| {
+            state(offer).unix_ms = 0
+        });
+        assert_eq!(slow_clock, Verdict::Takes);
+    }
+
+    #[test]
+    fn an_unseen_ca_needs_the_operators_word() {
+        use Connection::{Plain, Tls, TlsProxy};
+        use Obstacle::{BehindProxy, OtherCa};
+        let same: fn(&mut Downloads) = |_| ();
+        let other: fn(&mut Downloads) = |offer| certificate(offer).issuer.clear();
+        let public: fn(&mut Downloads) = |offer| certificate(offer).is_public = true;
+        let released: fn(&mut Downloads) = |offer| (offer.state, offer.certificate) = (None, None);
+        for (connection, trusts_ca, change, verdict) in [
+            (Tls, Some(false), same, Verdict::Takes),
+            (Tls, Some(false), other, Verdict::Blocked(OtherCa)),
+            (Plain, Some(false), same, Verdict::Blocked(OtherCa)),
+            (TlsProxy, Some(false), same, Verdict::Blocked(BehindProxy)),
+            (TlsProxy, Some(true), same, Verdict::Takes),
+            (TlsProxy, Some(false), public, Verdict::Takes),
+            (TlsProxy, None, same, Verdict::Doubtful(BehindProxy)),
+            (
+                TlsProxy,
+                Some(false),
+                released,
+                Verdict::Doubtful(BehindProxy),
+            ),
+            (Tls, Some(false), released, Verdict::Takes),
+        ] {
+            assert_eq!(
+                judge(connection, trusts_ca, change),
+                verdict,
+                "{connection:?} {trusts_ca:?}"
+            );
+        }
+    }
+}
