@@ -148,7 +148,8 @@ pub(crate) fn services(
         remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
         cluster: Cluster::new(Arc::new(nodes.clone())),
         gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
-        snapshots: Snapshots::new(admin.clone(), registry.clone()),
+        snapshots: Snapshots::new(admin.clone(), registry.clone())
+            .with_cache(parts.remotes.cache.clone()),
         governance: admin::Governance::new(
             admin.clone(),
             registry.clone(),

@@ -86,6 +86,15 @@ fn own_names(config: &Config) -> OwnNames {
         Some(CertificateSource::Acme(acme)) => acme.domains.clone(),
         Some(CertificateSource::Files { .. }) | None => Vec::new(),
     };
+    // The name that all nodes share outlasts this one.
+    let shared = names.iter().find(|name| {
+        !name.starts_with('*') && *name != "localhost" && name.parse::<std::net::IpAddr>().is_err()
+    });
+    let recommended = match shared.filter(|_| config.raw.http.external_url.is_empty()) {
+        Some(name) if port == "443" => format!("https://{name}"),
+        Some(name) => format!("https://{name}:{port}"),
+        None => url.clone(),
+    };
     let names = names
         .iter()
         .flat_map(|name| [name.clone(), format!("{name}:{port}")]);
@@ -96,6 +105,6 @@ fn own_names(config: &Config) -> OwnNames {
     );
     OwnNames {
         hosts: hosts.map(|host| host.to_lowercase()).collect(),
-        url,
+        url: recommended,
     }
 }

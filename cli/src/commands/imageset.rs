@@ -245,9 +245,11 @@ fn summary(set: &ImageSetStatus) -> String {
             .filter(|image| image.state == state)
             .count()
     };
-    let others = ["fetching", "stale", "missing", "outside"]
-        .into_iter()
-        .filter(|state| count(state) > 0);
+    let others = [
+        "fetching", "stale", "missing", "shadowed", "skipped", "outside",
+    ]
+    .into_iter()
+    .filter(|state| count(state) > 0);
     let mut parts = vec![format!(
         "{} of {} ready",
         count("ready"),
@@ -267,7 +269,7 @@ fn row(set: &ImageSetStatus) -> [String; 6] {
     let state = match set.failed {
         _ if !set.is_finished => "fetching".to_owned(),
         0 => "ready".to_owned(),
-        failed => format!("{failed} missing or stale"),
+        failed => format!("{failed} not ready"),
     };
     let or = |text: String, otherwise: &str| {
         if text.is_empty() {

@@ -8,6 +8,7 @@ use metadata::ids::{LogIndex, NodeId};
 use metadata::query::{self, Attachments, DeleteReason};
 use metadata::view::MetadataView;
 use metadata::{difference, event};
+use mirror::cache::{Place, Wanted};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{ExplainImageRequest, ImageChange, ImageExplanation, ImageHolder, ImageStorage};
 use proto::record::Event;
@@ -26,6 +27,9 @@ static TURNS: Semaphore = Semaphore::const_new(2);
 #[derive(Clone)]
 struct Question {
     caller: Principal,
+    /// As the caller gave it.
+    requested: RepositoryName,
+    /// Differs for the original name of an imported image.
     name: RepositoryName,
     reference: Reference,
     /// `None`: the caller.
@@ -39,13 +43,23 @@ impl Governance {
         principal: &Principal,
         request: &ExplainImageRequest,
     ) -> Result<ImageExplanation> {
+        let name = RepositoryName::parse(&request.repository)?;
         let mut question = Question {
             caller: principal.clone(),
-            name: RepositoryName::parse(&request.repository)?,
+            requested: name.clone(),
+            name,
             reference: Reference::parse(&request.reference)?,
             subject: None,
         };
-        principal.require(&question.name, Role::Pull)?;
+        match self.place_of(&question)? {
+            Some(place)
+                if place.upstream.is_none()
+                    && principal.require(&place.repository, Role::Pull).is_ok() =>
+            {
+                question.name = place.repository;
+            }
+            _ => principal.require(&question.name, Role::Pull)?,
+        }
         // At the level of a pull, so that it also answers where pulls go on without a quorum.
         self.registry
             .refresh(&Caller::until(deadline()), Freshness::Configured)
@@ -81,8 +95,19 @@ impl Governance {
         }
         reply.principal = requests::principal(&question);
         reply.pull = Some(Box::pin(self.judge_pull(&question, stored, unreadable)).await?);
-        reply.push = Some(Box::pin(self.judge_push(&question, stored.is_some())).await?);
+        let exists = stored.is_some() && question.name == question.requested;
+        question.name = question.requested.clone();
+        reply.push = Some(Box::pin(self.judge_push(&question, exists)).await?);
         Ok(reply)
+    }
+
+    /// Where a pull is served from, unless that is the requested repository by itself.
+    fn place_of(&self, question: &Question) -> Result<Option<Place>> {
+        let wanted = Wanted::Manifest(&question.reference);
+        let places = self
+            .admin
+            .look(|view| Ok(self.cache.places_in(view, &question.requested, wanted)?));
+        Ok(places?.pop())
     }
 
     /// All that the state alone answers, and the digest if the image is stored.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use metadata::difference;
 use metadata::ids::LogIndex;
-use metadata::imageset::{ImageSets, Progress, SetVersions};
+use metadata::imageset::{self, ImageSets, Members, Progress, SetVersions};
 use metadata::query::{self, Attachments, browse};
 use metadata::resource::{self, Invalid, Kind as _};
 use metadata::view::MetadataView;
@@ -75,12 +75,14 @@ fn misses_platforms(
     Ok(misses)
 }
 
-fn gaps(view: &dyn MetadataView, cache: &Cache, set: &ImageSet) -> Result<Gaps> {
+fn gaps(view: &dyn MetadataView, cache: &Cache, name: &str, set: &ImageSet) -> Result<Gaps> {
     let mut gaps = Gaps::default();
     let platforms = Platforms::parse(&set.platforms).unwrap_or_default();
     for text in &set.images {
         let image = ImageName::parse(text).map_err(|error| Invalid(error.to_string()))?;
-        let (location, _) = cache.locate(view, &image)?;
+        let member = resource::get::<Members>(view, &imageset::member_name(name, text))?;
+        let (location, _) =
+            cache.locate_line(view, &image, member.map(|stored| stored.body).as_ref())?;
         if !set.team.is_empty()
             && !location
                 .repository()
@@ -199,7 +201,7 @@ pub(crate) fn complete(
                 stored.body.signer
             )));
         }
-        let mut gaps = gaps(view, cache, &set)?;
+        let mut gaps = gaps(view, cache, &name, &set)?;
         let hosts = &mut gaps.hosts;
         if options.add_upstreams && authority.is_admin() && !hosts.is_empty() {
             add_upstreams(view, cache, hosts, changes)?;

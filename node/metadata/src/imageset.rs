@@ -104,6 +104,43 @@ pub fn origin(
     Ok(found.and_then(|found| RepositoryName::parse(&found.body.repository).ok()))
 }
 
+/// The imported members of a repository such as `docker.io/library/nginx`.
+pub fn origins(view: &dyn MetadataView, original: &str) -> Result<Vec<SetOrigin>, ViewError> {
+    let prefix = format!("{} ", oci::host_prefix(original));
+    let found = resource::list::<Origins>(view, &prefix, None, usize::MAX)?;
+    Ok(found.into_iter().map(|found| found.body).collect())
+}
+
+fn origin_of(member: &SetMember) -> SetOrigin {
+    let host = member.original.split('/').next().unwrap_or_default();
+    SetOrigin {
+        repository: member.repository.clone(),
+        host: host.to_owned(),
+        tag: member.tag.clone(),
+        digest: member.digest.clone(),
+        is_dropped: member.is_dropped,
+    }
+}
+
+/// Whether version 0.4.0 wrote the member's origin, which then stands for every tag of its repository.
+fn has_old_origin(
+    view: &dyn MetadataView,
+    name: &str,
+    member: &SetMember,
+) -> Result<bool, ViewError> {
+    let Some(origin) = member
+        .is_imported
+        .then(|| derived(name, member).1)
+        .flatten()
+    else {
+        return Ok(false);
+    };
+    Ok(
+        resource::get::<Origins>(view, &origin)?
+            .is_some_and(|stored| stored.body.digest.is_empty()),
+    )
+}
+
 /// The names of a member's keeps, and of its origin.
 fn derived(name: &str, member: &SetMember) -> (Vec<String>, Option<String>) {
     let id = format!(
@@ -135,7 +172,8 @@ pub fn change_member(
     let expected = Some(stored.as_ref().map_or(ABSENT, |stored| stored.revision));
     let before = stored.map(|stored| stored.body);
     let after = update(before.as_ref())?;
-    if before == after {
+    let is_outdated = |member| has_old_origin(view, &name, member);
+    if before == after && !before.as_ref().map_or(Ok(false), is_outdated)? {
         return Ok(());
     }
     let [(old_keeps, old_origin), (keeps, origin)] = [&before, &after].map(|member| {
@@ -162,15 +200,7 @@ pub fn change_member(
         set: set.to_owned(),
         by_owner: member.by_owner,
     };
-    let served = SetOrigin {
-        repository: member.repository.clone(),
-        host: member
-            .original
-            .split('/')
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
-    };
+    let served = origin_of(&member);
     let keeps = keeps
         .iter()
         .map(|name| resource::put_command::<Keeps>(name, keep.clone(), None));

@@ -41,10 +41,10 @@ pub(super) enum Need {
     Credentials,
     Catalog,
     Role(RepositoryName, Role),
-    /// A pull from the default upstream. Its challenge must not reveal that the requested name is not local.
-    Alias {
-        requested: RepositoryName,
-        cached: RepositoryName,
+    /// The role pull on any of `repositories`. The challenge names `scopes`.
+    Pull {
+        repositories: Vec<RepositoryName>,
+        scopes: Vec<RepositoryName>,
     },
 }
 
@@ -90,18 +90,36 @@ impl Need {
             Need::Credentials => Ok(()),
             Need::Catalog => session.catalog().map(drop),
             Need::Role(repository, role) => session.require(repository, *role),
-            Need::Alias { requested, cached } => session
-                .require(cached, Role::Pull)
-                .or_else(|_| session.require(requested, Role::Pull)),
+            Need::Pull { repositories, .. } => {
+                let checks = repositories
+                    .iter()
+                    .map(|name| session.require(name, Role::Pull));
+                // A token with the right scope may still help.
+                let rank = |check: &Result<(), AccessError>| match check {
+                    Ok(()) => 2,
+                    Err(AccessError::InsufficientScope) if self.names_its_repositories() => 1,
+                    Err(_) => 0,
+                };
+                checks
+                    .max_by_key(rank)
+                    .unwrap_or(Err(AccessError::LoginRequired))
+            }
         }
     }
 
-    fn scope(&self) -> Option<Scope> {
+    fn names_its_repositories(&self) -> bool {
+        matches!(self, Need::Pull { repositories, scopes } if repositories == scopes)
+    }
+
+    fn scopes(&self) -> Vec<Scope> {
         match self {
-            Need::Credentials => None,
-            Need::Catalog => Some(Scope::catalog()),
-            Need::Role(repository, role) => Some(Scope::for_role(repository, *role)),
-            Need::Alias { requested, .. } => Some(Scope::for_role(requested, Role::Pull)),
+            Need::Credentials => Vec::new(),
+            Need::Catalog => vec![Scope::catalog()],
+            Need::Role(repository, role) => vec![Scope::for_role(repository, *role)],
+            Need::Pull { scopes, .. } => scopes
+                .iter()
+                .map(|name| Scope::for_role(name, Role::Pull))
+                .collect(),
         }
     }
 }
@@ -346,7 +364,9 @@ impl Front {
         let challenge = match target {
             None => format!("Basic realm=\"{SERVICE}\""),
             Some((realm, service)) => {
-                let scope = need.scope().map(|scope| format!(",scope=\"{scope}\""));
+                let scopes = Vec::from_iter(need.scopes().iter().map(Scope::to_string));
+                let scope =
+                    (!scopes.is_empty()).then(|| format!(",scope=\"{}\"", scopes.join(" ")));
                 format!(
                     "Bearer realm=\"{realm}\",service=\"{service}\"{}{problem}",
                     scope.unwrap_or_default()

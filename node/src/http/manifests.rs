@@ -9,6 +9,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, StatusCode, response};
 use http_body_util::BodyExt as _;
 use metadata::command::Precondition;
+use mirror::cache::Target;
 use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use registry::error::RegistryError;
 use registry::{ManifestInfo, Reservation, SMALL_BODY_BYTES, Seen};
@@ -67,7 +68,7 @@ fn manifest_headers(status: StatusCode, found: &Seen<ManifestInfo>) -> response:
 }
 
 /// Without `body`, the response to a HEAD.
-pub(super) fn respond(
+fn respond(
     head: &Head,
     found: &Seen<ManifestInfo>,
     body: Option<Bytes>,
@@ -101,13 +102,26 @@ impl Front {
             .await
             .map_err(|error| self.explain_absence(error, repository, reference))?;
         let (info, body) = found.value;
-        self.admit_pull(head, repository, (reference, info.digest), None)
-            .await?;
         let info = Seen {
             revision: found.revision,
             value: info,
         };
-        respond(head, &info, Some(body))
+        self.send_manifest(head, (repository, reference), None, info, Some(body))
+            .await
+    }
+
+    /// Responds if the pull rules allow it. Without `body`, to a HEAD.
+    pub(super) async fn send_manifest(
+        &self,
+        head: &Head,
+        (repository, reference): (&RepositoryName, &Reference),
+        upstream: Option<&Target>,
+        found: Seen<ManifestInfo>,
+        body: Option<Bytes>,
+    ) -> Result<Response, HttpError> {
+        self.admit_pull(head, repository, (reference, found.value.digest), upstream)
+            .await?;
+        respond(head, &found, body)
     }
 
     fn explain_absence(
@@ -138,9 +152,8 @@ impl Front {
             .registry
             .manifest_info(&head.caller, repository, reference)
             .await?;
-        self.admit_pull(head, repository, (reference, found.value.digest), None)
-            .await?;
-        respond(head, &found, None)
+        self.send_manifest(head, (repository, reference), None, found, None)
+            .await
     }
 
     pub(super) async fn put_manifest(

@@ -18,6 +18,7 @@ mod measure;
 mod nearest;
 mod outcomes;
 mod peer;
+mod places;
 mod prefix;
 mod probes;
 mod proxy_protocol;
@@ -301,25 +302,19 @@ impl Front {
         {
             return Box::pin(self.redirected_blob(head, repository, digest)).await;
         }
-        let route = self.to_imported(head, route)?;
         head.read_consistency()?;
         let (need, freshness) = Need::of(&route);
         if access::is_pull(&route) {
             head.caller.seen.note_pull();
         }
-        let (target, need) = match self.upstream_of(head, &route).await? {
-            Some((target, need)) => (Some(target), need),
-            None => (None, need),
-        };
+        let places = self.places_of(head, &route, freshness).await?;
+        let need = Need::of_places(&route, &places).unwrap_or(need);
         self.admit(head, &need, freshness).await?;
         self.require_pushable(&route)?;
-        // Without the role on the cache, the requested name is an ordinary one that does not exist.
-        let outcome = match target.filter(|target| {
-            !matches!(need, Need::Alias { .. })
-                || head.may(Some(&target.local), ::access::Role::Pull)
-        }) {
-            Some(target) => Box::pin(self.pull_through(head, &target, route)).await,
-            None => self.dispatch(head, route, body).await,
+        let outcome = if places.is_empty() {
+            self.dispatch(head, route, body).await
+        } else {
+            Box::pin(self.pull_from(head, places, route)).await
         };
         self.recheck_open(head, &need, outcome.is_err())?;
         outcome

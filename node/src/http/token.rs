@@ -55,11 +55,10 @@ impl Front {
                 .take(ALIASED_MAX)
                 .collect();
             for name in names {
-                let aliases = [cache.default_alias(&name)?, cache.imported(&name, None)?];
+                let aliases = cache.aliases(&name)?;
                 requested.extend(
                     aliases
                         .iter()
-                        .flatten()
                         .map(|alias| Scope::for_role(alias, Role::Pull)),
                 );
             }

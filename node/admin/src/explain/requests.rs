@@ -113,11 +113,11 @@ impl Governance {
     ) -> Result<RequestVerdict> {
         let name = &question.name;
         let access = self.judge_role(question, Role::Pull)?;
-        let target = self.cache.cached_target(name)?;
+        let target = self.place_of(question)?.and_then(|place| place.upstream);
         let digest = match stored {
             _ if !access.is_allowed => return verdict("refused", access.reason),
             Some(digest) => digest,
-            None if self.cache.may_fetch(name)? => {
+            None if target.is_some() => {
                 return verdict(
                     "unknown",
                     "it is not stored here, so a pull asks the upstream",

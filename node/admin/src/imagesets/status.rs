@@ -6,6 +6,7 @@ use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::resource::{self, Stored};
 use metadata::view::MetadataView;
+use mirror::cache::{Cache, Reach};
 use oci::Platforms;
 use proto::admin::{Findings, ImageSetStatus, ListImageSetsRequest, SetEdgeStatus, SetImageStatus};
 use proto::resource::set_report::State;
@@ -17,6 +18,7 @@ use crate::{Governance, Principal, Result, blocking};
 
 fn image(
     view: &dyn MetadataView,
+    cache: &Cache,
     set: &Stored<ImageSet>,
     image: &str,
     platforms: &Platforms,
@@ -25,12 +27,18 @@ fn image(
         .map(|stored| stored.body)
         .unwrap_or_default();
     let (state, detail) = match imageset::standing(view, &member, platforms)? {
-        Standing::Ready => (
-            "ready",
-            imageset::moved_to(view, &member)?
-                .map(|digest| format!("its tag now points to {digest}"))
-                .unwrap_or_default(),
-        ),
+        Standing::Ready => match (
+            cache.reach(view, image, &member)?,
+            imageset::moved_to(view, &member)?,
+        ) {
+            (Reach::Shadowed(reason), _) => ("shadowed", reason),
+            (Reach::Clash(clash), None) => ("ready", clash),
+            (Reach::Clash(clash), Some(digest)) => {
+                ("ready", format!("its tag now points to {digest}; {clash}"))
+            }
+            (Reach::Clear, Some(digest)) => ("ready", format!("its tag now points to {digest}")),
+            (Reach::Clear, None) => ("ready", String::new()),
+        },
         Standing::Fetching => ("fetching", String::new()),
         Standing::Stale(reason) => ("stale", reason),
         Standing::Missing(reason) => ("missing", reason),
@@ -97,7 +105,7 @@ fn edges(
 
 fn status(
     view: &dyn MetadataView,
-    registry: &Registry,
+    governance: &Governance,
     set: Stored<ImageSet>,
     with_images: bool,
 ) -> Result<ImageSetStatus> {
@@ -110,14 +118,14 @@ fn status(
         .images
         .iter()
         .filter(|_| with_images)
-        .map(|name| image(view, &set, name, &platforms));
+        .map(|name| image(view, &governance.cache, &set, name, &platforms));
     let images = images.collect::<Result<Vec<_>>>()?;
     let failed = images
         .iter()
-        .filter(|image| matches!(&*image.state, "missing" | "stale"))
+        .filter(|image| matches!(&*image.state, "missing" | "stale" | "shadowed"))
         .count() as u64;
     Ok(ImageSetStatus {
-        edges: edges(view, registry, &set, &progress)?,
+        edges: edges(view, &governance.registry, &set, &progress)?,
         image_count: set.body.images.len() as u64,
         is_finished: progress.finished_revision == set.revision.0,
         failed: if with_images { failed } else { progress.failed },
@@ -146,7 +154,7 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
         };
         if progress.failed > 0 {
             findings.cluster_warnings.push(format!(
-                "the image set {name} is missing or cannot resolve {}, such as {}; see `clusterctl imageset status {name}`",
+                "the image set {name} is missing, cannot resolve or does not serve {}, such as {}; see `clusterctl imageset status {name}`",
                 counted(progress.failed, "image"),
                 progress.first_failed
             ));
@@ -183,11 +191,7 @@ impl Governance {
         principal: &Principal,
         request: ListImageSetsRequest,
     ) -> Result<Vec<ImageSetStatus>> {
-        let (authority, admin, registry) = (
-            principal.authority()?,
-            self.admin.clone(),
-            self.registry.clone(),
-        );
+        let (authority, governance) = (principal.authority()?, self.clone());
         self.admin.read_unchecked(|_| Ok(())).await?;
         let turn = if request.with_images {
             authority.long_call()?
@@ -196,7 +200,7 @@ impl Governance {
         };
         blocking(move || {
             let _turn = turn;
-            admin.look(|view| {
+            governance.admin.look(|view| {
                 let sets = match &*request.name.to_lowercase() {
                     "" => authority.list::<ImageSets>(view, None, usize::MAX)?,
                     name => vec![authority.managed::<ImageSets>(
@@ -206,7 +210,7 @@ impl Governance {
                     )?],
                 };
                 sets.into_iter()
-                    .map(|set| status(view, &registry, set, request.with_images))
+                    .map(|set| status(view, &governance, set, request.with_images))
                     .collect()
             })
         })

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use access::Name;
 use metadata::resource::{self, Kind};
 use metadata::view::MetadataView;
+use mirror::cache::Cache;
 use proto::resource::{SnapshotRecord, TrustedKey};
 use registry::Registry;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -45,6 +46,8 @@ const RECORDS_MAX: usize = 1000;
 pub struct Snapshots {
     admin: Admin,
     registry: Arc<Registry>,
+    /// Resolves the original names of an image set.
+    cache: Option<Arc<Cache>>,
     /// Each export or import holds an inventory in memory.
     turn: Arc<Semaphore>,
 }
@@ -57,7 +60,17 @@ impl Snapshots {
         Snapshots {
             admin,
             registry,
+            cache: None,
             turn: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// For a cluster with upstreams: no export then gives an image a name that means another one here.
+    #[must_use]
+    pub fn with_cache(self, cache: Arc<Cache>) -> Snapshots {
+        Snapshots {
+            cache: Some(cache),
+            ..self
         }
     }
 

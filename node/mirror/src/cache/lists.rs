@@ -1,10 +1,13 @@
 //! Tags and referrers, which only the upstream knows in full.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use metadata::query;
 use oci::{Descriptor, Digest, Tag};
 
-use super::{Cache, Target};
+use super::names::is_imported_tag;
+use super::{Cache, Place, Target};
 use crate::Result;
 use crate::store::Source as _;
 
@@ -25,6 +28,41 @@ impl Cache {
         let mut tags = unless_down(self.remote(&target.upstream)?.tags(&target.remote)).await?;
         tags.iter_mut().for_each(|tags| tags.sort());
         Ok(tags)
+    }
+
+    /// The tags of all these places, sorted. `None` if none of them can say whether the repository exists.
+    pub async fn tags_of(&self, places: &[Place]) -> Result<Option<Vec<Tag>>> {
+        let (mut all, mut refusal) = (None::<BTreeSet<Tag>>, None);
+        for place in places {
+            let name = place.repository.clone();
+            let listed = match &place.upstream {
+                Some(target) => self.tags(target).await.unwrap_or_else(|error| {
+                    refusal = Some(error);
+                    Some(Vec::new())
+                }),
+                None => None,
+            };
+            // Beside the upstream's list, only those of snapshots count.
+            let is_listed = listed.is_some();
+            let stored = self.local.scan(move |view| {
+                let mut stored = Vec::new();
+                for tag in query::tags(view, &name, None, usize::MAX)?.unwrap_or_default() {
+                    if !is_listed || is_imported_tag(view, &name, &tag)? {
+                        stored.push(tag);
+                    }
+                }
+                Ok(stored)
+            });
+            let stored = stored.await?;
+            if is_listed || !stored.is_empty() {
+                all.get_or_insert_default()
+                    .extend(stored.into_iter().chain(listed.into_iter().flatten()));
+            }
+        }
+        match refusal {
+            Some(error) if all.as_ref().is_none_or(BTreeSet::is_empty) => Err(error),
+            _ => Ok(all.map(Vec::from_iter)),
+        }
     }
 
     /// The upstream's referrers. `None`: list the cached ones.

@@ -7,8 +7,10 @@ use metadata::view::MetadataView;
 use metadata::{query, resource};
 use oci::{DOCKER_HUB, ImageName, RepositoryName, host_prefix};
 use proto::admin::{Mirror, Mirrors};
+use proto::resource::SetMember;
 
-use super::upstreams::{Table, is_pushed};
+use super::names::{Imports, Place, Wanted, original, places, through};
+use super::upstreams::Table;
 use super::{Cache, Target};
 use crate::Result;
 
@@ -42,54 +44,61 @@ impl Location {
     }
 }
 
-fn original(host: &str, name: &RepositoryName) -> String {
-    let is_official = host == DOCKER_HUB && !name.as_str().contains('/');
-    format!("{host}/{}{name}", if is_official { "library/" } else { "" })
+fn of_target(view: &dyn MetadataView, target: Target, image: &ImageName) -> Result<Location> {
+    let name = target.local.clone();
+    let place = through(view, target, Wanted::Manifest(&image.reference))?;
+    let upstream = place.and_then(|place| place.upstream);
+    Ok(upstream.map_or(Location::Local(name), Location::Upstream))
 }
 
-fn of_target(view: &dyn MetadataView, target: Target) -> Result<(Location, String)> {
-    let original = original(&target.upstream.settings.namespace, &target.remote);
-    let is_local = is_pushed(view, &target.local)?;
-    Ok((
-        if is_local {
-            Location::Local(target.local)
-        } else {
-            Location::Upstream(target)
-        },
-        original,
-    ))
+/// The repository in which an import has stored this very name.
+fn imported(
+    view: &dyn MetadataView,
+    original: &str,
+    image: &ImageName,
+) -> Result<Option<Location>> {
+    let mut found = Imports::of(view, original)?.find(view, Wanted::Manifest(&image.reference))?;
+    Ok(found.pop().map(Location::Local))
 }
 
 impl Cache {
     /// With `HOST/REPOSITORY` at the registry that it comes from, if that has a name. A name without a host is local if
     /// that repository exists, and else Docker Hub's.
     pub fn locate(&self, view: &dyn MetadataView, image: &ImageName) -> Result<(Location, String)> {
+        self.locate_line(view, image, None)
+    }
+
+    /// [`Cache::locate`] for the line of a set. Once it has had an image, it stays local or stays Docker Hub's.
+    pub fn locate_line(
+        &self,
+        view: &dyn MetadataView,
+        image: &ImageName,
+        member: Option<&SetMember>,
+    ) -> Result<(Location, String)> {
         let (table, name) = (self.table()?, &image.repository);
         if let Some(host) = &image.host {
-            // The runtime reports a pod's `team/app` as `docker.io/team/app`. The digest proves that it is the same image.
-            if let Some(digest) = image.reference.digest().filter(|_| host == DOCKER_HUB) {
-                let short = name
-                    .as_str()
-                    .strip_prefix("library/")
-                    .and_then(|short| RepositoryName::parse(short).ok());
-                for local in short.into_iter().chain([name.clone()]) {
-                    if query::manifest(view, &local, digest)?.is_some() {
-                        return Ok((Location::Local(local), original(host, name)));
-                    }
-                }
-            }
-            return self.locate_at(view, &table, host, name);
+            let location = self.locate_at(view, &table, host, image)?;
+            return Ok((location, original(host, name)));
         } else if let Some(target) = table.by_prefix(name) {
-            return of_target(view, target);
-        } else if query::repository_exists(view, name)? {
-            return Ok((Location::Local(name.clone()), original(DOCKER_HUB, name)));
+            let original = target.original();
+            return Ok((of_target(view, target, image)?, original));
         }
-        match (
-            self.locate_at(view, &table, DOCKER_HUB, name)?,
-            table.by_default(name),
-        ) {
-            ((Location::Unknown(_), _), Some(target)) => of_target(view, target),
-            (found, _) => Ok(found),
+        let is_local = match member.filter(|one| !one.digest.is_empty() || !one.fetching.is_empty())
+        {
+            Some(member) => member.repository == name.as_str(),
+            None => query::repository_exists(view, name)?,
+        };
+        let location = if is_local {
+            Location::Local(name.clone())
+        } else {
+            self.locate_at(view, &table, DOCKER_HUB, image)?
+        };
+        match (location, table.by_default(name)) {
+            (Location::Unknown(_), Some(target)) => {
+                let original = target.original();
+                Ok((of_target(view, target, image)?, original))
+            }
+            (location, _) => Ok((location, original(DOCKER_HUB, name))),
         }
     }
 
@@ -98,85 +107,62 @@ impl Cache {
         view: &dyn MetadataView,
         table: &Table,
         host: &str,
-        name: &RepositoryName,
-    ) -> Result<(Location, String)> {
-        let (original, url) = (original(host, name), format!("://{host}"));
-        if let Some(local) = imageset::origin(view, &original)? {
-            return Ok((Location::Local(local), original));
+        image: &ImageName,
+    ) -> Result<Location> {
+        let name = &image.repository;
+        // The runtime reports a pod's `team/app` as `docker.io/team/app`. The digest proves that it is the same image.
+        if let Some(digest) = image.reference.digest().filter(|_| host == DOCKER_HUB) {
+            let short = name.as_str().strip_prefix("library/");
+            let short = short.and_then(|short| RepositoryName::parse(short).ok());
+            for local in short.into_iter().chain([name.clone()]) {
+                if query::manifest(view, &local, digest)?.is_some() {
+                    return Ok(Location::Local(local));
+                }
+            }
         }
-        let serving = table
-            .entries
-            .iter()
-            .find(|entry| entry.settings.namespace == host);
-        let serving = serving.or_else(|| {
-            table.entries.iter().find(|entry| {
-                entry
-                    .settings
-                    .endpoint
-                    .as_ref()
-                    .is_some_and(|endpoint| endpoint.url.ends_with(&url))
-            })
-        });
-        let location = if let Some(target) =
+        let original = original(host, name);
+        let serving = table.serving(host);
+        if let Some(location) = imported(view, &original, image)? {
+            return Ok(location);
+        } else if let Some(target) =
             serving.and_then(|entry| Target::new(entry, name.as_str(), false))
         {
-            of_target(view, target)?.0
-        } else if self.own_names.hosts.iter().any(|own| own == host)
+            return of_target(view, target, image);
+        } else if self.is_own_host(view, host)? {
+            let place = places(
+                view,
+                table,
+                (name, None),
+                Wanted::Manifest(&image.reference),
+            )?
+            .pop();
+            return Ok(match place {
+                Some(Place {
+                    upstream: Some(target),
+                    ..
+                }) => Location::Upstream(target),
+                place => {
+                    Location::Local(place.map_or_else(|| name.clone(), |place| place.repository))
+                }
+            });
+        }
+        let by_host = RepositoryName::parse(&host_prefix(&original)).ok();
+        for local in imageset::origin(view, &original)?
+            .into_iter()
+            .chain(by_host)
+        {
+            if query::repository_exists(view, &local)? {
+                return Ok(Location::Local(local));
+            }
+        }
+        Ok(Location::Unknown(host.to_owned()))
+    }
+
+    pub(super) fn is_own_host(&self, view: &dyn MetadataView, host: &str) -> Result<bool> {
+        Ok(self.own_names.hosts.iter().any(|own| own == host)
             || query::nodes(view)?
                 .iter()
-                .any(|node| node.http_address == host)
-        {
-            let is_absent = !query::repository_exists(view, name)?;
-            match table
-                .by_prefix(name)
-                .or_else(|| table.by_default(name).filter(|_| is_absent))
-            {
-                Some(target) => of_target(view, target)?.0,
-                None => Location::Local(name.clone()),
-            }
-        } else {
-            match RepositoryName::parse(&host_prefix(&original)) {
-                Ok(local) if query::repository_exists(view, &local)? => Location::Local(local),
-                _ => Location::Unknown(host.to_owned()),
-            }
-        };
-        Ok((location, original))
-    }
-
-    /// Whether a pull of something that the repository lacks goes to an upstream.
-    pub fn may_fetch(&self, name: &RepositoryName) -> Result<bool> {
-        let is_absent = !self
-            .local
-            .look(|view| query::repository_exists(view, name))?;
-        Ok(self.cached_target(name)?.is_some()
-            || (is_absent && self.table()?.by_default(name).is_some()))
-    }
-
-    /// Of an imported set: by containerd's `ns`, or by a name that starts with the host, as podman's mirrors ask.
-    pub(super) fn by_original_name(
-        &self,
-        name: &RepositoryName,
-        namespace: Option<&str>,
-    ) -> Result<Option<RepositoryName>> {
-        let has_host = name
-            .as_str()
-            .split_once('/')
-            .is_some_and(|(first, _)| first.contains(['.', '_']) || first == "localhost");
-        if namespace.is_none() && !has_host {
-            return Ok(None);
-        }
-        self.local.look(|view| {
-            let by_namespace = namespace
-                .map(|host| imageset::origin(view, &original(&host.to_ascii_lowercase(), name)))
-                .transpose()?
-                .flatten();
-            match by_namespace {
-                None if has_host && !query::repository_exists(view, name)? => {
-                    imageset::origin(view, name.as_str())
-                }
-                found => Ok(found),
-            }
-        })
+                .any(|node| node.http_address == host))
     }
 
     /// The registries that clients can reach through this cluster.

@@ -5,10 +5,13 @@
 //! fetch store the same content.
 
 mod blobs;
+mod download;
 mod evict;
 mod lists;
 mod locate;
 mod manifests;
+mod names;
+mod reach;
 mod sets;
 mod spool;
 mod upstreams;
@@ -30,7 +33,10 @@ use runtime::metrics::Counter;
 use runtime::{Shutdown, Turns};
 
 pub use blobs::Blob;
+pub use download::{BlobRequest, Content, Presence, PullError};
 pub use locate::{Location, OwnNames};
+pub use names::{Place, Wanted};
+pub use reach::Reach;
 pub use upstreams::{Target, Upstreams, is_cached, secret_name};
 
 use self::upstreams::{Entry, Table};

@@ -20,7 +20,7 @@ use proto::resource::{ImageSet, SetMember, SetProgress};
 use runtime::Age as _;
 use runtime::Job;
 
-use super::{Cache, Location};
+use super::{Cache, Location, Reach};
 use crate::{Local, MirrorError, Result};
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -112,7 +112,10 @@ fn placed(
     before: Option<&SetMember>,
 ) -> Result<SetMember> {
     let image = ImageName::parse(image).map_err(|error| MirrorError::Invalid(error.to_string()))?;
-    let ((location, original), by_owner) = (cache.locate(view, &image)?, !set.team.is_empty());
+    let ((location, original), by_owner) = (
+        cache.locate_line(view, &image, before)?,
+        !set.team.is_empty(),
+    );
     if by_owner
         && !location
             .repository()
@@ -192,10 +195,7 @@ impl Cache {
 }
 
 /// The failed images and the fingerprint, with the rest left at its default.
-fn count(
-    view: &dyn MetadataView,
-    set: &Stored<ImageSet>,
-) -> std::result::Result<SetProgress, ViewError> {
+fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Result<SetProgress> {
     let (platforms, mut progress) = (
         Platforms::parse(&set.body.platforms).unwrap_or_default(),
         SetProgress::default(),
@@ -215,7 +215,15 @@ fn count(
                 format!("{}{}{moved}", member.body.repository, member.body.digest).as_bytes(),
             );
         }
-        if matches!(standing, Standing::Missing(_) | Standing::Stale(_)) {
+        let has_failed = match standing {
+            Standing::Missing(_) | Standing::Stale(_) => true,
+            Standing::Ready => matches!(
+                cache.reach(view, &member.name, &member.body)?,
+                Reach::Shadowed(_)
+            ),
+            Standing::Fetching | Standing::Outside => false,
+        };
+        if has_failed {
             progress.failed += 1;
             if progress.failed == 1 {
                 progress.first_failed = member.name;
@@ -367,7 +375,11 @@ impl Worker {
         // Or the slower of two counts would be saved last.
         let _turn = self.counting.lock().await;
         let (counted, started) = (set.clone(), runtime::now());
-        let counted = self.local.scan(move |view| count(view, &counted)).await?;
+        let cache = self.cache.clone();
+        let counted = self
+            .local
+            .scan(move |view| Ok(count(&cache, view, &counted)))
+            .await??;
         let spent = started.age();
         self.update_progress(|progress| {
             (progress.failed, progress.first_failed, progress.fingerprint) = (

@@ -10,7 +10,6 @@ use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
 use oci::RepositoryName;
 use proto::resource::{CachedManifest, Upstream};
-use registry::{Caller, Freshness};
 use runtime::Job;
 
 use super::Cache;
@@ -110,6 +109,11 @@ impl Target {
         })
     }
 
+    /// `HOST/REPOSITORY` at the upstream.
+    pub(super) fn original(&self) -> String {
+        format!("{}/{}", self.upstream.settings.namespace, self.remote)
+    }
+
     /// Whether the upstream is from the node's configuration, where the node stands in for that registry.
     pub fn is_configured(&self) -> bool {
         self.upstream.revision.is_none()
@@ -133,7 +137,7 @@ pub fn is_cached(
 }
 
 /// Whether a snapshot brought the repository, judging by one of its tags.
-fn is_imported(
+pub(super) fn is_imported(
     view: &dyn MetadataView,
     name: &RepositoryName,
 ) -> std::result::Result<bool, ViewError> {
@@ -172,7 +176,34 @@ impl Table {
         )
     }
 
-    fn choose(&self, name: &RepositoryName, namespace: Option<&str>) -> Option<Target> {
+    /// The upstream for a registry: by its namespace, or else by its URL.
+    pub(super) fn serving(&self, host: &str) -> Option<&Arc<Entry>> {
+        let has_url = |entry: &&Arc<Entry>| {
+            let url = entry
+                .settings
+                .endpoint
+                .as_ref()
+                .map(|endpoint| endpoint.url.as_str());
+            url.and_then(|url| url.split_once("://"))
+                .is_some_and(|(_, own)| own == host)
+        };
+        let mut entries = self.entries.iter();
+        let named = entries
+            .clone()
+            .find(|entry| entry.settings.namespace == host);
+        named.or_else(|| entries.find(has_url))
+    }
+
+    /// For a name such as `docker.io/library/nginx`, whatever the upstream is called.
+    pub(super) fn by_host_prefix(&self, name: &RepositoryName) -> Option<Target> {
+        let (prefix, rest) = name.as_str().split_once('/')?;
+        let serves = |entry: &&Arc<Entry>| {
+            entry.revision.is_some() && oci::host_prefix(&entry.settings.namespace) == prefix
+        };
+        Target::new(self.entries.iter().find(serves)?, rest, true)
+    }
+
+    pub(super) fn choose(&self, name: &RepositoryName, namespace: Option<&str>) -> Option<Target> {
         let prefixed = self.by_prefix(name);
         let Some(namespace) = namespace else {
             return prefixed.or_else(|| self.by_default(name));
@@ -232,65 +263,6 @@ impl Cache {
             *self.table.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
             Ok(table)
         })
-    }
-
-    /// The upstream that serves a pull of `name`, with containerd's `ns`. `None`: the repository is local.
-    pub async fn resolve(
-        &self,
-        caller: &Caller,
-        freshness: Freshness,
-        name: &RepositoryName,
-        namespace: Option<&str>,
-    ) -> Result<Option<Target>> {
-        let Some(target) = self.table()?.choose(name, namespace) else {
-            return Ok(None);
-        };
-        if target.is_default {
-            // A repository that was just pushed through another node must not be fetched from outside.
-            self.local.registry.refresh(caller, freshness).await?;
-            if !self
-                .local
-                .look(|view| query::repository_exists(view, name))?
-            {
-                self.local.registry.refresh_for_absence(caller).await?;
-            }
-        }
-        let is_local = self.local.look(|view| {
-            Ok((target.is_default && query::repository_exists(view, name)?)
-                || is_pushed(view, &target.local)?)
-        })?;
-        Ok(Some(target).filter(|_| !is_local))
-    }
-
-    /// The repository in which a snapshot has stored what a client pulls by its original name.
-    pub fn imported(
-        &self,
-        name: &RepositoryName,
-        namespace: Option<&str>,
-    ) -> Result<Option<RepositoryName>> {
-        if let Some(local) = self.by_original_name(name, namespace)? {
-            return Ok(Some(local));
-        }
-        let target = self
-            .table()?
-            .choose(name, namespace)
-            .filter(|target| !target.is_default && target.local != *name);
-        let Some(Target { local, .. }) = target else {
-            return Ok(None);
-        };
-        let is_imported = self
-            .local
-            .look(|view| Ok(is_pushed(view, &local)? && is_imported(view, &local)?))?;
-        Ok(is_imported.then_some(local))
-    }
-
-    /// The other name under which a pull of `name` may be served, for a token's scopes.
-    pub fn default_alias(&self, name: &RepositoryName) -> Result<Option<RepositoryName>> {
-        Ok(self
-            .table()?
-            .choose(name, None)
-            .map(|target| target.local)
-            .filter(|alias| alias != name))
     }
 
     /// Refuses a write to a repository that belongs to an upstream.

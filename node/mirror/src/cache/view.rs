@@ -9,6 +9,7 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use registry::Caller;
 use runtime::DryRun;
 
+use super::names::{Wanted, places};
 use super::{Blob, Cache, Target};
 use crate::store::{ByteStream, Document, Source};
 use crate::{MirrorError, Result, optional};
@@ -41,7 +42,14 @@ impl Cache {
         reference: &Reference,
         platforms: &oci::Platforms,
     ) -> Result<Option<Digest>> {
-        let Some(target) = &self.cached_target(name)? else {
+        let table = self.table()?;
+        let wanted = Wanted::Manifest(reference);
+        let place = self
+            .local
+            .look(|view| places(view, &table, (name, None), wanted))?
+            .pop();
+        let place = place.filter(|place| !place.is_implied);
+        let Some(target) = &place.and_then(|place| place.upstream) else {
             return Ok(None);
         };
         let view = self.view(target);

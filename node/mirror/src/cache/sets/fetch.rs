@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::difference::resolve;
-use metadata::imageset;
-use metadata::query;
+use metadata::imageset::{self, Members};
+use metadata::{query, resource};
 use oci::{Digest, ImageName, Platforms, Reference, RepositoryName};
 use proto::resource::SetMember;
 use runtime::{Backoff, Turns};
@@ -184,10 +184,12 @@ impl Pass<'_> {
             _ => Ok(before.cloned()),
         };
         worker.change(std::slice::from_ref(&image), place).await?;
-        let (Location::Upstream(target), _) = worker
-            .local
-            .look(|view| Ok(worker.cache.locate(view, &name)))??
-        else {
+        let key = imageset::member_name(&self.set.name, &image);
+        let located = worker.local.look(|view| {
+            let member = resource::get::<Members>(view, &key)?.map(|stored| stored.body);
+            Ok(worker.cache.locate_line(view, &name, member.as_ref()))
+        });
+        let (Location::Upstream(target), _) = located?? else {
             return Ok(());
         };
         if !set.team.is_empty() && !oci::glob_matches(&set.team, target.local.as_str()) {
