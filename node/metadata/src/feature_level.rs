@@ -65,6 +65,9 @@ pub(crate) const HISTORY_GAPS_LEVEL: u32 = 6;
 /// From this level on an automatic delete carries its cause.
 pub(crate) const CAUSES_LEVEL: u32 = 6;
 
+/// From this level on the selections of an image are recorded, and every node serves an upstream's images under its host.
+pub const SELECTIONS_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -154,6 +154,7 @@ pub const KINDS: &[Declaration] = &[
     kind("snapshot-export", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
     kind("snapshot-state", Backup::Records, Restore::Kept, Readers::Cluster, "past exports and imports"),
     kind("snapshot-import", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
+    kind("selected-image", Backup::Records, Restore::Kept, Readers::Cluster, "past exports and imports"),
     kind("storage-import", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),
     kind("audit-retention", Backup::Records, Restore::Kept, Readers::AuditLog, "the audit log with its limits"),
     kind("kept-event", Backup::Records, Restore::Kept, Readers::Cluster, "the audit log with its limits"),

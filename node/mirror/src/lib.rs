@@ -14,6 +14,7 @@ mod error;
 pub mod import;
 mod local;
 mod remote;
+pub mod selection;
 mod store;
 pub mod sync;
 

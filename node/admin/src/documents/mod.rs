@@ -315,7 +315,7 @@ fn prune<K: Described>(
     })?;
     for other in others
         .iter()
-        .filter(|other| prunes && authority.manages::<K>(other))
+        .filter(|other| prunes && authority.manages::<K>(other) && !K::is_imported(&other.body))
     {
         match (K::HANDLING, authority.has_made::<K>(other)) {
             (Handling::ApplyAndRemove, true) => {

@@ -6,6 +6,7 @@ use metadata::imageset::ImageSets;
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::view::MetadataView;
 use metadata::{query, resource};
+use mirror::selection::{self, History, Image};
 use oci::{Digest, RepositoryName, Tag};
 use policy::retention::{self, Outlook};
 use proto::admin::{ImageExplanation, KeepReason};
@@ -172,6 +173,9 @@ impl Governance {
         for reason in of_manifest.iter().filter(|reason| !of_tag.contains(reason)) {
             reply.reasons.push(question.describe(view, reason, None)?);
         }
+        if question.caller.authorize().is_ok() {
+            reply.reasons.extend(selections(view, question)?);
+        }
         reply.deletions = question.expiries(view, outlook.expired, outlook.deleted)?;
         if !of_manifest
             .iter()
@@ -202,6 +206,29 @@ impl Governance {
             format!("garbage collection deletes the untagged manifest in {left}")
         }))
     }
+}
+
+/// The import patterns and sync rules that keep it from each other's pruning.
+fn selections(view: &dyn MetadataView, question: &Question) -> Result<Vec<KeepReason>> {
+    let Some(image) = Image::find(view, &question.name, question.reference.clone())? else {
+        return Ok(Vec::new());
+    };
+    let reason = |name: String| KeepReason {
+        kind: "selection".to_owned(),
+        keeps_tag: question.reference.tag().is_some(),
+        text: format!(
+            "{} selects it, so no other prunes it",
+            selection::describe(&name)
+        ),
+        stops: vec![Deleter::Pruning.name().to_owned()],
+        name,
+    };
+    let selectors = image.selectors(&History::load(view)?)?;
+    Ok(selectors
+        .into_iter()
+        .take(REASONS_MAX)
+        .map(reason)
+        .collect())
 }
 
 /// A manifest may have any number of tags. The one that was asked about is always shown.

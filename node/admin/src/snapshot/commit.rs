@@ -63,6 +63,9 @@ impl Snapshots {
                 Err(AdminError::Conflict) => {}
                 published => {
                     let published = published?;
+                    self.local(verdict.subject())
+                        .note_selections(&verdict.selections)
+                        .await?;
                     if let Some(set) = &job.set {
                         self.store_set(set, &verdict.subject()).await?;
                     }
@@ -79,6 +82,14 @@ impl Snapshots {
             }
         }
         Err(AdminError::Conflict)
+    }
+
+    pub(super) fn local(&self, subject: String) -> mirror::Local {
+        mirror::Local {
+            log: self.admin.log.clone(),
+            registry: self.registry.clone(),
+            subject,
+        }
     }
 
     /// Follows the commit at `revision`. If it fails, a repetition of the import completes it.

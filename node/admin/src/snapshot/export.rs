@@ -10,6 +10,7 @@ use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::query;
 use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
+use mirror::cache::Cache;
 use oci::{Digest, Platforms};
 use proto::admin::ExportNotes;
 use proto::resource::SnapshotRecord;
@@ -104,9 +105,11 @@ impl Snapshots {
             checkpoint.clone(),
         );
         let (platforms, has_notes) = (options.platforms.to_strings(), options.max_format > 0);
-        let now_ms = self.admin.now_ms();
+        let (now_ms, cache) = (self.admin.now_ms(), self.cache.clone());
         let (inventory, json, state, mut notes) = blocking(move || {
-            let (inventory, state, notes) = read(&*view, |view| compute(view, options, now_ms))?;
+            let (inventory, state, notes) = read(&*view, |view| {
+                compute(view, cache.as_deref(), options, now_ms)
+            })?;
             let json = Bytes::from(inventory.to_json()?);
             Ok((inventory, json, state.encode(), notes))
         })
@@ -250,6 +253,7 @@ fn read<T>(
 
 fn compute(
     view: &dyn MetadataView,
+    cache: Option<&Cache>,
     options: ExportOptions,
     created_unix_ms: u64,
 ) -> Result<(Inventory, State, ExportNotes)> {
@@ -275,7 +279,7 @@ fn compute(
     let (mut platforms, mut warnings) = (options.platforms.clone(), Vec::new());
     if !inventory.selection.imageset.is_empty() {
         let set;
-        (set, warnings) = set_export::resolved(view, &inventory.selection.imageset)?;
+        (set, warnings) = set_export::resolved(view, cache, &inventory.selection.imageset)?;
         (platforms, inventory.imageset) = (
             Platforms::parse(&set.platforms).unwrap_or_default(),
             Some(set),

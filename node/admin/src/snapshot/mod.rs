@@ -14,6 +14,7 @@ mod report;
 mod select;
 mod set_export;
 mod set_import;
+mod sparing;
 mod state;
 mod tags;
 mod verdict;
@@ -38,8 +39,7 @@ pub use tags::{OnConflict, TagChange};
 use self::kinds::{Exports, Imports};
 use crate::{Admin, AdminError, Change, Principal, Result};
 
-/// Records that are kept of each direction.
-const RECORDS_MAX: usize = 1000;
+const RECORDS_MAX: usize = mirror::selection::History::RECORDS_MAX;
 
 /// One node's snapshot service. Clones share everything.
 #[derive(Clone)]

@@ -8,9 +8,10 @@ use metadata::event;
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName};
+use oci::{Digest, Reference, RepositoryName};
 
 use super::set_import::SetImport;
+use super::sparing::Selector;
 use super::tags::{Covered, TagChange};
 use crate::Result;
 
@@ -22,6 +23,7 @@ pub(super) struct PrunePlan<'a> {
     /// Sorted. They may be committed already.
     pub(super) tags: &'a [TagChange],
     pub(super) set: Option<&'a SetImport>,
+    pub(super) selector: &'a Selector<'a>,
 }
 
 #[derive(Default)]
@@ -30,8 +32,8 @@ pub(super) struct Pruning {
     pub(super) doomed: Vec<DeleteManifest>,
     /// Deleted at the source, but needed here.
     pub(super) kept: BTreeSet<(RepositoryName, Digest)>,
-    /// Those that an image set names, each with that set.
-    pub(super) in_sets: Vec<(String, String)>,
+    /// Those that another selection keeps, each with the reason.
+    pub(super) spared: Vec<(RepositoryName, Reference, String)>,
 }
 
 impl PrunePlan<'_> {
@@ -83,10 +85,14 @@ impl PrunePlan<'_> {
         let reasons = Reasons::of(view, name)?.except_set(self.set.map_or("", |set| &set.name));
         let required = self.set.and_then(|set| set.required.get(name));
         for digest in &gone {
-            if let Some(Reason::Set { name: set, .. }) =
-                reasons.protecting_digest(*digest, Deleter::Pruning)?
-            {
-                pruning.in_sets.push((format!("{name}@{digest}"), set));
+            let reference = Reference::Digest(*digest);
+            let reason = match reasons.protecting_digest(*digest, Deleter::Pruning)? {
+                Some(set @ Reason::Set { .. }) => Some(format!("it is {set}")),
+                _ if self.set.is_some() => self.selector.other(name, reference.clone())?,
+                _ => None,
+            };
+            if let Some(reason) = reason {
+                pruning.spared.push((name.clone(), reference, reason));
                 kept.push(*digest);
             } else if required.is_some_and(|required| required.contains(digest))
                 || !browse::tags_of(view, name, digest, usize::MAX)?

@@ -1,17 +1,84 @@
 //! An image set as a snapshot carries it.
 
+use std::collections::BTreeMap;
+
 use airgap::SetImage;
 use metadata::imageset::{self, ImageSets, Progress, Standing};
-use metadata::resource;
+use metadata::resource::{self, Stored};
 use metadata::view::MetadataView;
-use oci::{Platforms, Tag};
+use mirror::cache::Cache;
+use oci::{ImageName, Platforms, Tag};
+use proto::resource::SetMember;
 
 use crate::plan::some_images;
 use crate::{AdminError, Result};
 
+/// Why the operator is told of an image.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remark {
+    Missing,
+    Stale,
+    Outside,
+    Moved,
+    Renamed,
+}
+
+#[derive(Default)]
+struct Listing {
+    images: Vec<SetImage>,
+    remarks: BTreeMap<Remark, Vec<String>>,
+}
+
+impl Listing {
+    fn add(
+        &mut self,
+        view: &dyn MetadataView,
+        cache: Option<&Cache>,
+        platforms: &Platforms,
+        Stored {
+            name, body: member, ..
+        }: Stored<SetMember>,
+    ) -> Result<()> {
+        let mut remark = |remark| self.remarks.entry(remark).or_default().push(name.clone());
+        match imageset::standing(view, &member, platforms)? {
+            Standing::Ready => {}
+            Standing::Stale(_) => remark(Remark::Stale),
+            Standing::Outside => remark(Remark::Outside),
+            Standing::Missing(_) | Standing::Fetching => remark(Remark::Missing),
+        }
+        let Some((repository, digest)) = imageset::image_of(&member) else {
+            return Ok(());
+        };
+        if imageset::moved_to(view, &member)?.is_some() {
+            remark(Remark::Moved);
+        }
+        // A pushed image must not get the name that Docker Hub's has here.
+        let is_local = ImageName::parse(&name)
+            .is_ok_and(|line| line.host.is_none() && line.repository == repository);
+        let rival = cache
+            .filter(|_| is_local)
+            .map(|cache| cache.rival(view, &member))
+            .transpose()?
+            .flatten();
+        if rival.is_some() {
+            remark(Remark::Renamed);
+        }
+        let has_host = member.original.split('/').next().is_some_and(oci::is_host);
+        self.images.push(SetImage {
+            name,
+            repository,
+            tag: Tag::parse(&member.tag).ok(),
+            digest,
+            original: Some(member.original).filter(|_| has_host && rival.is_none()),
+        });
+        Ok(())
+    }
+}
+
 /// Refuses a set that is not whole: nobody beyond the gap can fetch the rest. Also returns warnings.
 pub(super) fn resolved(
     view: &dyn MetadataView,
+    cache: Option<&Cache>,
     name: &str,
 ) -> Result<(airgap::ImageSet, Vec<String>)> {
     let set = resource::get::<ImageSets>(view, name)?
@@ -27,47 +94,30 @@ pub(super) fn resolved(
         return Err(refused("is still being fetched".to_owned()));
     }
     let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
-    let (mut images, mut missing, mut stale, mut outside) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for member in imageset::members(view, name)?
-        .into_iter()
-        .filter(|member| !member.body.is_dropped)
-    {
-        match imageset::standing(view, &member.body, &platforms)? {
-            Standing::Ready => {}
-            Standing::Stale(_) => stale.push(member.name.clone()),
-            Standing::Outside => outside.push(member.name.clone()),
-            Standing::Missing(_) | Standing::Fetching => missing.push(member.name.clone()),
+    let mut listing = Listing::default();
+    for member in imageset::members(view, name)? {
+        if !member.body.is_dropped {
+            listing.add(view, cache, &platforms, member)?;
         }
-        images.extend(
-            imageset::image_of(&member.body).map(|(repository, digest)| SetImage {
-                name: member.name,
-                repository,
-                tag: Tag::parse(&member.body.tag).ok(),
-                digest,
-                original: Some(member.body.original)
-                    .filter(|original| original.split('/').next().is_some_and(oci::is_host)),
-            }),
-        );
     }
-
-    if let Some(some) = some_images(&missing) {
-        return Err(refused(format!("lacks {some}")));
+    let mut warnings = Vec::new();
+    for (remark, images) in &listing.remarks {
+        let some = some_images(images).unwrap_or_default();
+        warnings.push(match remark {
+            Remark::Missing => return Err(refused(format!("lacks {some}"))),
+            Remark::Stale => format!("the set has only an earlier digest of {some}"),
+            Remark::Outside => format!("the set covers only {}, and leaves out {some}", set.body.team),
+            Remark::Moved => format!(
+                "the set has an earlier digest than the tag of {some}, and may take that tag back at the far side; apply the set again to carry the current one"
+            ),
+            Remark::Renamed => format!(
+                "Docker Hub has a repository of the same name as {some}, so the far side serves the pushed image only under its local name"
+            ),
+        });
     }
-    let warnings = [
-        some_images(&stale).map(|some| format!("the set has only an earlier digest of {some}")),
-        some_images(&outside).map(|some| {
-            format!(
-                "the set covers only {}, and leaves out {some}",
-                set.body.team
-            )
-        }),
-    ];
-    Ok((
-        airgap::ImageSet {
-            platforms: set.body.platforms,
-            images,
-        },
-        warnings.into_iter().flatten().collect(),
-    ))
+    let set = airgap::ImageSet {
+        platforms: set.body.platforms,
+        images: listing.images,
+    };
+    Ok((set, warnings))
 }

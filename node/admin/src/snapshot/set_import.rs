@@ -5,13 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, Inventory, PrefixMap, Repository, Selection, SetImage, TagEntry};
+use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::feature_level::{self, SITES_LEVEL};
-use metadata::imageset::{self, ImageSets, SetVersions};
+use metadata::imageset::{self, ImageSets, Members, SetVersions};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use oci::{Digest, Platforms, RepositoryName, Tag, host_prefix};
-use proto::resource::{ImageSet, SetMember};
+use proto::resource::{ImageSet, SetMember, SetOrigin};
 
 use super::Snapshots;
 use super::verdict::Verdict;
@@ -104,6 +105,7 @@ impl Importer<'_> {
                 .tag
                 .clone()
                 .filter(|tag| tags.insert((image.repository.clone(), tag.clone())))
+                && !self.has_moved_on(&import.name, image, &tag)?
             {
                 repository.tags.push(TagEntry {
                     name: tag,
@@ -122,6 +124,21 @@ impl Importer<'_> {
         Ok(import)
     }
 
+    /// Whether a later import of this signer has moved a tag that this set had brought, and that a delta does not list.
+    fn has_moved_on(&self, set: &str, image: &SetImage, tag: &Tag) -> Result<bool> {
+        let member = resource::get::<Members>(self.view, &imageset::member_name(set, &image.name))?;
+        let last =
+            query::tag_history(self.view, &self.map.apply(&image.repository)?, tag, 1)?.pop();
+        let subject = format!("{SNAPSHOT_SUBJECT_PREFIX}{}", self.signer);
+        Ok(
+            member.is_some_and(|member| member.body.digest == image.digest.to_string())
+                && last.is_some_and(|last| {
+                    last.subject == subject
+                        && last.digest.is_some_and(|digest| digest != image.digest)
+                }),
+        )
+    }
+
     fn add(&self, image: &SetImage, import: &mut SetImport) -> Result<()> {
         let repository = self.map.apply(&image.repository)?;
         let platforms =
@@ -137,7 +154,7 @@ impl Importer<'_> {
         let original = image
             .original
             .as_ref()
-            .map(|original| self.claim(original, &repository, import))
+            .map(|original| self.claim(original, image, &repository, import))
             .transpose()?;
         let member = SetMember {
             repository: repository.to_string(),
@@ -155,6 +172,7 @@ impl Importer<'_> {
     fn claim(
         &self,
         original: &str,
+        image: &SetImage,
         repository: &RepositoryName,
         import: &mut SetImport,
     ) -> Result<Option<String>> {
@@ -170,10 +188,20 @@ impl Importer<'_> {
             import.warnings.insert(format!("images of {host} are not served under their original names, because the key {} may not write {}/*", self.signer, host_prefix(host)));
             return Ok(None);
         }
-        if let Some(other) =
-            imageset::origin(self.view, original)?.filter(|other| other != repository)
+        let is_rival = |other: &&SetOrigin| {
+            image
+                .tag
+                .as_ref()
+                .is_some_and(|tag| tag.as_str() == other.tag)
+                && !other.is_dropped
+                && other.repository != repository.as_str()
+                && other.digest != image.digest.to_string()
+        };
+        if let Some(other) = imageset::origins(self.view, original)?
+            .iter()
+            .find(is_rival)
         {
-            import.warnings.insert(format!("{original} is already served from {other}, so pulls by that name may not reach {repository}"));
+            import.warnings.insert(format!("{original}:{} is another image in {}; the one that was imported last has that name", other.tag, other.repository));
         }
         Ok(Some(original.to_owned()))
     }
@@ -319,11 +347,7 @@ impl Snapshots {
         subject: &str,
         update: impl Fn(&str, Option<&SetMember>) -> Option<SetMember>,
     ) -> Result<()> {
-        let local = mirror::Local {
-            log: self.admin.log.clone(),
-            registry: self.registry.clone(),
-            subject: subject.to_owned(),
-        };
+        let local = self.local(subject.to_owned());
         let mut images = Vec::from_iter(import.members.keys().cloned());
         let former = self
             .admin

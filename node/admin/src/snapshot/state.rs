@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use airgap::Selection;
 use bytes::Bytes;
 use metadata::command::Command;
-use metadata::resource;
 use metadata::view::MetadataView;
+use metadata::{query, resource};
 use oci::{Digest, RepositoryName, Tag};
 use prost::Message as _;
 use proto::resource::snapshot_state::RepositoryState;
@@ -71,7 +71,26 @@ impl State {
                 chain.insert(record.id);
             }
         }
+        if !selection.imageset.is_empty() {
+            state.allow_for_other_sets(view, base)?;
+        }
         Ok(state)
+    }
+
+    /// A tag that has moved since the base, and is back, may have crossed with another selection meanwhile.
+    fn allow_for_other_sets(&mut self, view: &dyn MetadataView, base: &str) -> Result<()> {
+        let cut_at =
+            resource::get::<Exports>(view, base)?.map_or(0, |stored| stored.body.source_revision);
+        for (name, held) in &mut self.repositories {
+            for (tag, digest) in &held.tags {
+                if query::tag(view, name, tag)?
+                    .is_some_and(|now| now.digest == *digest && now.index.0 > cut_at)
+                {
+                    held.unsure_tags.insert(tag.clone(), *digest);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn allow_for(&mut self, mut later: State) {

@@ -2,6 +2,7 @@
 
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::{TagUpdate, TagUpdates};
+use metadata::event::CACHE_SUBJECT_PREFIX;
 use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::Timestamp;
 use metadata::policy::{self, Immutables};
@@ -148,7 +149,8 @@ impl TagPlan<'_> {
             && policy::immutable_by(&policy::matching::<Immutables>(self.view, repository)?, tag)
                 .is_some();
         let is_conflict = is_wanted
-            && (is_immutable || (current.as_ref() != from && !self.is_own(repository, tag)?));
+            && (is_immutable
+                || (current.as_ref() != from && !self.may_change(repository, tag, wanted)?));
         Ok(Some(TagChange {
             repository: repository.clone(),
             tag: tag.clone(),
@@ -160,6 +162,19 @@ impl TagPlan<'_> {
                 && !is_immutable
                 && (!is_conflict || self.on_conflict == OnConflict::Overwrite),
         }))
+    }
+
+    /// An import precedes the cache, so what that has written is no conflict.
+    fn may_change(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        wanted: Option<Digest>,
+    ) -> Result<bool> {
+        let last = query::tag_history(self.view, repository, tag, 1)?.pop();
+        let is_cached = last.is_some_and(|last| last.subject.starts_with(CACHE_SUBJECT_PREFIX));
+        Ok((is_cached && wanted.is_some() && self.subject.is_some())
+            || self.is_own(repository, tag)?)
     }
 
     /// Whether an import of this signer made the tag's last change.

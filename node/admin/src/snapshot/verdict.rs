@@ -14,6 +14,7 @@ use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query;
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
+use mirror::selection::{self, Note};
 use oci::{Reference, RepositoryName, Tag};
 use proto::resource::SnapshotRecord;
 use trust::signing::PublicKey;
@@ -22,6 +23,7 @@ use super::kinds::{self, Imports, TrustedKeys};
 use super::prune::{PrunePlan, Pruning};
 use super::records;
 use super::set_import::{self, SetImport};
+use super::sparing::Selector;
 use super::tags::{Covered, OnConflict, TagChange, TagPlan};
 use crate::{AdminError, Result};
 
@@ -63,6 +65,8 @@ pub(super) struct Verdict {
     /// The newest snapshot format that every node imports.
     pub(super) reads_format: u32,
     pub(super) pruned: Vec<DeleteManifest>,
+    /// To be written after the commit.
+    pub(super) selections: Vec<Note>,
     covered: Covered,
 }
 
@@ -122,6 +126,7 @@ impl Job {
                 FORMAT
             },
             pruned: Vec::new(),
+            selections: Vec::new(),
             covered: Covered::new(),
         };
         self.check_names(&verdict)?;
@@ -154,6 +159,7 @@ impl Job {
             self.plan_pruning(view, &mut verdict)?;
             if has_new_set
                 || !verdict.pruned.is_empty()
+                || !verdict.selections.is_empty()
                 || verdict.tags.iter().any(|tag| tag.is_applied)
             {
                 verdict.standing = Standing::New;
@@ -222,42 +228,67 @@ impl Job {
         self.set.as_ref().map_or("", |set| &set.name)
     }
 
-    fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
+    /// Leaves out the deletions of tags that another selection keeps, and returns those with the reasons.
+    fn spare_tags(
+        &self,
+        view: &dyn MetadataView,
+        selector: &Selector<'_>,
+        verdict: &mut Verdict,
+    ) -> Result<Vec<(RepositoryName, Reference, String)>> {
         let (mut spared, mut moved) = (Vec::new(), Vec::new());
         for change in std::mem::take(&mut verdict.tags) {
             let (name, tag) = (&change.repository, &change.tag);
+            let reference = Reference::Tag(tag.clone());
             let reasons = Reasons::of(view, name)?.except_set(self.set_name());
-            let set = reasons
-                .sets_naming(&Reference::Tag(tag.clone()))?
-                .into_iter()
-                .next();
-            let is_stopped = set.as_ref().is_some_and(|set| set.stops(verdict.deleter()));
-            match set.filter(|_| change.is_applied) {
-                Some(Reason::Set { name: set, .. }) if change.wanted.is_none() && is_stopped => {
-                    spared.push((format!("{name}:{tag}"), set));
+            let set = reasons.sets_naming(&reference)?.into_iter().next();
+            if change.is_applied && change.wanted.is_none() && verdict.signer.is_some() {
+                let reason = match &set {
+                    Some(set) => Some(format!("it is {set}")),
+                    None => selector.other(name, reference.clone())?,
+                };
+                if let Some(reason) = reason {
+                    spared.push((change.repository, reference, reason));
                     continue;
                 }
-                Some(Reason::Set { name: set, .. }) if query::tag(view, name, tag)?.is_some() => {
-                    moved.push(format!(
-                        "this changes {name}:{tag}, which the image set {set} names"
-                    ))
-                }
-                _ => {}
+            }
+            if let Some(Reason::Set { name: set, .. }) =
+                set.filter(|_| change.is_applied && change.current.is_some())
+            {
+                moved.push(format!(
+                    "this changes {name}:{tag}, which the image set {set} names"
+                ));
             }
             verdict.tags.push(change);
         }
         verdict
             .warnings
             .extend(moved.into_iter().take(WARNINGS_MAX));
+        Ok(spared)
+    }
+
+    fn plan_pruning(&self, view: &dyn MetadataView, verdict: &mut Verdict) -> Result<()> {
+        let selector = Selector::new(view, verdict.subject(), self.set_name())?;
+        let mut spared = self.spare_tags(view, &selector, verdict)?;
         let Pruning {
             doomed,
             kept,
-            in_sets,
+            spared: manifests,
         } = self.pruned(view, verdict)?;
-        let spared = spared.into_iter().chain(in_sets).take(WARNINGS_MAX);
-        verdict.warnings.extend(spared.map(|(image, set)| {
-            format!("{image} is not pruned, because it is in the image set {set}")
-        }));
+        spared.extend(manifests);
+        for (name, reference, reason) in spared.iter().take(WARNINGS_MAX) {
+            let separator = if reference.tag().is_some() { ':' } else { '@' };
+            verdict.warnings.push(format!(
+                "{name}{separator}{reference} is not pruned, because {reason}"
+            ));
+        }
+        if verdict.signer.is_some() && selection::is_active(view)? {
+            verdict.selections = selector.confirm(&self.inventory, &self.map, &verdict.tags)?;
+            for (name, reference, _) in &spared {
+                verdict
+                    .selections
+                    .extend(selector.spare(name, reference, &kept)?);
+            }
+        }
         // An image that stays keeps cosign's tags.
         verdict.tags.retain(|change| {
             change.wanted.is_some()
@@ -285,6 +316,7 @@ impl Job {
             subject: &verdict.subject(),
             tags: &verdict.tags,
             set: self.set.as_ref(),
+            selector: &Selector::new(view, verdict.subject(), self.set_name())?,
         };
         plan.manifests(&self.map, &verdict.covered)
     }

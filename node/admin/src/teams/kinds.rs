@@ -43,6 +43,10 @@ impl Delegated for ImageSets {
         Some(&set.team)
     }
 
+    fn is_imported(set: &ImageSet) -> bool {
+        !set.signer.is_empty()
+    }
+
     fn adopt(
         _: &dyn MetadataView,
         authority: &Authority,

@@ -37,6 +37,11 @@ pub(crate) trait Delegated: Kind {
         false
     }
 
+    /// A snapshot has brought it, so no file can bring it back.
+    fn is_imported(_: &Self::Body) -> bool {
+        false
+    }
+
     /// Marks a body as an owner's, or refuses it.
     fn adopt(_: &dyn MetadataView, _: &Authority, _name: &str, _: &mut Self::Body) -> Result<()> {
         Ok(())
@@ -170,7 +175,7 @@ impl Authority {
     /// Whether it is of their side, the administrators' or the owners'. A team's robots count as its owners'.
     pub(crate) fn has_made<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
         let is_owners = K::is_by_owner(&stored.body) || !K::team(&stored.body).is_empty();
-        self.manages::<K>(stored) && is_owners != self.is_admin()
+        self.manages::<K>(stored) && is_owners != self.is_admin() && !K::is_imported(&stored.body)
     }
 
     pub(crate) fn sees<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {

@@ -140,6 +140,7 @@ impl Cache {
             .work
             .background("evict cached images", cache.clone().evict());
         sets::start(&cache);
+        crate::selection::start(cache.local.clone(), work);
         cache
     }
 

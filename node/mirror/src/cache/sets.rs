@@ -1,6 +1,7 @@
 //! The leader brings each image set about. Keeping what is here comes first, and never waits for a download.
 
 mod fetch;
+mod withdraw;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

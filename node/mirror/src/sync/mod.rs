@@ -4,6 +4,7 @@ mod events;
 mod follow;
 mod prune;
 mod run;
+mod sharing;
 mod worker;
 
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use metadata::command::{Command, DeleteManifest, DeleteTag, ExpireTags, Precondition};
 use metadata::event::{self, Event};
-use metadata::keep::{Deleter, Reason, Reasons};
+use metadata::keep::Deleter;
 use metadata::query::{self, browse};
 use metadata::response::Rejection;
 use oci::{Digest, Reference, RepositoryName, Tag};
@@ -132,7 +132,9 @@ impl Worker {
                 .is_gone(copier, &name, Reference::Digest(digest))
                 .await?
             && is_unused()?
-            && !self.is_in_set(copier, &name, Reference::Digest(digest))?
+            && !self
+                .spares(copier, &name, Reference::Digest(digest), digest)
+                .await?
         {
             if copier.only_compares {
                 return Err(only_here());
@@ -176,7 +178,7 @@ impl Worker {
             return Ok(owned);
         }
         for tag in optional(self.local.tags(name).await)?.unwrap_or_default() {
-            owned.extend(self.owns(name, &tag)?.then_some(tag));
+            owned.extend((self.owns(name, &tag)? || self.selects(name, &tag)?).then_some(tag));
             tokio::task::coop::consume_budget().await;
         }
         for from in sources.iter().filter(|_| !owned.is_empty()) {
@@ -221,7 +223,7 @@ impl Worker {
     }
 
     /// One whose pull the source refuses is still there.
-    async fn is_image_gone(
+    pub(super) async fn is_image_gone(
         &self,
         copier: &Copier<'_>,
         name: &RepositoryName,
@@ -246,7 +248,8 @@ impl Worker {
         else {
             return Ok(false);
         };
-        if !self.owns(name, tag)?
+        let is_own = self.owns(name, tag)?;
+        if !(is_own || self.selects(name, tag)?)
             || self
                 .is_kept_here(
                     copier,
@@ -259,7 +262,13 @@ impl Worker {
             || !self
                 .is_gone(copier, name, Reference::Tag(tag.clone()))
                 .await?
-            || self.is_in_set(copier, name, Reference::Tag(tag.clone()))?
+        {
+            return Ok(false);
+        } else if !is_own {
+            return self.note_left(copier, name, tag).await.map(|()| false);
+        } else if self
+            .spares(copier, name, Reference::Tag(tag.clone()), current.digest)
+            .await?
         {
             return Ok(false);
         } else if copier.only_compares {
@@ -276,30 +285,6 @@ impl Worker {
             })
         };
         self.delete(command).await
-    }
-
-    fn is_in_set(
-        &self,
-        copier: &Copier<'_>,
-        name: &RepositoryName,
-        reference: Reference,
-    ) -> Result<bool> {
-        let protection = self.local.look(|view| {
-            let reasons = Reasons::of(view, name)?;
-            match &reference {
-                Reference::Tag(tag) => reasons.protecting_tag(tag, Deleter::Pruning),
-                Reference::Digest(digest) => reasons.protecting_manifest(*digest, Deleter::Pruning),
-            }
-        })?;
-        // An immutable tag fails the run instead.
-        let Some(set @ Reason::Set { .. }) = protection else {
-            return Ok(false);
-        };
-        copier.warn(
-            format!("{name} {reference} is not pruned"),
-            format_args!("it is {set}"),
-        );
-        Ok(true)
     }
 
     /// False if somebody has changed it meanwhile.

@@ -304,7 +304,13 @@ impl Worker {
         let copy = || async {
             let _turn = self.repositories.take(pair.to.clone()).await;
             match reference {
-                Reference::Tag(tag) => copier.tag(pair, tag).await,
+                Reference::Tag(tag) => {
+                    let copied = copier.tag(pair, tag).await?;
+                    if copied == Copied::Unchanged && !self.rule.is_push && !copier.only_compares {
+                        self.note_selected(&pair.to, tag).await?;
+                    }
+                    Ok(copied)
+                }
                 Reference::Digest(digest) => {
                     copier.untagged(pair, *digest).await.map(|()| Copied::Moved)
                 }

@@ -11,6 +11,7 @@ use oci::{Digest, ImageName, Platforms, Reference, RepositoryName};
 use proto::resource::SetMember;
 use runtime::{Backoff, Turns};
 
+use super::withdraw::withdraw;
 use super::{Set, Worker, placed};
 use crate::cache::{Location, Target};
 use crate::copy::{Copier, Pair};
@@ -324,7 +325,19 @@ impl Pass<'_> {
         })
         .await?;
         let _copying = cache.copying.enter(target.local.clone());
+        let was_here = local
+            .look(|view| query::manifest(view, &target.local, &digest))?
+            .is_some();
         self.copy_digest(target, remote, digest).await?;
+        if was_here {
+            withdraw(
+                &self.worker.local,
+                remote,
+                target,
+                (digest, &self.platforms),
+            )
+            .await?;
+        }
         if let Some(tag) = reference.tag().filter(|_| here != Some(digest)) {
             let document = local
                 .manifest(&target.local, &Reference::Digest(digest))

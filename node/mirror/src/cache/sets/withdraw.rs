@@ -1,0 +1,84 @@
+//! Deletes the cached signatures and referrers of a set's image that its upstream has withdrawn.
+
+use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition};
+use metadata::keep::Deleter;
+use metadata::query::{self, Attachments, browse};
+use metadata::resource;
+use oci::{Digest, Platforms, Reference};
+
+use crate::cache::Target;
+use crate::cache::upstreams::Cached;
+use crate::remote::Remote;
+use crate::{Local, MirrorError, Result, Source as _, optional};
+
+/// Some registries refuse every request for what does not exist, so a refusal proves nothing.
+async fn is_gone(remote: &Remote, target: &Target, reference: Reference) -> Result<bool> {
+    match remote.resolve(&target.remote, &reference).await {
+        Err(MirrorError::Denied(_)) => Ok(false),
+        outcome => Ok(optional(outcome)?.is_none()),
+    }
+}
+
+/// An image that the upstream itself has deleted keeps its signatures.
+pub(super) async fn withdraw(
+    local: &Local,
+    remote: &Remote,
+    target: &Target,
+    (root, platforms): (Digest, &Platforms),
+) -> Result<()> {
+    let name = &target.local;
+    let image = local.look(|view| {
+        query::closure_for(view, name, [root], Attachments::ALL, platforms, usize::MAX)
+    })?;
+    let is_cached = |digest: &Digest| {
+        local.look(|view| Ok(resource::get::<Cached>(view, &format!("{name}@{digest}"))?.is_some()))
+    };
+    let mut withdrawn = Vec::new();
+    for (tag, digest) in image.tags {
+        if let Some((subject, _)) = tag.attachment()
+            && is_cached(&digest)?
+            && is_gone(remote, target, Reference::Tag(tag.clone())).await?
+            && !is_gone(remote, target, Reference::Digest(subject)).await?
+        {
+            let delete = DeleteTag {
+                repository: name.clone(),
+                tag,
+                precondition: Precondition::Matches(vec![digest]),
+            };
+            delete_unless_changed(local, Command::DeleteTag(delete)).await?;
+            withdrawn.push(digest);
+        }
+    }
+    for (digest, record, _) in image.manifests {
+        if let Some(subject) = record.subject
+            && is_cached(&digest)?
+        {
+            let is_listed = match remote.referrers(&target.remote, &subject).await {
+                Err(MirrorError::Denied(_)) => true,
+                listed => listed?.contains(&digest),
+            };
+            if !is_listed && !is_gone(remote, target, Reference::Digest(subject)).await? {
+                withdrawn.push(digest);
+            }
+        }
+    }
+    for digest in withdrawn {
+        if local
+            .look(|view| browse::tags_of(view, name, &digest, 1))?
+            .is_empty()
+        {
+            let repository = name.clone();
+            delete_unless_changed(
+                local,
+                Command::DeleteManifest(DeleteManifest { repository, digest }),
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// A rejection means that it has gone or moved meanwhile, or that a set names it itself.
+async fn delete_unless_changed(local: &Local, command: Command) -> Result<()> {
+    local.delete(Deleter::Pruning, command).await.map(drop)
+}

@@ -1,0 +1,389 @@
+//! The import patterns and sync rules that select an image, so that pruning one selection leaves the others. See decision 65.
+//!
+//! Who wrote a tag is in its history, and image sets have their keeps. So only an image that is selected twice, or that pruning
+//! has spared, has a record. The leader deletes a spared image once nothing selects it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use metadata::command::{ChangeResources, Command, DeleteTag, ExpireTags, Precondition};
+use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
+use metadata::feature_level::{self, SELECTIONS_LEVEL};
+use metadata::ids::LogIndex;
+use metadata::imageset::SetVersions;
+use metadata::keep::{Deleter, Reasons};
+use metadata::query::{self, browse};
+use metadata::resource::{self, Stored};
+use metadata::view::{MetadataView, ViewError};
+use oci::{Digest, Reference, RepositoryName};
+use proto::resource::{Selected, SnapshotRecord};
+use runtime::{Age as _, Job, Shutdown};
+
+use crate::sync::{Rules, SUBJECT_PREFIX as SYNC_PREFIX};
+use crate::{Local, MirrorError, Result};
+
+type Read<T> = std::result::Result<T, ViewError>;
+
+/// With the name of an imported set, the selector that has pruned what left it.
+pub const SET_PREFIX: &str = "imageset:";
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Many records are read for at most one part in this many of the time.
+const DUTY: u32 = 200;
+const RECORDS_PER_ENTRY: usize = 256;
+
+metadata::plain_kind! {
+    /// Named `REPOSITORY REFERENCE`.
+    Records(Selected) = "selected-image",
+    const FEATURE_LEVEL: u32 = SELECTIONS_LEVEL;
+    const IS_BOOKKEEPING: bool = true;
+}
+
+metadata::plain_kind! {
+    /// The trusted keys, for their names.
+    Keys(()) = "trusted-key"
+}
+
+metadata::plain_kind! {
+    /// The past imports.
+    Imports(SnapshotRecord) = "snapshot-import"
+}
+
+/// A record to write.
+pub type Note = (String, Selected);
+
+/// A selector in a sentence.
+pub fn describe(selector: &str) -> String {
+    match selector.strip_prefix(SYNC_PREFIX) {
+        Some(rule) => format!("the sync rule {rule}"),
+        None => format!(
+            "an import pattern of {}",
+            selector.trim_start_matches(SNAPSHOT_SUBJECT_PREFIX)
+        ),
+    }
+}
+
+/// Whether its rule, key or set is still there.
+fn exists(view: &dyn MetadataView, selector: &str) -> Read<bool> {
+    Ok(if let Some(rule) = selector.strip_prefix(SYNC_PREFIX) {
+        resource::get::<Rules>(view, rule)?.is_some_and(|rule| !rule.body.is_push)
+    } else if let Some(key) = selector.strip_prefix(SNAPSHOT_SUBJECT_PREFIX) {
+        resource::get::<Keys>(view, key)?.is_some()
+    } else if let Some(set) = selector.strip_prefix(SET_PREFIX) {
+        resource::get::<SetVersions>(view, set)?.is_some()
+    } else {
+        false
+    })
+}
+
+/// A tag or a manifest that exists.
+pub struct Image<'a> {
+    view: &'a dyn MetadataView,
+    name: &'a RepositoryName,
+    reference: Reference,
+    digest: Digest,
+    /// The entry that wrote it.
+    index: LogIndex,
+}
+
+impl<'a> Image<'a> {
+    /// `None` if it does not exist. Signatures have no selectors: they stay with their image unless they are withdrawn.
+    pub fn find(
+        view: &'a dyn MetadataView,
+        name: &'a RepositoryName,
+        reference: Reference,
+    ) -> Read<Option<Image<'a>>> {
+        let found = match &reference {
+            Reference::Tag(tag) if tag.attachment().is_some() => None,
+            Reference::Tag(tag) => {
+                query::tag(view, name, tag)?.map(|record| (record.digest, record.index))
+            }
+            Reference::Digest(digest) => query::manifest(view, name, digest)?
+                .filter(|record| record.subject.is_none())
+                .map(|record| (*digest, record.pushed_at)),
+        };
+        Ok(found.map(|(digest, index)| Image {
+            view,
+            name,
+            reference,
+            digest,
+            index,
+        }))
+    }
+
+    fn key(&self) -> String {
+        format!("{} {}", self.name, self.reference)
+    }
+
+    /// One from before the last write is about another image.
+    fn record(&self) -> Read<Selected> {
+        let stored = resource::get::<Records>(self.view, &self.key())?;
+        let current = stored.filter(|stored| stored.revision > self.index);
+        Ok(current.map(|stored| stored.body).unwrap_or_default())
+    }
+
+    /// The subject that has written it, while that is known.
+    pub fn writer(&self) -> Read<Option<String>> {
+        match &self.reference {
+            Reference::Tag(tag) => Ok(query::tag_history(self.view, self.name, tag, 1)?
+                .pop()
+                .map(|last| last.subject)),
+            Reference::Digest(_) => metadata::event::principal_at(self.view, self.index),
+        }
+    }
+
+    /// Whether `selector` is recorded, which its writer need not be.
+    pub fn lists(&self, selector: &str) -> Read<bool> {
+        Ok(self.record()?.selectors.iter().any(|one| one == selector))
+    }
+
+    /// The patterns, by their signer, and the sync rules that select it.
+    pub fn selectors(&self, history: &History) -> Read<BTreeSet<String>> {
+        let record = self.record()?;
+        let mut all = BTreeSet::from_iter(record.selectors);
+        // The list of a spared image is complete.
+        if record.spared_by.is_empty() {
+            all.extend(
+                self.writer()?
+                    .filter(|writer| history.selects(writer, self)),
+            );
+        }
+        let mut existing = BTreeSet::new();
+        for selector in all {
+            if exists(self.view, &selector)? {
+                existing.insert(selector);
+            }
+        }
+        Ok(existing)
+    }
+
+    /// Records that `selector` has found the image here already. `None` if that is known, or needs no record.
+    pub fn select(&self, selector: &str, history: &History) -> Read<Option<Note>> {
+        let mut record = self.record()?;
+        let is_own = record.spared_by == selector;
+        if selector.starts_with(SET_PREFIX) {
+            record.spared_by.clear();
+            return Ok(is_own.then(|| (self.key(), record)));
+        }
+        let is_pruned = |writer: &String| {
+            writer.starts_with(SYNC_PREFIX) || writer.starts_with(SNAPSHOT_SUBJECT_PREFIX)
+        };
+        if self.writer()?.filter(is_pruned).is_none() || self.selectors(history)?.contains(selector)
+        {
+            return Ok(None);
+        }
+        record.selectors = Vec::from_iter(self.selectors(history)?);
+        record.selectors.push(selector.to_owned());
+        if is_own {
+            record.spared_by.clear();
+        }
+        Ok(Some((self.key(), record)))
+    }
+
+    /// Records that `selector` would have pruned it. `has_lost_image`: its source lacks the manifest too.
+    pub fn spare(
+        &self,
+        selector: &str,
+        has_lost_image: bool,
+        history: &History,
+    ) -> Read<Option<Note>> {
+        let mut selectors = self.selectors(history)?;
+        selectors.remove(selector);
+        let record = Selected {
+            selectors: Vec::from_iter(selectors),
+            spared_by: selector.to_owned(),
+            has_lost_image,
+        };
+        Ok((self.record()? != record).then(|| (self.key(), record)))
+    }
+
+    /// Records that `selector`, which has not written it, no longer selects it.
+    pub(crate) fn leave(&self, selector: &str) -> Read<Note> {
+        let mut record = self.record()?;
+        record.selectors.retain(|one| one != selector);
+        Ok((self.key(), record))
+    }
+
+    /// For a tag that is about to move within one source: `selector` still selects it afterwards.
+    pub fn carry_over(&self, selector: &str, history: &History) -> Read<Option<Note>> {
+        let record = Selected {
+            selectors: vec![selector.to_owned()],
+            ..Selected::default()
+        };
+        Ok(self
+            .selectors(history)?
+            .contains(selector)
+            .then(|| (self.key(), record)))
+    }
+}
+
+/// The past imports, oldest first. A signer's patterns and sets write under one subject, and only these tell them apart.
+#[derive(Default)]
+pub struct History(Vec<(LogIndex, SnapshotRecord)>);
+
+impl History {
+    /// Reads up to a thousand records.
+    pub fn load(view: &dyn MetadataView) -> Read<History> {
+        let mut all = resource::select::<Imports, _>(view, None, usize::MAX, |one| {
+            Some((one.created, one.body))
+        })?;
+        all.sort_by_key(|(index, _)| *index);
+        Ok(History(all))
+    }
+
+    fn selects(&self, writer: &str, image: &Image<'_>) -> bool {
+        let Some(signer) = writer.strip_prefix(SNAPSHOT_SUBJECT_PREFIX) else {
+            return writer.starts_with(SYNC_PREFIX) && image.reference.tag().is_some();
+        };
+        let is_pattern = |record: &SnapshotRecord| {
+            record.imageset.is_empty()
+                && (record.tags.is_empty() || image.reference.tag().is_some())
+        };
+        let since = self.0.partition_point(|(index, _)| *index < image.index);
+        let mut own = self.0[since..]
+            .iter()
+            .filter(|(_, record)| record.signer == signer);
+        // Manifests are stored before their import is recorded, and only the latest imports are remembered.
+        if since == 0 && self.0.len() >= Self::RECORDS_MAX {
+            own.any(|(_, record)| is_pattern(record))
+        } else {
+            own.next().is_some_and(|(_, record)| is_pattern(record))
+        }
+    }
+
+    /// Records that are kept of each direction.
+    pub const RECORDS_MAX: usize = 1000;
+}
+
+/// Whether records can be written yet.
+pub fn is_active(view: &dyn MetadataView) -> Read<bool> {
+    feature_level::is_active(view, SELECTIONS_LEVEL)
+}
+
+/// What became of a record since it was written.
+#[allow(clippy::large_enum_variant, reason = "one at a time")]
+enum Due {
+    /// Its image has gone or moved.
+    Forget,
+    Delete(Command),
+}
+
+fn due(view: &dyn MetadataView, stored: &Stored<Selected>) -> Read<Option<Due>> {
+    let parsed = stored.name.split_once(' ');
+    let Some((Ok(name), Ok(reference))) =
+        parsed.map(|(name, reference)| (RepositoryName::parse(name), Reference::parse(reference)))
+    else {
+        return Ok(Some(Due::Forget));
+    };
+    let image = Image::find(view, &name, reference)?;
+    let Some(image) = image.filter(|image| stored.revision > image.index) else {
+        return Ok(Some(Due::Forget));
+    };
+    let record = &stored.body;
+    if record.spared_by.is_empty() || !exists(view, &record.spared_by)? {
+        return Ok(record.selectors.is_empty().then_some(Due::Forget));
+    } else if !image.selectors(&History::default())?.is_empty() {
+        return Ok(None);
+    }
+    let reasons = Reasons::of(view, &name)?;
+    let mut expire = ExpireTags::new(name.clone(), Vec::new(), view.applied());
+    match &image.reference {
+        Reference::Tag(tag) if reasons.protecting_tag(tag, Deleter::Pruning)?.is_some() => {
+            return Ok(None);
+        }
+        Reference::Tag(tag) if record.has_lost_image => expire.tags.push(tag.clone()),
+        Reference::Tag(tag) => {
+            return Ok(Some(Due::Delete(Command::DeleteTag(DeleteTag {
+                repository: name.clone(),
+                tag: tag.clone(),
+                precondition: Precondition::Matches(vec![image.digest]),
+            }))));
+        }
+        Reference::Digest(digest) if !browse::tags_of(view, &name, digest, 1)?.is_empty() => {
+            return Ok(Some(Due::Forget));
+        }
+        Reference::Digest(digest) => {
+            let since =
+                query::manifest(view, &name, digest)?.and_then(|record| record.unneeded_since);
+            match since {
+                Some(since)
+                    if reasons
+                        .protecting_digest(*digest, Deleter::Pruning)?
+                        .is_none() =>
+                {
+                    expire.untagged.push((*digest, since));
+                }
+                _ => return Ok(None),
+            }
+        }
+    }
+    Ok(Some(Due::Delete(Command::ExpireTags(expire))))
+}
+
+impl Local {
+    /// Writes records, unless a node is too old for them.
+    pub async fn note_selections(&self, notes: &[Note]) -> Result<()> {
+        if notes.is_empty() || !self.look(is_active)? {
+            return Ok(());
+        }
+        for notes in notes.chunks(RECORDS_PER_ENTRY) {
+            let mut change = ChangeResources::default();
+            for (name, record) in notes {
+                change.puts.push(resource::put_command::<Records>(
+                    name,
+                    record.clone(),
+                    None,
+                )?);
+            }
+            let outcome = self.propose(Command::ChangeResources(change)).await?;
+            outcome.map_err(MirrorError::unavailable)?;
+        }
+        Ok(())
+    }
+
+    /// Returns how long it took to read the records.
+    async fn prune_spared(&self) -> Result<Duration> {
+        let started = runtime::now();
+        let names = self.scan(|view| {
+            let mut names = Vec::new();
+            for stored in resource::list::<Records>(view, "", None, usize::MAX)? {
+                names.extend(due(view, &stored)?.map(|_| stored.name));
+            }
+            Ok(names)
+        });
+        let names = names.await?;
+        let spent = started.age();
+        for name in names {
+            // Again, because the deletes before it took time.
+            let current = self.look(|view| match resource::get::<Records>(view, &name)? {
+                Some(stored) => Ok(due(view, &stored)?.map(|due| (due, stored))),
+                None => Ok(None),
+            })?;
+            // After a rejection, the next round decides again.
+            drop(match current {
+                Some((Due::Forget, stored)) => {
+                    self.propose(resource::delete::<Records>(&name, Some(stored.revision)))
+                        .await?
+                }
+                Some((Due::Delete(command), stored)) if self.registry.require_deletes().is_ok() => {
+                    self.acting_as(stored.body.spared_by)
+                        .delete(Deleter::Pruning, command)
+                        .await?
+                }
+                _ => continue,
+            });
+        }
+        Ok(spent)
+    }
+}
+
+pub(crate) fn start(local: Local, work: &Shutdown) {
+    let job = Job::new(work, "prune-spared", "prune spared images", INTERVAL);
+    let mut job = job.on_leader(metadata::log::leading_original(&local.log));
+    work.background("prune spared images", async move {
+        loop {
+            if let Some(Ok(spent)) = job.run(local.prune_spared()).await {
+                job.run_next_in(INTERVAL.max(spent * DUTY));
+            }
+        }
+    });
+}
