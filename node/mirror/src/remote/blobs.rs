@@ -1,13 +1,15 @@
-//! Reading blobs. A broken download resumes where it ended.
+//! Reading blobs. A broken download resumes where it ended, here and in no layer above.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::OptionFuture;
 use oci::{ContentRange, Digest, RepositoryName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
@@ -16,7 +18,6 @@ use crate::{MirrorError, Result};
 
 /// Without a new byte in between.
 const RESUMES_MAX: u32 = 3;
-const REDIRECT_DELAY: Duration = Duration::from_secs(2);
 /// The same for background copies, where no client waits and starting over may cost hours.
 const FAILING_MAX: Duration = Duration::from_secs(120);
 /// While the whole registry is down. An upload into this cluster lasts no longer.
@@ -47,6 +48,7 @@ struct Download {
     /// Attempts since the last byte.
     resumes: u32,
     moved_at: Instant,
+    turn: Option<OwnedSemaphorePermit>,
 }
 
 impl Download {
@@ -84,6 +86,7 @@ impl Download {
             else {
                 break;
             };
+            self.remote.link.note_heard();
             self.response = Some((response, offset + chunk.len() as u64));
             let part = crate::store::part(&chunk, offset, &self.wanted);
             if !part.is_empty() {
@@ -97,7 +100,7 @@ impl Download {
     async fn is_worth_waiting(&self) -> bool {
         let idle = self.moved_at.elapsed();
         self.remote.is_background
-            && self.wanted.start >= 1 << 20
+            && self.wanted.start > 0
             && (idle < FAILING_MAX || (idle < OUTAGE_MAX && self.remote.is_down().await))
     }
 
@@ -157,15 +160,7 @@ impl Remote {
         digest: &Digest,
         scopes: &str,
     ) -> Result<Response> {
-        let again = request.try_clone().filter(|_| self.is_background);
-        let response = match (self.send(request, scopes).await, again) {
-            // The registry is up, so it probably redirected to a node that it will soon find dead.
-            (Err(MirrorError::Unavailable(_)), Some(again)) if !self.is_down().await => {
-                tokio::time::sleep(REDIRECT_DELAY).await;
-                self.send(again, scopes).await?
-            }
-            (response, _) => response?,
-        };
+        let response = self.send(request, scopes).await?;
         http::success(response, &format!("the blob {digest}")).await
     }
 
@@ -209,6 +204,7 @@ impl Remote {
             response: None,
             resumes: 0,
             moved_at: Instant::now(),
+            turn: None,
         }
     }
 
@@ -218,6 +214,12 @@ impl Remote {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<(Option<u64>, ByteStream)> {
+        let turn = self
+            .is_background
+            .then(|| self.downloads.clone().acquire_owned());
+        let turn = OptionFuture::from(turn)
+            .await
+            .and_then(std::result::Result::ok);
         let request = self.blob_request(Method::GET, repository, digest);
         let response = self
             .blob_response(request, digest, &pull_scope(repository))
@@ -226,6 +228,7 @@ impl Remote {
         let size_bytes = length(&response);
         let mut download = self.start(repository, digest, 0..size_bytes.unwrap_or(u64::MAX));
         download.response = Some((response, 0));
+        download.turn = turn;
         Ok((size_bytes, download.stream()))
     }
 

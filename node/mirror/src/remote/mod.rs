@@ -6,6 +6,7 @@ mod connect;
 pub(crate) mod feed;
 mod helper;
 mod http;
+mod link;
 mod push;
 mod resolve;
 mod send;
@@ -40,6 +41,8 @@ const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Manifests and lists being read from one registry.
 const READS_AT_ONCE: usize = 16;
+/// For which no client waits. More would share a thin link, and finish no image.
+const DOWNLOADS_AT_ONCE: usize = 8;
 const OTHER_ORIGINS_MAX: usize = 16;
 const UPLOADS_MAX: usize = 64;
 const PAGE_MAX_BYTES: usize = 16 << 20;
@@ -77,6 +80,8 @@ pub(crate) struct Remote {
     is_pinged: Arc<AtomicBool>,
     manifest_max_bytes: usize,
     reads: Arc<Semaphore>,
+    downloads: Arc<Semaphore>,
+    link: Arc<link::Link>,
     /// No client waits, so rate limits and outages are waited out.
     is_background: bool,
     /// Has an Argosy source include every acknowledged change, whatever its read level.
@@ -119,15 +124,22 @@ impl Remote {
             base,
             manifest_max_bytes,
             reads: Arc::new(Semaphore::new(READS_AT_ONCE)),
+            downloads: Arc::new(Semaphore::new(DOWNLOADS_AT_ONCE)),
+            link: Arc::default(),
         }
     }
 
-    /// After a 429 it waits, and repeats that request.
+    /// After a 429 or a short break of the link it waits, and repeats that request.
     pub(crate) fn in_background(self) -> Remote {
         Remote {
             is_background: true,
             ..self
         }
+    }
+
+    /// Whether a failure is likely to be a short break of the link.
+    pub(crate) fn is_flapping(&self) -> bool {
+        self.link.is_unreliable() && self.link.was_just_up()
     }
 
     /// Tells an outage from one request that keeps failing.

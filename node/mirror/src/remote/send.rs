@@ -7,9 +7,10 @@ use std::time::Duration;
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, Request, RequestBuilder, Response, StatusCode, Url};
 use runtime::metrics::Counter;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::auth::{Authenticator, Login};
+use super::link::BREAK_MAX;
 use super::{IDLE_TIMEOUT, Remote, http, timed_out};
 use crate::{MirrorError, Result};
 
@@ -58,11 +59,21 @@ impl Remote {
     /// Repeats the request as needed, unless its body is a stream.
     pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
         let (request, mut throttle) = (request.build()?, Throttle::default());
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let mut broke_at = None;
         loop {
             let Some(copy) = request.try_clone().filter(|_| self.is_background) else {
                 return self.authorized(request, scopes).await;
             };
             match self.authorized(copy, scopes).await {
+                // Also covers a redirect to a node that the registry will soon find dead.
+                Err(MirrorError::Unavailable(_))
+                    if is_read
+                        && (broke_at.is_some() || self.is_flapping())
+                        && broke_at.get_or_insert_with(Instant::now).elapsed() < BREAK_MAX =>
+                {
+                    tokio::time::sleep(WAIT_FIRST).await;
+                }
                 Err(error) => throttle.wait(error).await?,
                 response => return response,
             }
@@ -148,6 +159,10 @@ impl Remote {
             .map_err(timed_out)
             .flatten();
         let status = outcome.as_ref().ok().map(Response::status);
+        match status {
+            Some(_) => self.link.note_heard(),
+            None => self.link.note_broken(),
+        }
         REQUESTS.add(
             [
                 self.base.authority(),

@@ -13,7 +13,7 @@ use super::push::push_scope;
 use super::{Remote, http, timed_out};
 use crate::{ByteStream, MirrorError, Result};
 
-/// A smaller blob is sent in one request, and again in full if that breaks.
+/// A smaller blob is sent in one request, unless the link has broken lately.
 const RESUMABLE_BYTES: u64 = 1 << 20;
 /// For a registry that hangs. TCP finds a dead link sooner, and a thin one takes minutes to drain a send buffer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -94,10 +94,15 @@ impl Remote {
                 offset_bytes: 0,
             },
         };
-        if blob.size_bytes > RESUMABLE_BYTES {
+        let is_resumable = blob.size_bytes > RESUMABLE_BYTES
+            || upload.offset_bytes > 0
+            || self.link.is_unreliable();
+        if is_resumable {
             self.uploads.insert(key.clone(), upload.clone());
         }
-        let outcome = self.complete(upload, blob, bytes, &scope).await;
+        let outcome = self
+            .complete((upload, is_resumable), blob, bytes, &scope)
+            .await;
         if !outcome.as_ref().is_err_and(MirrorError::is_retryable) {
             self.uploads.remove(&key);
         }
@@ -107,7 +112,7 @@ impl Remote {
     /// One PATCH and a PUT, as Docker does: some registries take no second chunk.
     async fn complete(
         &self,
-        upload: Upload,
+        (upload, is_resumable): (Upload, bool),
         blob: &Descriptor,
         bytes: ByteStream,
         scope: &str,
@@ -125,7 +130,7 @@ impl Remote {
                 .append_pair("digest", &blob.digest.to_string());
             self.client.put(url)
         };
-        if blob.size_bytes <= RESUMABLE_BYTES {
+        if !is_resumable {
             let response = self.stream(closing(url), rest, bytes, scope).await?;
             return http::success(response, &what).await.map(drop);
         }

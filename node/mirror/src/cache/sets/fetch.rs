@@ -19,6 +19,8 @@ use crate::remote::Remote;
 use crate::{Destination as _, MirrorError, Result, Source as _};
 
 const IMAGES_AT_ONCE: usize = 8;
+/// Of one image in one pass, on a link that keeps breaking.
+const ATTEMPTS: usize = 3;
 const ERROR_MAX_CHARS: usize = 400;
 const STALL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -89,6 +91,13 @@ impl Worker {
             .await?;
         self.recount(&set, |progress| progress.finished_revision = set.revision.0)
             .await?;
+        if self
+            .current()?
+            .1
+            .is_some_and(|now| now.body.failed < progress.body.failed)
+        {
+            retry.backoff.reset();
+        }
         let completed = tokio::select! {
             completed = pass.complete_moved() => completed?,
             replaced = pass.replaced() => replaced.map(|()| false)?,
@@ -232,8 +241,18 @@ impl Pass<'_> {
             return Err(error.clone());
         }
         let remote = Remote::clone(&*cache.remote(upstream)?).in_background();
+        // A break may also cut a manifest, which is not resumed. What is stored is not fetched again.
+        let copy = async {
+            for _ in 1..ATTEMPTS {
+                match self.copy(image, target, &remote, reference).await {
+                    Err(MirrorError::Unavailable(_)) if remote.is_flapping() => {}
+                    outcome => return outcome,
+                }
+            }
+            self.copy(image, target, &remote, reference).await
+        };
         let outcome = tokio::select! {
-            outcome = self.copy(image, target, &remote, reference) => outcome,
+            outcome = Box::pin(copy) => outcome,
             outcome = self.watch_stalls(image, target, &remote) => outcome,
         };
         match &outcome {
