@@ -6,6 +6,7 @@
 
 mod backfill;
 mod events;
+mod former;
 mod image;
 mod sets;
 mod usage;

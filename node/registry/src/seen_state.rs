@@ -55,7 +55,8 @@ impl SeenState {
         self.0.is_current.load(Ordering::Acquire)
     }
 
-    pub(crate) fn note_lag(&self, lag: Lag) {
+    /// Marks the answer as one that may be this far behind.
+    pub fn note_lag(&self, lag: Lag) {
         *self.0.lag.lock().unwrap_or_else(PoisonError::into_inner) = Some(lag);
     }
 }

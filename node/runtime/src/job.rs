@@ -115,6 +115,11 @@ impl JobProgress {
         status.last_error = Some((now_ms, error));
     }
 
+    /// If the run fails after this, its back-off starts over. The failures still count.
+    pub fn advanced(&self) {
+        lock(&self.0).has_advanced = true;
+    }
+
     /// Ends a series of failures. If the run fails after this progress, its back-off starts over.
     pub fn succeeded(&self) {
         let mut state = lock(&self.0);

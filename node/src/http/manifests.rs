@@ -121,6 +121,36 @@ impl Front {
     ) -> Result<Response, HttpError> {
         self.admit_pull(head, repository, (reference, found.value.digest), upstream)
             .await?;
+        if let Some(tag) = reference.tag()
+            && let Some((former, lag)) =
+                self.registry
+                    .former_image(&head.caller, repository, tag, found.value.digest)?
+            && self
+                .admit_pull(head, repository, (reference, former.value), upstream)
+                .await
+                .is_ok()
+        {
+            let by_digest = Reference::Digest(former.value);
+            let (info, former_body) = self
+                .registry
+                .manifest(&head.caller, repository, &by_digest)
+                .await?
+                .value;
+            head.caller.seen.note_lag(lag);
+            let former = Seen {
+                revision: former.revision,
+                value: info,
+            };
+            let mut response = respond(head, &former, body.map(|_| former_body))?;
+            let warning = format!(
+                "110 - \"the tag has moved to {}, which has not reached this edge\"",
+                found.value.digest
+            );
+            response
+                .headers_mut()
+                .insert(http::header::WARNING, value(&warning));
+            return Ok(response);
+        }
         respond(head, &found, body)
     }
 

@@ -106,6 +106,7 @@ pub(crate) struct Warming {
     turns: tokio::sync::Semaphore,
     pub(super) rescan: Arc<tokio::sync::Notify>,
     pub(super) pulls: super::usage::Pulls,
+    pub(super) held_tags: std::sync::RwLock<super::former::HeldTags>,
 }
 
 impl Default for Warming {
@@ -115,6 +116,7 @@ impl Default for Warming {
             turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
             rescan: Arc::default(),
             pulls: super::usage::Pulls::default(),
+            held_tags: std::sync::RwLock::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! An edge holds the image sets of its region whole, and reports how far it is.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -10,13 +10,14 @@ use metadata::imageset::{self, ImageSets, Keepers, Progress, Reports, Standing};
 use metadata::profile::BlobDuty;
 use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
-use oci::{Digest, Platforms, Reference, RepositoryName};
+use oci::{Digest, Platforms, Reference, RepositoryName, Tag};
 use proto::resource::SetReport;
 use proto::resource::set_report::State;
 use replication::cache::{Cache, Hold, Rank};
 use runtime::Age as _;
-use runtime::Job;
+use runtime::{Job, JobProgress};
 
+use super::former::{HeldTags, former};
 use super::image::FetchError;
 use super::{EdgeImage, WarmState};
 use crate::{Registry, RegistryError, Result};
@@ -42,6 +43,32 @@ struct Wanted {
     images: Vec<EdgeImage>,
     blobs: BTreeMap<Digest, u64>,
     fits: bool,
+    /// The blobs of each tag's earlier image, while its current one is not whole here.
+    former: Vec<BTreeMap<Digest, u64>>,
+}
+
+fn blobs_of(view: &dyn MetadataView, images: &[EdgeImage]) -> Read<BTreeMap<Digest, u64>> {
+    let mut blobs = BTreeMap::new();
+    for image in images {
+        let manifests = image.closure(view)?.manifests;
+        for blob in manifests.into_iter().flat_map(|(.., named)| named.blobs) {
+            blobs.extend(query::blob(view, &blob)?.map(|record| (blob, record.size_bytes)));
+        }
+    }
+    Ok(blobs)
+}
+
+/// The size of `held` with `blobs`, if the cache has room for that.
+async fn fits(
+    cache: &Cache,
+    held: &BTreeMap<Digest, u64>,
+    held_bytes: u64,
+    blobs: &BTreeMap<Digest, u64>,
+) -> Option<u64> {
+    let added = blobs.iter().filter(|(blob, _)| !held.contains_key(*blob));
+    let size_bytes = held_bytes + added.map(|(_, size)| size).sum::<u64>();
+    (cache.could_hold(size_bytes) && cache.could_fit_on_disk(size_bytes).await)
+        .then_some(size_bytes)
 }
 
 /// Changes whenever the wanted sets may have.
@@ -57,7 +84,12 @@ fn version(view: &dyn MetadataView, me: NodeId) -> Read<Option<Version>> {
 }
 
 /// The oldest set first.
-fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
+fn wanted(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    me: NodeId,
+    tags: &mut HeldTags,
+) -> Read<Vec<Wanted>> {
     let (Some((region, sets)), mut all) = (
         version(view, me)?,
         BTreeMap::<(LogIndex, String), Wanted>::new(),
@@ -71,8 +103,25 @@ fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
             continue;
         };
         let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
-        let (mut images, mut blobs) = (Vec::new(), BTreeMap::new());
+        let (mut images, mut earlier) = (Vec::new(), Vec::new());
         for member in imageset::members(view, &name)? {
+            if let (Ok(repository), Ok(tag)) = (
+                RepositoryName::parse(&member.body.repository),
+                Tag::parse(&member.body.tag),
+            ) {
+                if let Some((digest, _)) = former(view, cache, (&repository, &tag), &platforms)? {
+                    earlier.push(blobs_of(
+                        view,
+                        &[EdgeImage::new(
+                            repository.clone(),
+                            digest,
+                            platforms.clone(),
+                        )],
+                    )?);
+                }
+                tags.entry((repository, tag))
+                    .or_insert_with(|| platforms.clone());
+            }
             if let Some((repository, digest)) = imageset::image_of(&member.body)
                 && !matches!(
                     imageset::standing(view, &member.body, &platforms)?,
@@ -90,24 +139,15 @@ fn wanted(view: &dyn MetadataView, me: NodeId) -> Read<Vec<Wanted>> {
                 );
             }
         }
-        for image in &images {
-            for blob in image
-                .closure(view)?
-                .manifests
-                .into_iter()
-                .flat_map(|(.., named)| named.blobs)
-            {
-                blobs.extend(query::blob(view, &blob)?.map(|record| (blob, record.size_bytes)));
-            }
-        }
         all.insert(
             (set.created, name.clone()),
             Wanted {
                 name,
                 fingerprint,
+                blobs: blobs_of(view, &images)?,
                 images,
-                blobs,
                 fits: true,
+                former: earlier,
             },
         );
     }
@@ -147,7 +187,8 @@ pub(super) fn start(registry: &Arc<Registry>) {
                                 Duration::ZERO,
                             )
                         });
-                        while let Some(Err(_)) = job.run(edge.bring_sets(&sets)).await {}
+                        let progress = job.progress();
+                        while let Some(Err(_)) = job.run(edge.bring_sets(&sets, &progress)).await {}
                     }
                     Some(Err(_)) | None => {}
                 }
@@ -209,41 +250,61 @@ impl Registry {
         cache: &'r Cache,
         hold: &mut Option<Hold<'r>>,
     ) -> Result<Vec<Wanted>> {
+        let held_tags = || {
+            self.warming
+                .held_tags
+                .write()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         if self.sets_version().is_none() {
             *hold = None;
+            held_tags().clear();
             return Ok(Vec::new());
         }
         let registry = self.clone();
-        let read =
-            runtime::blocking(move || registry.look(|view| wanted(view, registry.log.node_id())))
-                .await;
-        let (mut sets, mut held) = (
-            read.map_err(|error| RegistryError::Internal(error.to_string()))??
-                .value,
-            BTreeMap::new(),
-        );
+        let read = runtime::blocking(move || {
+            let (cache, mut tags) = (registry.replication.cache(), HeldTags::new());
+            let sets = registry.look(|view| wanted(view, cache, registry.log.node_id(), &mut tags));
+            sets.map(|sets| (sets.value, tags))
+        });
+        let (mut sets, tags) = read
+            .await
+            .map_err(|error| RegistryError::Internal(error.to_string()))??;
+        *held_tags() = tags;
+        let mut held = BTreeMap::new();
         for set in &mut sets {
-            let added = set
-                .blobs
-                .iter()
-                .filter(|(blob, _)| !held.contains_key(*blob))
-                .map(|(_, size)| size);
-            let size_bytes = added.chain(held.values()).sum();
-            set.fits = cache.could_hold(size_bytes) && cache.could_fit_on_disk(size_bytes).await;
+            set.fits = fits(cache, &held, held.values().sum(), &set.blobs)
+                .await
+                .is_some();
             held.extend(
                 set.blobs
                     .iter()
-                    .filter(|(blob, _)| set.fits || cache.contains(blob))
-                    .map(|(blob, size)| (*blob, *size)),
+                    .filter(|(blob, _)| set.fits || cache.contains(blob)),
             );
+        }
+        // An earlier image must not take the room that its successor needs.
+        let mut held_bytes = held.values().sum();
+        for blobs in sets.iter().flat_map(|set| &set.former) {
+            if let Some(size_bytes) = fits(cache, &held, held_bytes, blobs).await {
+                held_bytes = size_bytes;
+                held.extend(blobs);
+            }
         }
         *hold = cache.hold(held.into_keys().collect());
         Ok(sets)
     }
 
     /// One failing set does not keep the others away.
-    async fn bring_sets(self: &Arc<Self>, sets: &[Wanted]) -> std::result::Result<(), FetchError> {
-        let mut outcome = Ok(());
+    async fn bring_sets(
+        self: &Arc<Self>,
+        sets: &[Wanted],
+        job: &JobProgress,
+    ) -> std::result::Result<(), FetchError> {
+        let fetched = || {
+            let bytes = self.fetched_bytes();
+            bytes.near + bytes.far
+        };
+        let (mut outcome, before) = (Ok(()), fetched());
         for set in sets {
             let (state, detail) = if set.fits {
                 self.bring_set(set).await.unwrap_or_else(|error| {
@@ -256,6 +317,10 @@ impl Registry {
             };
             let reported = self.report_set(set, state, detail).await;
             outcome = outcome.and(reported.map_err(FetchError::from));
+        }
+        // On a link that keeps breaking, the pause must not grow while bytes arrive.
+        if fetched() > before {
+            job.advanced();
         }
         outcome
     }
