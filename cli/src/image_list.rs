@@ -1,178 +1,105 @@
-//! Reads a list of images: one on each line, or those in Kubernetes and Compose YAML.
+//! Reads a list of images: one on each line, those in Kubernetes and Compose YAML, or both.
 
-mod yaml;
+mod find;
+mod likely;
+mod text;
+mod tree;
 
-use std::collections::BTreeSet;
+#[cfg(test)]
+mod tests;
 
-use oci::ImageName;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 
-/// `kubectl get pods -A` prints about 10 kB for each pod.
-pub(crate) const MAX_BYTES: u64 = 256 << 20;
+use oci::{DOCKER_HUB, ImageName, glob_matches};
+
+/// Beyond this, a file has far more than a set takes.
+const IMAGES_MAX: usize = 100_000;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ImageList {
     pub(crate) images: BTreeSet<String>,
-    /// Why images of live objects were left out.
-    pub(crate) skipped: BTreeSet<String>,
+    /// The `imageID`s of pods. A node may have loaded one from an archive, so no registry need have it.
+    pub(crate) running: BTreeSet<String>,
+    /// What looks like an image elsewhere, with the first line that has it.
+    pub(crate) likely: BTreeMap<String, usize>,
+    /// The lines of values that should name an image and do not. Their text may be anything, and is not kept.
+    pub(crate) skipped: BTreeSet<usize>,
 }
 
-/// UTF-8, or UTF-16 as PowerShell redirects it.
-fn decoded(bytes: Vec<u8>) -> Option<String> {
-    let text = match bytes.strip_prefix(b"\xff\xfe").map(<[u8]>::as_chunks::<2>) {
-        Some((units, [])) => char::decode_utf16(units.iter().copied().map(u16::from_le_bytes))
-            .collect::<Result<_, _>>()
-            .ok()?,
-        _ => String::from_utf8(bytes).ok()?,
-    };
-    Some(
-        text.strip_prefix('\u{feff}')
-            .map(str::to_owned)
-            .unwrap_or(text),
-    )
-}
-
-fn content(line: &str) -> &str {
-    let comment = line
-        .match_indices('#')
-        .find(|(at, _)| *at == 0 || line[..*at].ends_with(char::is_whitespace));
-    line[..comment.map_or(line.len(), |(at, _)| at)].trim()
-}
-
-/// By its first line, so that a slip further down a list is named as such.
-fn is_yaml(text: &str) -> bool {
-    let first = text
-        .lines()
-        .map(content)
-        .find(|line| !line.is_empty())
-        .unwrap_or_default();
-    first.starts_with(['{', '%'])
-        || first.starts_with("---")
-        || first.ends_with(':')
-        || first.contains(": ")
-}
-
-/// The error names the bad line. A list without an image is refused: a command before the pipe has probably failed.
-pub(crate) fn parse(bytes: Vec<u8>) -> Result<ImageList, String> {
-    let (text, mut list) = (
-        decoded(bytes).ok_or("it is not UTF-8 text")?,
-        ImageList::default(),
-    );
-    let text = if text.contains('\n') {
-        text
-    } else {
-        text.replace('\r', "\n")
-    };
-    if is_yaml(&text) {
-        yaml::collect(&text, &mut list)?;
-    } else {
-        for (number, line) in (1..)
-            .zip(text.lines().map(content))
-            .filter(|(_, line)| !line.is_empty())
-        {
-            list.images.insert(
-                ImageName::parse(line)
-                    .map_err(|error| format!("line {number}: {error}"))?
-                    .to_string(),
-            );
-        }
-    }
-    if list.images.is_empty() {
-        return Err("it names no image".to_owned());
-    }
-    Ok(list)
-}
-
-#[cfg(test)]
-mod tests {
-    use rand::{RngExt as _, SeedableRng as _};
-
-    use super::*;
-
-    fn images(text: &str) -> Vec<String> {
-        parse(text.into()).unwrap().images.into_iter().collect()
-    }
-
-    const CHART: &str = "---\n# Source: a\n---\nkind: Deployment\nmetadata:\n  annotations:\n    image: not/this:1\nspec:\n  spec:\n    initContainers:\n      - image: busybox\n    containers:\n      - {name: a, name: b, image: \"ghcr.io/a/b:1\"}\n    volumes:\n      - image: {reference: data/set:2}\n---\nkind: Prometheus\nspec:\n  image: quay.io/p/p:3\n  vm: {image: ubuntu}\n---\nkind: ConfigMap\ndata:\n  image: nor/this:1\n";
-
-    #[test]
-    fn lists_are_read_as_people_save_them() {
-        let text =
-            "\u{feff}# base\r\n\r\n nginx:1.27  # web\r\noci://ghcr.io/a/chart:1.0\r\nnginx:1.27";
-        assert_eq!(images(text), ["ghcr.io/a/chart:1.0", "nginx:1.27"]);
-        let wide = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
-        assert_eq!(parse(wide), parse(text.into()));
-    }
-
-    #[test]
-    fn bad_and_empty_input_is_refused() {
-        parse("kind: Pod\nspec:\n  containers:\n  - image: a:1\n  - image:\n".into()).unwrap_err();
-        assert!(
-            parse("a:1\n\nb: 2\n".into())
-                .unwrap_err()
-                .starts_with("line 3: ")
-        );
-        let error = parse("services:\n  a:\n    image: a:${TAG}\n".into()).unwrap_err();
-        assert!(
-            error.contains("line 3") && error.contains("docker compose config"),
-            "{error}"
-        );
-        for text in [
-            "",
-            "# nothing\n",
-            "apiVersion: v1\nitems: []\nkind: List\n",
-            "a: [\n",
-            "error: the server is down",
-        ] {
-            assert!(parse(text.into()).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn images_are_found_in_charts_and_compose_files() {
-        assert_eq!(
-            images(CHART),
-            [
-                "busybox:latest",
-                "data/set:2",
-                "ghcr.io/a/b:1",
-                "quay.io/p/p:3"
+/// Docker Hub's images have a short name and a long one.
+fn spellings(image: &ImageName) -> Vec<String> {
+    let name = image.repository.as_str();
+    match image.host.as_deref() {
+        Some(host) if host != DOCKER_HUB => vec![format!("{host}/{name}")],
+        _ => {
+            let short = name.strip_prefix("library/").unwrap_or(name);
+            let long = if short.contains('/') {
+                short.to_owned()
+            } else {
+                format!("library/{short}")
+            };
+            vec![
+                short.to_owned(),
+                format!("{DOCKER_HUB}/{short}"),
+                format!("{DOCKER_HUB}/{long}"),
+                long,
             ]
-        );
-        let compose = "x-base: &base\n  image: base:1\nx-unused:\n  image: no/no:1\nservices:\n  data:\n    image: postgres\n    environment: {image: no/no:2}\n    ports: !reset []\n  web:\n    <<: *base\n";
-        assert_eq!(images(compose), ["base:1", "postgres:latest"]);
-    }
-
-    #[test]
-    fn pods_add_their_digests_and_one_bad_pod_stops_nothing() {
-        let digest = format!("sha256:{}", "a".repeat(64));
-        let pods = format!(
-            "apiVersion: v1\nitems:\n- spec:\n    containers:\n    - image: app:1\n    - image: BAD\n  status:\n    containerStatuses:\n    - image: other:1\n      imageID: docker-pullable://app@{digest}\n    - imageID: {digest}\n    - imageID: ''\n"
-        );
-        let list = parse(pods.into()).unwrap();
-        assert_eq!(
-            Vec::from_iter(list.images),
-            ["app:1".to_owned(), format!("app@{digest}")]
-        );
-        assert_eq!(list.skipped.len(), 1);
-    }
-
-    #[test]
-    fn damaged_input_gives_valid_names_or_an_error() {
-        let mut random = rand::rngs::StdRng::seed_from_u64(59);
-        for _ in 0..500 {
-            let mut bytes = CHART.as_bytes().to_vec();
-            for _ in 0..3 {
-                let (at, marks) = (random.random_range(0..bytes.len()), b" \n:-#[{&*!\"\xff");
-                bytes[at] = marks[random.random_range(0..marks.len())];
-            }
-            for image in parse(bytes).unwrap_or_default().images {
-                assert_eq!(ImageName::parse(&image).unwrap().to_string(), image);
-            }
         }
     }
+}
 
-    #[test]
-    fn a_carriage_return_alone_ends_a_line() {
-        assert_eq!(images("# list\ra:1\rb:2\r"), ["a:1", "b:2"]);
+/// With or without its tag or digest.
+fn matches(pattern: &str, image: &str) -> bool {
+    ImageName::parse(image).is_ok_and(|image| {
+        let separator = if image.reference.tag().is_some() {
+            ':'
+        } else {
+            '@'
+        };
+        spellings(&image).iter().any(|name| {
+            glob_matches(pattern, name)
+                || glob_matches(pattern, &format!("{name}{separator}{}", image.reference))
+        })
+    })
+}
+
+impl ImageList {
+    /// The error names the bad line. A list without an image is refused: a command before the pipe has probably failed.
+    pub(crate) fn read(input: impl Read) -> Result<ImageList, String> {
+        let (mut list, mut text) = (ImageList::default(), text::Text::new(input));
+        let parsed = tree::parse(&mut text, |node, is_item| {
+            find::images(node, is_item, &mut list)?;
+            check_count(
+                list.images.len() + list.running.len() + list.likely.len() + list.skipped.len(),
+            )
+        });
+        // Its error has ended the YAML early.
+        list.images.extend(text.finish()?);
+        parsed?;
+        if list.images.is_empty() && list.running.is_empty() && list.likely.is_empty() {
+            return Err("it names no image".to_owned());
+        }
+        Ok(list)
     }
+
+    /// Returns the images that it has removed.
+    pub(crate) fn exclude(&mut self, pattern: &str) -> BTreeSet<String> {
+        let is_excluded = |image: &String| matches(pattern, image);
+        let mut excluded = BTreeSet::from_iter(self.images.extract_if(.., is_excluded));
+        excluded.extend(self.running.extract_if(.., is_excluded));
+        excluded.extend(
+            self.likely
+                .extract_if(.., |image, _| is_excluded(image))
+                .map(|(image, _)| image),
+        );
+        excluded
+    }
+}
+
+fn check_count(count: usize) -> Result<(), String> {
+    if count > IMAGES_MAX {
+        return Err(format!("it names more than {IMAGES_MAX} images"));
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! `clusterctl imageset`.
 
-use std::path::{Path, PathBuf};
+mod files;
+
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -10,12 +11,13 @@ use proto::admin::{ApplyImageSetRequest, ApplyReply, ImageSetStatus, ListImageSe
 use serde_json::json;
 use tonic::{Request, Response};
 
-use super::access::{read_input, report};
+use self::files::{Images, Input};
+use super::access::report;
 use super::policy;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format, printable};
 use crate::platforms::PlatformFlag;
-use crate::{image_list, plan, values};
+use crate::{plan, values};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,9 +45,8 @@ pub(crate) enum Command {
 pub(crate) struct Apply {
     /// Set name.
     name: String,
-    /// An image on each line, or Kubernetes or Compose YAML; - for standard input.
-    #[arg(short, long, value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    input: Input,
     #[command(flatten)]
     only: PlatformFlag,
     /// Have the edges of this region hold the set. Repeatable.
@@ -118,18 +119,21 @@ async fn fetch(
     client::insist_through_election(endpoints, list).await
 }
 
-fn read_list(file: &Path) -> Result<image_list::ImageList, CommandError> {
-    let source = if file.as_os_str() == "-" {
-        "standard input".to_owned()
-    } else {
-        file.display().to_string()
-    };
-    let list = image_list::parse(read_input(file, image_list::MAX_BYTES)?)
-        .map_err(|problem| CommandError::Usage(format!("{source}: {}", printable(&problem))))?;
-    list.skipped
+fn read_images(endpoints: &Endpoints, input: &Input) -> Result<Images, CommandError> {
+    let images = input.read()?;
+    images
+        .warnings
         .iter()
-        .for_each(|reason| output::remark("warning", &format!("left out: {reason}")));
-    Ok(list)
+        .for_each(|text| output::remark("warning", text));
+    if images.all.is_empty() {
+        Err(CommandError::Usage("no image is left".to_owned()))
+    } else if endpoints.review().strict && !images.warnings.is_empty() {
+        Err(CommandError::Refused(
+            "nothing was changed, because --strict allows no warning".to_owned(),
+        ))
+    } else {
+        Ok(images)
+    }
 }
 
 async fn apply(
@@ -137,14 +141,15 @@ async fn apply(
     format: Format,
     arguments: Apply,
 ) -> Result<(), CommandError> {
-    let (name, list) = (&arguments.name, read_list(&arguments.file)?);
+    let (name, list) = (&arguments.name, read_images(endpoints, &arguments.input)?);
     let done = format!(
         "applied the image set {name} with {}",
-        counted(list.images.len(), "image")
+        counted(list.all.len(), "image")
     );
     let wanted = ApplyImageSetRequest {
         name: name.clone(),
-        images: Vec::from_iter(list.images),
+        images: Vec::from_iter(list.all),
+        optional_images: Vec::from_iter(list.optional),
         platforms: arguments.only.platforms.clone(),
         regions: arguments.regions.clone(),
         add_upstreams: arguments.add_upstreams,
@@ -172,6 +177,12 @@ async fn apply(
     match format {
         Format::Json => println!("{:#}", json!(set)),
         Format::Table => print(&set),
+    }
+    for image in set.images.iter().filter(|image| image.state == "skipped") {
+        output::remark(
+            "warning",
+            &format!("the set lacks {}: {}", image.image, image.detail),
+        );
     }
     if set.is_finished
         && set.failed == 0

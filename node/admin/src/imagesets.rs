@@ -271,7 +271,7 @@ impl Governance {
         if request.add_upstreams {
             principal.authorize()?;
         }
-        let entry = json!({ "name": request.name, "images": request.images, "platforms": request.platforms, "regions": request.regions });
+        let entry = json!({ "name": request.name, "images": request.images, "optional_images": request.optional_images, "platforms": request.platforms, "regions": request.regions });
         let document = ApplyRequest {
             document: json!({ ImageSets::NAME: [entry] }).to_string(),
             ..ApplyRequest::default()

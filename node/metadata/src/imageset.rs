@@ -258,6 +258,11 @@ pub enum Standing {
     Outside,
 }
 
+/// Whether an optional image has turned out to be in no registry. It then neither fails its set nor stops an export.
+pub fn is_skipped(member: &SetMember) -> bool {
+    member.is_skipped && member.digest.is_empty() && !member.error.is_empty()
+}
+
 /// The repository and digest of a member that has one.
 pub fn image_of(member: &SetMember) -> Option<(RepositoryName, Digest)> {
     RepositoryName::parse(&member.repository)

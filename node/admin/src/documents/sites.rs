@@ -63,16 +63,18 @@ impl Described for ImageSets {
     fn read(fields: &mut Fields) -> Parsed<(String, ImageSet)> {
         let name = Name::account(&fields.required("name")?)?.to_string();
         let read = |text: &String| ImageName::parse(text).map(|image| image.to_string());
-        let images: BTreeSet<String> = fields
-            .list_of("images", IMAGES_MAX)?
-            .iter()
-            .map(read)
-            .collect::<Result<_, _>>()
-            .map_err(|error| Invalid(error.to_string()))?;
+        let mut images_of = |key| -> Parsed<BTreeSet<String>> {
+            let texts = fields.list_of(key, IMAGES_MAX)?;
+            let images = texts.iter().map(read).collect::<Result<_, _>>();
+            images.map_err(|error| Invalid(error.to_string()))
+        };
+        let (mut images, optional) = (images_of("images")?, images_of("optional_images")?);
+        images.extend(optional.iter().cloned());
         let platforms = Platforms::parse(&fields.list("platforms")?)
             .map_err(|error| Invalid(error.to_string()))?;
         let set = ImageSet {
             images: Vec::from_iter(images),
+            optional_images: Vec::from_iter(optional),
             platforms: platforms.to_strings(),
             regions: Vec::from_iter(BTreeSet::from_iter(fields.list("regions")?)),
             team: fields.text("team")?,
@@ -129,6 +131,6 @@ impl Described for ImageSets {
     }
 
     fn write(name: &str, set: &ImageSet) -> Value {
-        json!({ "name": name, "images": set.images, "platforms": set.platforms, "regions": set.regions, "team": set.team })
+        json!({ "name": name, "images": set.images, "optional_images": set.optional_images, "platforms": set.platforms, "regions": set.regions, "team": set.team })
     }
 }

@@ -41,6 +41,7 @@ fn image(
         },
         Standing::Fetching => ("fetching", String::new()),
         Standing::Stale(reason) => ("stale", reason),
+        Standing::Missing(reason) if imageset::is_skipped(&member) => ("skipped", reason),
         Standing::Missing(reason) => ("missing", reason),
         Standing::Outside => ("outside", format!("the set covers only {}", set.body.team)),
     };

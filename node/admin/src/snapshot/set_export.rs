@@ -17,6 +17,7 @@ use crate::{AdminError, Result};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Remark {
     Missing,
+    Skipped,
     Stale,
     Outside,
     Moved,
@@ -44,6 +45,7 @@ impl Listing {
             Standing::Ready => {}
             Standing::Stale(_) => remark(Remark::Stale),
             Standing::Outside => remark(Remark::Outside),
+            Standing::Missing(_) if imageset::is_skipped(&member) => remark(Remark::Skipped),
             Standing::Missing(_) | Standing::Fetching => remark(Remark::Missing),
         }
         let Some((repository, digest)) = imageset::image_of(&member) else {
@@ -105,6 +107,7 @@ pub(super) fn resolved(
         let some = some_images(images).unwrap_or_default();
         warnings.push(match remark {
             Remark::Missing => return Err(refused(format!("lacks {some}"))),
+            Remark::Skipped => format!("no registry has {some}, so the snapshot leaves that out"),
             Remark::Stale => format!("the set has only an earlier digest of {some}"),
             Remark::Outside => format!("the set covers only {}, and leaves out {some}", set.body.team),
             Remark::Moved => format!(

@@ -112,6 +112,10 @@ fn placed(
     image: &str,
     before: Option<&SetMember>,
 ) -> Result<SetMember> {
+    let is_optional = set
+        .optional_images
+        .binary_search_by(|one| one.as_str().cmp(image))
+        .is_ok();
     let image = ImageName::parse(image).map_err(|error| MirrorError::Invalid(error.to_string()))?;
     let ((location, original), by_owner) = (
         cache.locate_line(view, &image, before)?,
@@ -137,6 +141,7 @@ fn placed(
         by_owner,
         original,
         is_outside: false,
+        is_skipped: is_optional && !matches!(location, Location::Upstream(_)),
         ..before.cloned().unwrap_or_default()
     };
     if let Some(repository) = repository {
@@ -217,7 +222,7 @@ fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Resu
             );
         }
         let has_failed = match standing {
-            Standing::Missing(_) | Standing::Stale(_) => true,
+            Standing::Missing(_) | Standing::Stale(_) => !imageset::is_skipped(&member.body),
             Standing::Ready => matches!(
                 cache.reach(view, &member.name, &member.body)?,
                 Reach::Shadowed(_)

@@ -217,6 +217,10 @@ impl Pass<'_> {
             }
             Err(error) => {
                 member.error = format!("{:.ERROR_MAX_CHARS$}", error.to_string());
+                // Docker Hub refuses the names that it does not know.
+                member.is_skipped =
+                    matches!(error, MirrorError::NotFound(_) | MirrorError::Denied(_))
+                        && set.optional_images.binary_search(&image).is_ok();
                 if let Some(digest) = cached.filter(|_| member.digest.is_empty()) {
                     member.digest = digest.to_string();
                 }

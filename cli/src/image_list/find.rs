@@ -1,0 +1,219 @@
+//! Finds the images of one Kubernetes object or Compose file.
+
+use oci::ImageName;
+
+use super::tree::{Node, Value};
+use super::{ImageList, likely};
+
+struct Finder<'a> {
+    list: &'a mut ImageList,
+    /// One tenant's pod must not stop the list of a whole cluster.
+    is_lenient: bool,
+}
+
+type Found = Result<(), String>;
+
+fn text_of<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
+    node.get(key)?
+        .text()
+        .filter(|text| !matches!(*text, "" | "~" | "null"))
+}
+
+/// `is_item`: it is one of a list.
+pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found {
+    let is_lenient = is_item && node.text().is_none();
+    let mut finder = Finder { list, is_lenient };
+    match node.text() {
+        Some("" | "~" | "null") => Ok(()),
+        Some(_) => finder.certain(node),
+        None => finder.object(node),
+    }
+}
+
+impl Finder<'_> {
+    /// A blank value is what a template leaves of an unset one.
+    fn certain(&mut self, node: &Node) -> Found {
+        let text = node.text().filter(|text| !matches!(*text, "~" | "null"));
+        match ImageName::parse(text.unwrap_or_default()) {
+            Ok(image) => self.list.images.extend([image.to_string()]),
+            Err(_) if self.is_lenient => self.list.skipped.extend([node.line]),
+            Err(error) => return Err(format!("line {}: {error}", node.line)),
+        }
+        Ok(())
+    }
+
+    /// In a custom resource, `image` may also name a virtual machine's disk.
+    fn possible(&mut self, node: &Node) {
+        match node.text().map(|text| (text, ImageName::parse(text))) {
+            Some(("" | "~" | "null", _)) => {}
+            Some((text, Ok(image))) if text.contains(['/', ':']) => {
+                self.list.images.extend([image.to_string()])
+            }
+            Some((_, Ok(image))) => self.note_likely(&image, node.line),
+            Some((_, Err(_))) => self.list.skipped.extend([node.line]),
+            None => self.in_parts(node),
+        }
+    }
+
+    /// `image: {repository: ..., tag: ...}`, as Helm values and some operators have it.
+    fn in_parts(&mut self, node: &Node) {
+        let name = ["repository", "name"]
+            .into_iter()
+            .find_map(|key| text_of(node, key));
+        if let (Some(name), Some(tag)) = (name, text_of(node, "tag")) {
+            let host = text_of(node, "registry").map(|host| format!("{host}/"));
+            match ImageName::parse(&format!("{}{name}:{tag}", host.unwrap_or_default())) {
+                Ok(image) => self.note_likely(&image, node.line),
+                Err(_) => self.list.skipped.extend([node.line]),
+            }
+        }
+    }
+
+    fn note_likely(&mut self, image: &ImageName, line: usize) {
+        self.list.likely.entry(image.to_string()).or_insert(line);
+    }
+
+    /// `label` is the key, variable or flag that the text belongs to.
+    fn mentions(&mut self, label: &str, node: &Node) {
+        for image in likely::images(label, node.text().unwrap_or_default()) {
+            self.note_likely(&image, node.line);
+        }
+    }
+
+    fn object(&mut self, node: &Node) -> Found {
+        let kind = text_of(node, "kind");
+        if kind.is_some_and(|kind| kind.ends_with("Secret")) {
+            return Ok(());
+        }
+        for (key, value) in node.entries() {
+            match key {
+                "services" if kind.is_none() => self.services(value)?,
+                "status" => self.running(value),
+                "data" if kind == Some("ConfigMap") => {
+                    value
+                        .entries()
+                        .into_iter()
+                        .for_each(|(key, text)| self.mentions(key, text));
+                }
+                // The items of a SecretList have no kind.
+                "data" | "stringData" | "binaryData"
+                    if kind.is_none() || kind == Some("ConfigMap") => {}
+                _ if key.starts_with("x-") => {}
+                _ => self.entry(key, value)?,
+            }
+        }
+        node.items()
+            .iter()
+            .try_for_each(|item| images(item, true, self.list))
+    }
+
+    fn services(&mut self, services: &Node) -> Found {
+        for (key, value) in services
+            .entries()
+            .into_iter()
+            .flat_map(|(_, service)| service.entries())
+        {
+            match key {
+                "image" => self.certain(value)?,
+                "environment" | "command" | "entrypoint" => {
+                    value
+                        .entries()
+                        .into_iter()
+                        .for_each(|(key, text)| self.mentions(key, text));
+                    self.below(key, value, false)?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// What the containers run, if the runtime names it with its repository.
+    fn running(&mut self, status: &Node) {
+        let lists = status
+            .entries()
+            .into_iter()
+            .filter(|(key, _)| key.ends_with("ontainerStatuses"));
+        for container in lists.flat_map(|(_, list)| list.items()) {
+            if let Some(id) = text_of(container, "imageID").filter(|id| id.contains('@')) {
+                match ImageName::parse(id) {
+                    Ok(image) => self.list.running.extend([image.to_string()]),
+                    Err(_) => self.list.skipped.extend([container.line]),
+                }
+            }
+        }
+    }
+
+    fn entry(&mut self, key: &str, value: &Node) -> Found {
+        match key {
+            // Its examples and defaults run nowhere.
+            "openAPIV3Schema" | "managedFields" | "labels" => {}
+            "annotations" => {
+                let named = value
+                    .entries()
+                    .into_iter()
+                    .filter(|(key, _)| likely::names_image(key));
+                named.for_each(|(key, text)| self.mentions(key, text));
+            }
+            "image" => match value.get("reference") {
+                Some(volume) => self.certain(volume)?,
+                None => {
+                    self.possible(value);
+                    if value.text().is_none() {
+                        self.below(key, value, true)?;
+                    }
+                }
+            },
+            _ if key.ends_with("ontainers") => {
+                for container in value.items() {
+                    for (key, value) in container.entries() {
+                        if key == "image" && value.text().is_some() {
+                            self.certain(value)?;
+                        } else {
+                            self.entry(key, value)?;
+                        }
+                    }
+                }
+                value
+                    .entries()
+                    .into_iter()
+                    .try_for_each(|(key, value)| self.entry(key, value))?;
+            }
+            _ => self.below(key, value, true)?,
+        }
+        Ok(())
+    }
+
+    /// `has_entries`: maps are searched too.
+    fn below(&mut self, label: &str, node: &Node, has_entries: bool) -> Found {
+        match &node.value {
+            Value::Text(_) => self.mentions(label, node),
+            Value::List(items) => {
+                // A flag's value may be the next argument.
+                let mut before = label;
+                for item in items {
+                    self.below(before, item, has_entries)?;
+                    before = item
+                        .text()
+                        .filter(|text| text.starts_with('-') && !text.contains('='))
+                        .unwrap_or(label);
+                }
+            }
+            Value::Map(_) if !has_entries => {}
+            Value::Map(_) if node.get("apiVersion").is_some() && node.get("kind").is_some() => {
+                self.object(node)?
+            }
+            Value::Map(_) if text_of(node, "kind") == Some("Secret") => {}
+            Value::Map(_) => {
+                let variable = text_of(node, "name");
+                for (key, value) in node.entries() {
+                    match variable.filter(|_| key == "value") {
+                        Some(variable) => self.below(variable, value, true)?,
+                        None => self.entry(key, value)?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
