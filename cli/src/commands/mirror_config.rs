@@ -1,27 +1,24 @@
 //! `clusterctl mirror-config`: the files that make a client pull other registries' images from this cluster.
 
+mod blocks;
+mod files;
+mod merge;
+
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
+use oci::DOCKER_HUB;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::sites_client::SitesClient;
-use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirror};
+use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirrors};
 use serde_json::json;
 
+use self::blocks::Blocks;
+use self::files::{Client, File, Target};
 use super::access::read_text;
 use crate::client::{CommandError, Endpoints, request};
-use crate::output::{self, Format};
-
-/// The first line of every file. Only such a file is replaced. PEM allows it too.
-const MARK: &str = "# Written by clusterctl mirror-config.\n";
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Client {
-    Containerd,
-    /// Also Buildah, Skopeo and CRI-O.
-    Podman,
-    K3s,
-}
+use crate::output::{self, Format, remark};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -30,7 +27,7 @@ pub(crate) struct Arguments {
     /// The directory to write to, such as the client's own.
     #[arg(long, value_name = "DIR", default_value = "mirror-config")]
     to: PathBuf,
-    /// How clients reach this cluster. The default is http.external_url, or else the node's own address.
+    /// How clients reach this cluster. The default is http.external_url, or else the cluster's name.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The CA that clients must trust. The default is the cluster's own, if it has one.
@@ -38,151 +35,98 @@ pub(crate) struct Arguments {
     ca_file: Option<PathBuf>,
 }
 
-/// This cluster as a client reaches it.
-struct Target {
-    is_https: bool,
-    host: String,
-    ca_pem: String,
-}
-
-impl Target {
-    fn parse(url: &str, ca_pem: String) -> Option<Target> {
-        let url = url.trim_end_matches('/').to_ascii_lowercase();
-        let (scheme, host) = url.split_once("://").unwrap_or(("https", &url));
-        let is_valid = matches!(scheme, "http" | "https")
-            && (oci::is_host(host) || host.parse::<std::net::SocketAddr>().is_ok());
-        is_valid.then(|| Target {
-            is_https: scheme == "https",
-            host: host.to_owned(),
-            ca_pem,
-        })
-    }
-
-    fn url(&self) -> String {
-        format!(
-            "{}://{}",
-            if self.is_https { "https" } else { "http" },
-            self.host
-        )
-    }
-
-    fn ca(&self, path: String) -> Option<(String, String)> {
-        (self.is_https && !self.ca_pem.is_empty()).then(|| (path, self.ca_pem.clone()))
-    }
-}
-
-impl Client {
-    fn directory(self) -> &'static str {
-        match self {
-            Client::Containerd => "/etc/containerd/certs.d",
-            Client::Podman => "/etc/containers",
-            Client::K3s => "/etc/rancher/k3s",
-        }
-    }
-
-    /// Paths within [`Client::directory`], with their contents. Hosts and prefixes need no escaping.
-    fn files(self, target: &Target, mirrors: &[Mirror]) -> Vec<(String, String)> {
-        let (url, own, mut files) = (target.url(), &target.host, Vec::new());
-        let has_ca = target.ca(String::new()).is_some();
-        match self {
-            Client::Containerd => {
-                files = containerd_files(target, mirrors);
-            }
-            Client::Podman => {
-                let insecure = if target.is_https {
-                    ""
-                } else {
-                    "insecure = true\n"
-                };
-                let registry = |mirror: &Mirror| {
-                    let places = mirror.prefixes.iter().map(|prefix| {
-                        format!("[[registry.mirror]]\nlocation = \"{own}/{prefix}\"\n{insecure}")
-                    });
-                    format!(
-                        "\n[[registry]]\nlocation = \"{}\"\n{}",
-                        mirror.host,
-                        String::from_iter(places)
-                    )
-                };
-                files.push((
-                    "registries.conf.d/argosy.conf".to_owned(),
-                    mirrors.iter().map(registry).collect(),
-                ));
-                files.extend(target.ca(format!("certs.d/{own}/argosy-ca.crt")));
-            }
-            Client::K3s => {
-                let endpoints = mirrors
-                    .iter()
-                    .map(|mirror| format!("  \"{}\":\n    endpoint: [\"{url}\"]\n", mirror.host));
-                let tls = has_ca.then(|| {
-                    format!(
-                        "configs:\n  \"{own}\":\n    tls:\n      ca_file: {}/argosy-ca.crt\n",
-                        self.directory()
-                    )
-                });
-                files.push((
-                    "registries.yaml".to_owned(),
-                    format!(
-                        "mirrors:\n{}{}",
-                        String::from_iter(endpoints),
-                        tls.unwrap_or_default()
-                    ),
-                ));
-                files.extend(target.ca("argosy-ca.crt".to_owned()));
-            }
-        }
-        files
-    }
-}
-
-fn containerd_files(target: &Target, mirrors: &[Mirror]) -> Vec<(String, String)> {
-    let (url, own, mut files) = (target.url(), &target.host, Vec::new());
-    let ca = if target.ca(String::new()).is_some() {
-        "  ca = \"argosy-ca.crt\"\n"
-    } else {
-        ""
-    };
-    let mut hosts = Vec::from_iter(mirrors.iter().map(|mirror| {
-        (
-            &mirror.host,
-            format!("[host.\"{url}\"]\n  capabilities = [\"pull\", \"resolve\"]\n{ca}"),
-        )
-    }));
-    hosts.retain(|(host, _)| *host != own);
-    hosts.push((
-        own,
-        format!(
-            "server = \"{url}\"\n{}\n[host.\"{url}\"]\n{ca}",
-            ca.trim_start()
-        ),
-    ));
-    for (host, text) in hosts {
-        files.push((format!("{host}/hosts.toml"), text));
-        files.extend(target.ca(format!("{host}/argosy-ca.crt")));
-    }
-    files
-}
-
 /// All of them, or none if one would replace somebody's own file.
-fn write(directory: &Path, files: &[(String, String)]) -> Result<Vec<PathBuf>, CommandError> {
-    let paths = Vec::from_iter(files.iter().map(|(path, _)| directory.join(path)));
-    if let Some(path) = paths.iter().find(|path| {
-        path.exists()
-            && !std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(MARK.trim_end().as_bytes()))
-    }) {
-        return Err(CommandError::Refused(format!(
-            "{} was not written by this command; choose another --to, and merge the two",
-            path.display()
-        )));
+fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBuf>, CommandError> {
+    let mut texts = Vec::new();
+    for file in files {
+        let path = directory.join(&file.path);
+        let text = match std::fs::read_to_string(&path) {
+            Ok(existing) => merge::text(Some(&existing), &file.content, target),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                merge::text(None, &file.content, target)
+            }
+            Err(error) => Err(format!("cannot be read: {error}")),
+        };
+        let text =
+            text.map_err(|problem| CommandError::Refused(format!("{} {problem}", path.display())))?;
+        texts.push((path, text));
     }
-    for (path, (_, text)) in paths.iter().zip(files) {
+    for (path, text) in &texts {
         let written = std::fs::create_dir_all(path.parent().unwrap_or(directory))
-            .and_then(|()| std::fs::write(path, format!("{MARK}{text}")));
+            .and_then(|()| std::fs::write(path, text));
         written.map_err(|error| {
             CommandError::Refused(format!("failed to write {}: {error}", path.display()))
         })?;
     }
-    Ok(paths)
+    Ok(texts.into_iter().map(|(path, _)| path).collect())
+}
+
+fn explain_docker(listed: &Mirrors) {
+    remark(
+        "note",
+        "restart Docker; its classic image store uses the cluster only for Docker Hub, and only while it is not logged in there",
+    );
+    let Some(hub) = listed
+        .mirrors
+        .iter()
+        .find(|mirror| mirror.host == DOCKER_HUB)
+    else {
+        return remark(
+            "warning",
+            "the cluster has no image of Docker Hub, so only the containerd image store uses these files",
+        );
+    };
+    if hub.lacks_default {
+        remark(
+            "warning",
+            "the classic image store gets only imported images; for the others, add Docker Hub's upstream again with --replace --default",
+        );
+    }
+    if listed.requires_login {
+        for pattern in &hub.repositories {
+            let command = format!("clusterctl grant add anonymous pull '{pattern}'");
+            remark(
+                "note",
+                &format!("Docker does not log in to a mirror, so it needs `{command}`"),
+            );
+        }
+    }
+}
+
+/// A client takes a refusal for a failure of its mirror.
+fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
+    if matches!(blocks, Blocks::Unknown) {
+        return remark(
+            "note",
+            "the file blocks these registries themselves, or it would lift a machine's own block; to let podman fall back or push to one, set its `blocked` to false",
+        );
+    }
+    let (name, remedy) = match client {
+        Client::Containerd => (
+            "containerd",
+            "set `server` in each hosts.toml to the cluster's URL",
+        ),
+        Client::Docker => ("Docker", "block the registries in the firewall"),
+        Client::Podman => ("podman", "add `blocked = true` to each registry"),
+        Client::K3s => ("k3s", "start k3s with --disable-default-registry-endpoint"),
+    };
+    if client == Client::Docker
+        || !listed
+            .mirrors
+            .iter()
+            .all(|mirror| blocks.covers(&mirror.host))
+    {
+        remark(
+            if listed.has_pull_rules {
+                "warning"
+            } else {
+                "note"
+            },
+            &format!(
+                "when the cluster refuses an image or is down, {name} falls back to its registry, past the scan and signature rules; to prevent that, {remedy}"
+            ),
+        );
+    }
 }
 
 async fn authority(endpoints: &Endpoints) -> Result<String, CommandError> {
@@ -226,10 +170,12 @@ pub(crate) async fn run(
             "--url: expected a URL without a path, such as https://registry.example.com".to_owned(),
         )
     })?;
-    let paths = write(
-        &arguments.to,
-        &arguments.client.files(&target, &listed.mirrors),
-    )?;
+    let (client, blocks) = (
+        arguments.client,
+        Blocks::read(arguments.client, &arguments.to),
+    );
+    let files = client.files(&target, &listed.mirrors, &|host| blocks.covers(host));
+    let paths = write(&arguments.to, &files, &target)?;
     let (paths, directory) = (
         Vec::from_iter(paths.iter().map(|path| path.display().to_string())),
         arguments.client.directory(),
@@ -248,8 +194,11 @@ pub(crate) async fn run(
             target.url()
         );
     }
-    if listed.requires_login {
-        output::remark(
+    explain_fallback(client, &listed, &blocks);
+    if client == Client::Docker {
+        explain_docker(&listed);
+    } else if listed.requires_login {
+        remark(
             "note",
             "the files have no login; give the machines one, or grant anonymous the role pull on these images",
         );

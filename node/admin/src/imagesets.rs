@@ -15,6 +15,8 @@ use mirror::cache::{Cache, Location, Upstreams};
 use oci::{
     DOCKER_HUB, Digest, ImageName, Platforms, Reference, RepositoryName, glob_matches, host_prefix,
 };
+use policy::scan::Scans;
+use policy::signature::Signatures;
 use prost::Message as _;
 use proto::admin::{ApplyImageSetRequest, ApplyReply, ApplyRequest, Mirrors};
 use proto::resource::ImageSet;
@@ -311,7 +313,14 @@ impl Governance {
     /// The registries that clients can reach through this cluster.
     pub async fn mirrors(&self, principal: &Principal) -> Result<Mirrors> {
         self.admin
-            .read(principal, |view| Ok(self.cache.mirrors(view)?))
+            .read(principal, |view| {
+                let has_rules = !resource::list::<Scans>(view, "", None, 1)?.is_empty()
+                    || !resource::list::<Signatures>(view, "", None, 1)?.is_empty();
+                Ok(Mirrors {
+                    has_pull_rules: has_rules,
+                    ..self.cache.mirrors(view)?
+                })
+            })
             .await
     }
 }

@@ -1,13 +1,14 @@
 //! Where an image that is named with any registry's host is, or would be, in this cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use metadata::feature_level::{self, SELECTIONS_LEVEL};
 use metadata::imageset::{self, Origins};
 use metadata::view::MetadataView;
 use metadata::{query, resource};
 use oci::{DOCKER_HUB, ImageName, RepositoryName, host_prefix};
 use proto::admin::{Mirror, Mirrors};
-use proto::resource::SetMember;
+use proto::resource::{SetMember, SetOrigin};
 
 use super::names::{Imports, Place, Wanted, original, places, through};
 use super::upstreams::Table;
@@ -167,30 +168,59 @@ impl Cache {
 
     /// The registries that clients can reach through this cluster.
     pub fn mirrors(&self, view: &dyn MetadataView) -> Result<Mirrors> {
-        let mut hosts = BTreeMap::<String, Vec<String>>::new();
-        for host in
-            resource::select::<Origins, _>(view, None, usize::MAX, |origin| Some(origin.body.host))?
-        {
-            hosts
-                .entry(host)
-                .or_insert_with_key(|host| vec![host_prefix(host)]);
+        let mut imported = BTreeMap::<String, BTreeSet<String>>::new();
+        for origin in resource::list::<Origins>(view, "", None, usize::MAX)? {
+            // A pushed image shares its first component with others that are not to be opened.
+            let SetOrigin {
+                host, repository, ..
+            } = origin.body;
+            let prefix = format!("{}/", host_prefix(&host));
+            let pattern = if repository.starts_with(&prefix) {
+                prefix + "*"
+            } else {
+                repository
+            };
+            imported.entry(host).or_default().insert(pattern);
         }
-        for entry in self
-            .table()?
+        let mut mirrors = BTreeMap::from_iter(imported.into_iter().map(|(host, patterns)| {
+            let mirror = Mirror {
+                host: host.clone(),
+                prefixes: vec![host_prefix(&host)],
+                repositories: Vec::from_iter(patterns),
+                lacks_default: false,
+            };
+            (host, mirror)
+        }));
+        // A client would try a second prefix after a refusal under the first.
+        let has_one_prefix = feature_level::is_active(view, SELECTIONS_LEVEL)?;
+        let table = self.table()?;
+        for entry in table
             .entries
             .iter()
             .filter(|entry| oci::is_host(&entry.settings.namespace))
         {
-            let prefixes = hosts.entry(entry.settings.namespace.clone()).or_default();
-            prefixes.extend(Some(entry.name.clone()).filter(|name| !prefixes.contains(name)));
+            let host = &entry.settings.namespace;
+            let mirror = mirrors.entry(host.clone()).or_insert_with(|| Mirror {
+                host: host.clone(),
+                ..Mirror::default()
+            });
+            let is_covered =
+                has_one_prefix && entry.revision.is_some() && !mirror.prefixes.is_empty();
+            if !is_covered && !mirror.prefixes.contains(&entry.name) {
+                mirror.prefixes.push(entry.name.clone());
+            }
+            let prefix = format!("{}/", entry.name);
+            mirror
+                .repositories
+                .retain(|pattern| !pattern.starts_with(&prefix));
+            mirror.repositories.push(prefix + "*");
+            mirror.lacks_default = !table.entries.iter().any(|entry| entry.settings.is_default);
         }
         Ok(Mirrors {
             url: self.own_names.url.clone(),
             requires_login: resource::is_login_required(view)?,
-            mirrors: hosts
-                .into_iter()
-                .map(|(host, prefixes)| Mirror { host, prefixes })
-                .collect(),
+            mirrors: mirrors.into_values().collect(),
+            has_pull_rules: false,
         })
     }
 }

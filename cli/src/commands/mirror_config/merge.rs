@@ -1,0 +1,270 @@
+//! The text of a file, with what a person has added to an earlier one.
+
+use oci::{Algorithm, Digest};
+use serde_json::{Value, json};
+
+use super::files::{Content, Entry, Target};
+
+/// The first line of every file but JSON. Only such a file is changed. PEM allows it too.
+const MARK: &str = "# Written by clusterctl mirror-config.";
+/// The second line names the cluster's URL and a hash of the rest, which shows whether somebody has edited that.
+const STAMP: &str = "# For ";
+
+fn stamped(target: &Target, body: &str, hashed: &str) -> String {
+    let hash = Digest::of(Algorithm::Sha256, hashed.as_bytes());
+    format!("{MARK}\n{STAMP}{} {:.12}\n{body}", target.url(), hash.hex())
+}
+
+/// Of a line of TOML or YAML, without its quotes and spaces.
+fn bare(line: &str) -> String {
+    line.split('#')
+        .next()
+        .unwrap_or_default()
+        .replace(['"', '\'', ' '], "")
+}
+
+impl Entry {
+    fn lines(&self) -> Vec<String> {
+        let lines = self.before.lines().chain(self.key.lines());
+        let lines = lines
+            .chain(self.settings.iter().map(String::as_str))
+            .chain(self.after.lines());
+        lines.map(str::to_owned).collect()
+    }
+
+    /// Adds the entry, or the settings that the file's own lacks.
+    fn add_to(&self, lines: &mut Vec<String>) {
+        let mut range = 0..lines.len();
+        if !self.section.is_empty() {
+            let start = lines
+                .iter()
+                .position(|line| !line.starts_with(' ') && bare(line) == self.section);
+            let start = start.unwrap_or_else(|| {
+                lines.push(self.section.to_owned());
+                lines.len() - 1
+            }) + 1;
+            let length = lines[start..]
+                .iter()
+                .take_while(|line| line.starts_with(' ') || bare(line).is_empty());
+            range = start..start + length.count();
+        }
+        let found = match &*self.key {
+            "" => Some(0),
+            key => range
+                .clone()
+                .find(|at| bare(&lines[*at]) == bare(key))
+                .map(|at| at + 1),
+        };
+        let Some(start) = found else {
+            lines.splice(range.end..range.end, self.lines());
+            return;
+        };
+        let name = |line: &String| bare(line).split('=').next().map(str::to_owned);
+        let own = Vec::from_iter(
+            lines[start..]
+                .iter()
+                .take_while(|line| !bare(line).starts_with('['))
+                .map(name),
+        );
+        let lacking = self
+            .settings
+            .iter()
+            .filter(|setting| !own.contains(&name(setting)));
+        lines.splice(start..start, lacking.cloned());
+    }
+}
+
+fn with_entries(existing: &str, entries: &[Entry]) -> String {
+    let mut lines = Vec::from_iter(existing.lines().map(str::to_owned));
+    entries.iter().for_each(|entry| entry.add_to(&mut lines));
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+/// The cluster's host in a file of version 0.4.0, where it comes before any other URL or mirror.
+fn first_host(body: &str) -> Option<&str> {
+    let (_, rest) = body
+        .split_once("://")
+        .or_else(|| body.split_once("mirror]]\nlocation = \""))?;
+    rest.split(['"', '/']).next()
+}
+
+fn merge(existing: &str, entries: &[Entry], target: &Target) -> String {
+    let fresh = with_entries("", entries);
+    let rest = existing.split_once('\n').map_or("", |(_, rest)| rest);
+    let (stamp, body) = rest
+        .strip_prefix(STAMP)
+        .and_then(|rest| rest.split_once('\n'))
+        .unwrap_or(("", rest));
+    let (url, hash) = stamp.split_once(' ').unwrap_or_default();
+    if !hash.is_empty()
+        && Digest::of(Algorithm::Sha256, body.as_bytes())
+            .hex()
+            .to_string()
+            .starts_with(hash)
+    {
+        return stamped(target, &fresh, &fresh);
+    }
+    let mut body = body.to_owned();
+    if let Some(old) = url.split("://").nth(1).or_else(|| first_host(rest)) {
+        for scheme in ["http", "https"] {
+            body = body.replace(
+                &format!("\"{scheme}://{old}\""),
+                &format!("\"{}\"", target.url()),
+            );
+        }
+        for end in ['"', '/'] {
+            body = body.replace(&format!("\"{old}{end}"), &format!("\"{}{end}", target.host));
+        }
+    }
+    stamped(target, &with_entries(&body, entries), &fresh)
+}
+
+/// Docker tries its mirrors in order, so the cluster comes first.
+fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
+    let existing = existing
+        .filter(|text| !text.trim().is_empty())
+        .unwrap_or("{}");
+    let mut settings: Value =
+        serde_json::from_str(existing).map_err(|error| format!("is no JSON: {error}"))?;
+    let insecure = (!target.is_https).then(|| ("insecure-registries", target.host.clone()));
+    for (key, wanted) in [("registry-mirrors", target.url())]
+        .into_iter()
+        .chain(insecure)
+    {
+        let list = settings
+            .as_object_mut()
+            .and_then(|all| all.entry(key).or_insert(json!([])).as_array_mut());
+        let list = list.ok_or_else(|| format!("has no room for a list {key}"))?;
+        if !list.iter().any(|one| {
+            one.as_str()
+                .is_some_and(|one| one.trim_end_matches('/') == wanted)
+        }) {
+            list.insert(0, wanted.into());
+        }
+    }
+    Ok(format!("{settings:#}\n"))
+}
+
+/// The error follows the file's name.
+pub(super) fn text(
+    existing: Option<&str>,
+    content: &Content,
+    target: &Target,
+) -> Result<String, String> {
+    let existing = existing.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n"));
+    match (content, existing.as_deref()) {
+        (Content::Daemon, existing) => daemon(existing, target),
+        (_, Some(text)) if !text.starts_with(MARK) => Err(
+            "was not written by this command; choose another --to, and merge the two".to_owned(),
+        ),
+        (Content::Certificate(pem), _) => Ok(format!("{MARK}\n{pem}")),
+        (Content::Entries(entries), existing) => {
+            Ok(merge(existing.unwrap_or_default(), entries, target))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::Mirror;
+
+    use super::super::files::Client;
+    use super::*;
+
+    fn written(
+        client: Client,
+        existing: Option<&str>,
+        url: &str,
+        hosts: &[&str],
+        is_blocked: bool,
+    ) -> String {
+        let mirrors = Vec::from_iter(hosts.iter().map(|host| Mirror {
+            host: (*host).to_owned(),
+            prefixes: vec![(*host).to_owned()],
+            ..Mirror::default()
+        }));
+        let target = Target::parse(url, "PEM".to_owned()).unwrap();
+        let files = client.files(&target, &mirrors, &|_| is_blocked);
+        text(existing, &files[0].content, &target).unwrap()
+    }
+
+    #[test]
+    fn a_file_that_nobody_has_edited_is_replaced() {
+        for client in [Client::Containerd, Client::Podman, Client::K3s] {
+            let old = written(client, None, "http://old", &["a.io", "b.io"], true);
+            let fresh = written(client, None, "new:5000", &["a.io"], false);
+            assert_eq!(
+                written(client, Some(&old), "new:5000", &["a.io"], false),
+                fresh
+            );
+        }
+    }
+
+    #[test]
+    fn a_login_of_k3s_stays_through_new_registries_and_a_new_url() {
+        let login = "    # For the nodes.\n    auth:\n      username: nodes\n";
+        let edited = written(Client::K3s, None, "old:5000", &["a.io"], false) + login;
+        let released = edited
+            .replace(edited.lines().nth(1).unwrap(), "")
+            .replace("\n\n", "\n");
+        let wanted = written(Client::K3s, None, "new", &["a.io", "b.io"], false) + login;
+        for existing in [edited.replace('\n', "\r\n"), released, wanted.clone()] {
+            assert_eq!(
+                written(
+                    Client::K3s,
+                    Some(&existing),
+                    "new",
+                    &["a.io", "b.io"],
+                    false
+                ),
+                wanted
+            );
+        }
+    }
+
+    #[test]
+    fn a_block_is_added_to_an_edited_file_unless_its_editor_has_decided() {
+        let edited = written(Client::Podman, None, "own", &["a.io", "b.io"], false)
+            .replace("\"b.io\"\n", "\"b.io\"\nblocked = false\n");
+        let merged = written(
+            Client::Podman,
+            Some(&edited),
+            "own",
+            &["a.io", "b.io", "c.io"],
+            true,
+        );
+        let parsed: toml::Table = merged.parse().unwrap();
+        let blocks = parsed["registry"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|one| one["blocked"].as_bool());
+        assert_eq!(Vec::from_iter(blocks.flatten()), [true, false, true]);
+
+        let edited =
+            written(Client::Containerd, None, "own", &["a.io"], false) + "  client = \"me.pem\"\n";
+        let parsed: toml::Table =
+            written(Client::Containerd, Some(&edited), "own", &["a.io"], true)
+                .parse()
+                .unwrap();
+        assert_eq!(parsed["server"].as_str(), Some("https://own"));
+        assert_eq!(
+            parsed["host"]["https://own"]["client"].as_str(),
+            Some("me.pem")
+        );
+    }
+
+    #[test]
+    fn docker_keeps_its_other_settings() {
+        let target = Target::parse("http://own", String::new()).unwrap();
+        let once = daemon(
+            Some(r#"{"debug": true, "registry-mirrors": ["https://other"]}"#),
+            &target,
+        )
+        .unwrap();
+        let wanted = json!({ "debug": true, "registry-mirrors": ["http://own", "https://other"], "insecure-registries": ["own"] });
+        assert_eq!(serde_json::from_str::<Value>(&once).unwrap(), wanted);
+        assert_eq!(daemon(Some(&once), &target).unwrap(), once);
+        daemon(Some("[]"), &target).unwrap_err();
+    }
+}
