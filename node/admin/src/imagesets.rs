@@ -22,6 +22,7 @@ use proto::admin::{ApplyImageSetRequest, ApplyReply, ApplyRequest, Mirrors};
 use proto::resource::ImageSet;
 use serde_json::json;
 
+pub use self::status::image_set_summaries;
 pub(crate) use self::status::note_findings;
 use crate::documents::{self, Changes, parse};
 use crate::plan::some_images;

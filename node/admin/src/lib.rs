@@ -65,6 +65,7 @@ pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
 pub use health::expiring_tokens;
+pub use imagesets::image_set_summaries;
 pub use namespaces::{Namespace, QuotaUse};
 pub use plan::{Held, Review, ReviewOptions, Reviewed};
 pub use preview::Preview;

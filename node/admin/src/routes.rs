@@ -26,6 +26,12 @@ impl Governance {
         Ok(())
     }
 
+    /// Every route, as this node would decide.
+    pub async fn routes(&self, principal: &Principal) -> Result<Vec<RouteExplanation>> {
+        self.admin.read(principal, |_| Ok(())).await?;
+        Ok(self.registry.explain_routes()?)
+    }
+
     /// As this node would decide.
     pub async fn explain_route(
         &self,

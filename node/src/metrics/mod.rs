@@ -5,6 +5,7 @@
 
 mod heal;
 mod page;
+mod sites;
 
 use std::sync::Arc;
 
@@ -56,6 +57,7 @@ impl Collector {
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
+        sites::image_sets(&mut page, &self.raft, &self.registry)?;
         tokens(&mut page, &self.raft, self.work.clock().unix_ms())?;
         jobs(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);

@@ -104,39 +104,48 @@ fn edges(
     Ok(edges)
 }
 
-fn status(
+fn summary(
     view: &dyn MetadataView,
-    governance: &Governance,
-    set: Stored<ImageSet>,
-    with_images: bool,
+    registry: &Registry,
+    set: &Stored<ImageSet>,
 ) -> Result<ImageSetStatus> {
     let progress = resource::get::<Progress>(view, &set.name)?
         .map(|stored| stored.body)
         .unwrap_or_default();
-    let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
-    let images = set
-        .body
-        .images
-        .iter()
-        .filter(|_| with_images)
-        .map(|name| image(view, &governance.cache, &set, name, &platforms));
-    let images = images.collect::<Result<Vec<_>>>()?;
-    let failed = images
-        .iter()
-        .filter(|image| matches!(&*image.state, "missing" | "stale" | "shadowed"))
-        .count() as u64;
     Ok(ImageSetStatus {
-        edges: edges(view, &governance.registry, &set, &progress)?,
+        edges: edges(view, registry, set, &progress)?,
         image_count: set.body.images.len() as u64,
         is_finished: progress.finished_revision == set.revision.0,
-        failed: if with_images { failed } else { progress.failed },
-        images,
-        name: set.name,
-        platforms: set.body.platforms,
-        regions: set.body.regions,
-        team: set.body.team,
-        signer: set.body.signer,
+        failed: progress.failed,
+        images: Vec::new(),
+        name: set.name.clone(),
+        platforms: set.body.platforms.clone(),
+        regions: set.body.regions.clone(),
+        team: set.body.team.clone(),
+        signer: set.body.signer.clone(),
     })
+}
+
+fn status(
+    view: &dyn MetadataView,
+    governance: &Governance,
+    set: &Stored<ImageSet>,
+    with_images: bool,
+) -> Result<ImageSetStatus> {
+    let mut status = summary(view, &governance.registry, set)?;
+    if with_images {
+        let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
+        let images = set
+            .body
+            .images
+            .iter()
+            .map(|name| image(view, &governance.cache, set, name, &platforms));
+        status.images = images.collect::<Result<_>>()?;
+        let has_failed =
+            |image: &&SetImageStatus| matches!(&*image.state, "missing" | "stale" | "shadowed");
+        status.failed = status.images.iter().filter(has_failed).count() as u64;
+    }
+    Ok(status)
 }
 
 /// An owner's set is its team's concern, and makes no finding.
@@ -185,6 +194,23 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
     Ok(())
 }
 
+/// The administrators' sets without their images, for metrics.
+pub fn image_set_summaries(
+    view: &dyn MetadataView,
+    registry: &Registry,
+) -> Result<Vec<ImageSetStatus>> {
+    let names = resource::select::<Progress, _>(view, None, usize::MAX, |one| {
+        (!one.body.by_owner).then_some(one.name)
+    })?;
+    let mut sets = Vec::new();
+    for name in names {
+        if let Some(set) = resource::get::<ImageSets>(view, &name)? {
+            sets.push(summary(view, registry, &set)?);
+        }
+    }
+    Ok(sets)
+}
+
 impl Governance {
     /// One set, or all that the principal manages.
     pub async fn image_sets(
@@ -211,7 +237,7 @@ impl Governance {
                     )?],
                 };
                 sets.into_iter()
-                    .map(|set| status(view, &governance, set, request.with_images))
+                    .map(|set| status(view, &governance, &set, request.with_images))
                     .collect()
             })
         })

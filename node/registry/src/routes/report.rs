@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use proto::admin::{RouteExplanation, RouteTarget};
@@ -106,7 +107,26 @@ impl Registry {
         let Some((network, route)) = self.route_table()?.find(client).cloned() else {
             return Ok(RouteExplanation::default());
         };
-        let targets = self.route_targets(&self.look(Topology::load)?.value, &route);
+        Ok(self.explanation(&self.look(Topology::load)?.value, network, route))
+    }
+
+    /// [`Registry::explain_route`] for every route.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn explain_routes(&self) -> Result<Vec<RouteExplanation>> {
+        let (mut routes, topology) = (
+            self.route_table()?.routes.clone(),
+            self.look(Topology::load)?.value,
+        );
+        routes.sort_by_key(|(network, _)| *network);
+        Ok(Vec::from_iter(routes.into_iter().map(
+            |(network, route)| self.explanation(&topology, network, route),
+        )))
+    }
+
+    fn explanation(&self, topology: &Topology, network: IpNet, route: Route) -> RouteExplanation {
+        let targets = self.route_targets(topology, &route);
         let describe = |(node, url, verdict): Target| {
             let (obstacle, warning) = match verdict {
                 Verdict::Blocked(obstacle) => (obstacle.to_string(), String::new()),
@@ -124,11 +144,11 @@ impl Registry {
                 warning,
             }
         };
-        Ok(RouteExplanation {
+        RouteExplanation {
             network: network.to_string(),
             region: route.region,
             nodes: targets.into_iter().map(describe).collect(),
-        })
+        }
     }
 
     /// What `health` would say of a route once it is added, unless its region has no node.

@@ -14,6 +14,7 @@ mod releases;
 mod remotes;
 mod repositories;
 mod show;
+mod sites;
 mod usage;
 
 use axum::Router;
@@ -33,5 +34,6 @@ pub(super) fn router() -> Router {
         .merge(namespaces::routes())
         .merge(releases::routes())
         .merge(remotes::routes())
+        .merge(sites::routes())
         .merge(usage::routes())
 }
