@@ -1,7 +1,7 @@
 //! How old this node's state may be: the last moment of which it is known to have everything acknowledged until then.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metadata::ids::LogIndex;
@@ -16,6 +16,7 @@ const NOTE: &str = "confirmed";
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough for an election.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Confirmed {
     last: Mutex<Option<Instant>>,
@@ -46,6 +47,13 @@ impl Confirmed {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether an earlier process has confirmed a state that `revision` includes, whatever the clock says.
+    pub(crate) fn covers(&self, revision: LogIndex) -> bool {
+        self.before_restart
+            .get()
+            .is_some_and(|(_, applied)| revision >= *applied)
+    }
+
     /// The age of the state at `revision` by the wall clock, for a process that has no confirmation of its own. Unknown if
     /// the clock or the state went back.
     pub(crate) fn age_before_restart(
@@ -73,6 +81,10 @@ pub(crate) fn start(registry: &Arc<Registry>) {
         let loading = registry.clone();
         let load = async move { loading.load_confirmation().await };
         drop(registry.shutdown.spawn("load the confirmation", load));
+        registry.shutdown.background(
+            "save the first confirmation",
+            save_first(Arc::downgrade(registry)),
+        );
         let job = registry.job(
             "save-confirmation",
             "save the time of the last confirmation",
@@ -82,6 +94,22 @@ pub(crate) fn start(registry: &Arc<Registry>) {
         registry.repeat(job.advisory(true), |registry| async move {
             registry.save_confirmation().await
         });
+    }
+}
+
+/// A node that is switched off soon after it has joined must still know that it was current once.
+async fn save_first(owner: Weak<Registry>) {
+    while let Some(registry) = owner.upgrade() {
+        if registry
+            .barrier(runtime::now() + CONFIRM_TIMEOUT)
+            .await
+            .is_ok()
+        {
+            // The job repeats it, and reports a failure.
+            return drop(registry.save_confirmation().await);
+        }
+        drop(registry);
+        tokio::time::sleep(FIRST_RETRY).await;
     }
 }
 

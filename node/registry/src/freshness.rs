@@ -136,11 +136,7 @@ impl Registry {
     }
 
     fn was_ever_current(&self) -> bool {
-        let before_restart = |seen: Seen<()>| {
-            self.confirmed
-                .age_before_restart(seen.revision, self.shutdown.clock().wall())
-                .is_some()
-        };
+        let before_restart = |seen: Seen<()>| self.confirmed.covers(seen.revision);
         self.confirmed.last().is_some() || self.look(|_| Ok(())).is_ok_and(before_restart)
     }
 
