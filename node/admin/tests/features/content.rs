@@ -54,7 +54,7 @@ fn content(manifest: &Value, blobs: Vec<String>, platforms: Vec<usize>) -> Conte
     }
 }
 
-fn image(letter: &str) -> Content {
+pub(crate) fn image(letter: &str) -> Content {
     let layer = letter.repeat(LAYER_BYTES);
     let manifest = json!({
         "schemaVersion": 2,

@@ -11,6 +11,7 @@ mod explain;
 mod growth;
 mod observe;
 mod oracles;
+mod sites;
 mod steps;
 mod world;
 
@@ -64,8 +65,8 @@ fn shrink(mut steps: Vec<Step>, mut finding: Finding) -> String {
     format!("{}\n{}", finding.detail, lines.join("\n"))
 }
 
-fn seeds() -> Range<u64> {
-    std::env::var("FEATURE_SEEDS").map_or(GATE_SEEDS, |text| {
+fn seeds(variable: &str, default: Range<u64>) -> Range<u64> {
+    std::env::var(variable).map_or(default, |text| {
         let (first, end) = text.split_once("..").expect("FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     })
@@ -75,7 +76,7 @@ fn seeds() -> Range<u64> {
 fn plans_deletes_and_explanations_agree_with_real_requests() {
     let mut coverage = Coverage::new();
     let mut found = BTreeMap::<&str, (u64, String)>::new();
-    for seed in seeds() {
+    for seed in seeds("FEATURE_SEEDS", GATE_SEEDS) {
         let steps = steps::draw(seed);
         if let Some(finding) = run(&steps, &mut coverage) {
             let first = found

@@ -51,6 +51,7 @@ pub(crate) struct World {
     pub(crate) admin: Admin,
     pub(crate) governance: Governance,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) cache: Arc<mirror::cache::Cache>,
     pub(crate) policies: Arc<Policies>,
     access: Arc<Access>,
     pub(crate) catalog: Catalog,
@@ -141,7 +142,13 @@ impl World {
         let policies = Policies::start(local, cache.clone(), options, work);
         let mut world = World {
             catalog: Catalog::new(admin.clone(), registry.clone()).with_policies(policies.clone()),
-            governance: Governance::new(admin.clone(), registry.clone(), cache, policies.clone()),
+            governance: Governance::new(
+                admin.clone(),
+                registry.clone(),
+                cache.clone(),
+                policies.clone(),
+            ),
+            cache,
             fixture,
             admin,
             registry,
@@ -209,7 +216,7 @@ impl World {
             .map(drop)
     }
 
-    async fn push(
+    pub(crate) async fn push(
         &self,
         repository: &str,
         tag: Option<Tag>,
