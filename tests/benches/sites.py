@@ -1,7 +1,8 @@
-"""An edge behind a thin link, routed clients, and image sets against `skopeo sync`."""
+"""Thin and flapping links, routed clients, and image sets: against `skopeo sync`, and from a large pod list."""
 
 import json
 import os
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -9,13 +10,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
+from benches.airgap import timed
 from benches.tending import say
-from harness.cluster import Cluster, wait_for
+from harness.cluster import Cluster, binary, wait_for
 from harness.probes import admin, peak_memory_mib
 from harness.registry import expect, in_parallel, sha256
 from harness.remotes import client, distribution
 from harness.shell import run
-from harness.thin_link import far_edge
+from harness.thin_link import far_edge, thin_link
 
 MIB = 1 << 20
 RATE = 625_000
@@ -84,4 +86,49 @@ def sets(_: Any) -> None:
         say("10,000 references", f"{many / few:.1f}x the time of 1,000, {many:.0f} s, {peak} MiB")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"thin": thin, "imagesets": sets}
+def flapping(_: Any) -> None:
+    rate, sizes = 250_000, [[300_000] * 4] * 8 + [[4_000_000, 1_000_000]] * 2
+    total = sum(map(sum, sizes))
+    with Cluster(1) as public, Cluster(1) as site, thin_link() as link, TemporaryDirectory() as name:
+        for number, layers in enumerate(sizes):
+            public.registry().image(f"app{number}", "v1", [os.urandom(size) for size in layers])
+        admin(site.nodes[0], "upstream", "add", "origin", f"http://{link.forward(public.nodes[0].host)}")
+        (Path(name) / "images.txt").write_text("\n".join(f"origin/app{number}:v1" for number in range(len(sizes))))
+        link.bytes_per_second, link.round_trip_seconds, ended = rate, 0.6, threading.Event()
+
+        def flap() -> None:
+            ended.wait(20)
+            while not ended.is_set():
+                link.down(3)
+                ended.wait(23)
+
+        threading.Thread(target=flap, daemon=True).start()
+        started = time.monotonic()
+        admin(site.nodes[0], "imageset", "apply", "bench", "-f", Path(name) / "images.txt", "--wait")
+        share = total / (time.monotonic() - started) / rate
+        ended.set()
+        say("a set at 2 Mbit/s and 600 ms, down for 3 s in 23", f"{share:.2f} of the link")
+        say("bytes that crossed", f"{link.carried / total:.3f}x the set")
+
+
+def pod_list(_: Any) -> None:
+    env = [{"name": f"SETTING_{number}", "value": "x" * 40} for number in range(40)]
+    forms = {
+        "JSON": ('{"items": [{}', ', {"kind": "Pod", "spec": %s}', "]}"),
+        "YAML": ("items:\n", "- kind: Pod\n  spec: %s\n", ""),
+    }
+    with Cluster(1) as cluster, TemporaryDirectory() as name:
+        path = Path(name) / "pods"
+        for form, (start, pod, end) in forms.items():
+            # In pieces, because a child's peak includes this process's memory.
+            with path.open("w") as file:
+                file.write(start)
+                while file.tell() < 100 * MIB:
+                    file.write(pod % json.dumps({"containers": [{"image": f"app:{file.tell() % 499}", "env": env}]}))
+                file.write(end)
+            words = ["--endpoints", cluster.nodes[0].grpc, "imageset", "apply", "pods", "-f", path]
+            seconds, peak = timed(binary("clusterctl"), *words)
+            say(f"a pod list of 100 MiB in {form}", f"{peak} MiB, {seconds:.1f} s")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"thin": thin, "imagesets": sets, "flapping": flapping, "pods": pod_list}

@@ -10,6 +10,7 @@ import json
 import os
 import secrets
 import shutil
+import signal
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from . import pki
-from .cluster import build_directory
+from .cluster import build_directory, wait_for
 from .daemons import daemon
 from .images import root_file_system
 from .ports import free_ports
@@ -69,6 +70,11 @@ class Machine:
     def trust(self, host: str) -> None:
         (self.directory / "etc/certs.d" / host).mkdir(parents=True)
         shutil.copy(self.ca.file, self.directory / "etc/certs.d" / host / "ca.crt")
+
+    def reload_docker(self, mirror: str) -> None:
+        """Makes the daemon read a changed daemon.json, which names this mirror."""
+        os.kill(int((self.directory / "pidfile").read_text()), signal.SIGHUP)
+        wait_for(lambda: mirror in self.docker("info"), "Docker's mirror", 20, 0.2)
 
     def docker_round_trip(self, reference: str) -> None:
         salt = secrets.token_hex(8)

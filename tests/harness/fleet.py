@@ -15,10 +15,13 @@ from .images import layout_digest, tar_of, write_layout
 from .ports import free_ports
 from .shell import run
 
+LOOPBACK = "127.0.0.1"
+
 
 class Member(Node):
-    def __init__(self, number: int, directory: Path, http_port: int, grpc_port: int) -> None:
+    def __init__(self, number: int, directory: Path, http_port: int, grpc_port: int, address: str = LOOPBACK) -> None:
         super().__init__(number, directory, http_port, grpc_port)
+        self.host, self.url = f"{address}:{http_port}", f"http://{address}:{http_port}"
         # Peers may reach it at another address.
         self.listen = self.grpc
 
@@ -67,9 +70,9 @@ class Member(Node):
 
 
 class Fleet:
-    def __init__(self, directory: Path, ports: Sequence[int] = ()) -> None:
-        """The first machines take two of `ports` each, and the others free ones."""
-        self.ports = ports
+    def __init__(self, directory: Path, ports: Sequence[int] = (), address: str = LOOPBACK) -> None:
+        """The first machines take two of `ports` each, and the others free ones. Clients reach them at `address`."""
+        self.ports, self.address = ports, address
         self.directory, self.token, self.password = directory, "", ""
         self.nodes: list[Member] = []
         self.digests: list[str] = []
@@ -91,8 +94,8 @@ class Fleet:
 
     def machine(self) -> Member:
         number = len(self.nodes) + 1
-        ports = self.ports[2 * number - 2 : 2 * number] or free_ports(2)
-        self.nodes.append(Member(number, self.directory / f"machine {number}", *ports))
+        http, grpc = self.ports[2 * number - 2 : 2 * number] or free_ports(2)
+        self.nodes.append(Member(number, self.directory / f"machine {number}", http, grpc, self.address))
         return self.nodes[-1]
 
     def init(self, *flags: object) -> Member:

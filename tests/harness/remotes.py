@@ -68,17 +68,17 @@ class Store:
 
 
 @contextlib.contextmanager
-def object_store(directory: Path, program: str) -> Iterator[Store]:
+def object_store(directory: Path, program: str, address: str = "127.0.0.1") -> Iterator[Store]:
     """`program` is moto or minio."""
     (port,) = free_ports(1)
     command = {
-        "moto": ["moto_server", "-H", "127.0.0.1", "-p", str(port)],
-        "minio": ["minio", "server", "--address", f"127.0.0.1:{port}", str(directory / "minio")],
+        "moto": ["moto_server", "-H", address, "-p", str(port)],
+        "minio": ["minio", "server", "--address", f"{address}:{port}", str(directory / "minio")],
     }[program]
     variables = {f"MINIO_{name}": "off" for name in ("UPDATE", "BROWSER", "CALLHOME_ENABLE")}
     variables |= {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
-    with daemon(directory / "store.log", ("127.0.0.1", port), *command, **variables):
-        url = f"http://127.0.0.1:{port}"
+    with daemon(directory / "store.log", (address, port), *command, **variables):
+        url = f"http://{address}:{port}"
         if program == "minio":
             wait_for(lambda: client(url).request("GET", "/minio/health/cluster").status == 200, "MinIO", 30)
         api = boto3.client("s3", "us-east-1", endpoint_url=url, aws_access_key_id=KEY, aws_secret_access_key=SECRET)

@@ -163,6 +163,10 @@ def test_mirror_config_replaces_only_its_own_files(near, name, outside):
     hosts = tomllib.loads(Path(f"containerd/{name}.test/hosts.toml").read_text())
     assert hosts["host"]["https://registry.test:5000"]["ca"] == "argosy-ca.crt"
     assert "ca_file: /etc/rancher/k3s/argosy-ca.crt" in Path("k3s/registries.yaml").read_text()
+    edited = Path(f"containerd/{name}.test/hosts.toml")
+    edited.write_text(f'{edited.read_text()}\n[host."https://own.test"]\n')
+    near.admin("mirror-config", "containerd", "--to", "containerd", "--url", "registry.test:5000", "--ca-file", ca)
+    assert list(tomllib.loads(edited.read_text())["host"]) == ["https://registry.test:5000", "https://own.test"]
     Path("k3s/registries.yaml").write_text("mirrors: {}")
     assert "was not written by this command" in near.refusal("mirror-config", "k3s", "--to", "k3s")
 
@@ -194,7 +198,8 @@ def test_a_charts_images_run_beyond_the_gap_after_six_commands(name, tmp_path):
         plant.wait_ready()
         plant.admin("snapshot", "trust", "add", "hq", "hq.pub")
         plant.admin("snapshot", "import", "week1.tar")
-        plant.admin("mirror-config", "containerd")
+        assert plant.admin("mirror-config", "k3s", "--to", "k3s")["url"].startswith("https://registry.test:")
+        plant.admin("mirror-config", "containerd", "--url", plant.host)
         ctr, login = ["ctr", "--address", machine.directory / "containerd.sock"], f"admin:{fleet.password}"
         for image, word in zip(images, ("web", "cache"), strict=True):
             pull = [
@@ -209,7 +214,7 @@ def test_a_charts_images_run_beyond_the_gap_after_six_commands(name, tmp_path):
             machine.run(*ctr, *pull, image)
             assert word in machine.run(*ctr, "run", "--rm", "--snapshotter=native", image, word, "cat", "/salt")
 
-        plant.admin("mirror-config", "podman", "--to", "podman")
+        plant.admin("mirror-config", "podman", "--to", "podman", "--url", plant.host)
         Path("auth.json").write_text(json.dumps({"auths": {}}))
         options = ["--authfile", "auth.json", "--cert-dir", f"podman/certs.d/{plant.host}"]
         run("skopeo", "login", *options, "-u", "admin", "--password-stdin", plant.host, stdin=fleet.password)

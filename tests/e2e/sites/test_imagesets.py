@@ -192,6 +192,66 @@ def test_a_following_rule_does_not_prune_a_set(node, name, near):
     done = attempt(node, "sync", "run", name)
     assert (done.returncode, f"it is in the image set {name}" in done.stdout + done.stderr) == (0, True), done
     assert node.registry().tag_names(name) == ["v1", "v2"]
+    applied(node, name, [f"{name}:v2"])
+    wait_for(lambda: node.registry().tag_names(name) == ["v2"], "the spared tag goes with its reason", 30, 0.2)
+
+
+@pytest.mark.parametrize("end", ["deleted", "narrowed"])
+def test_two_rules_that_select_a_tag_both_have_to_drop_it(node, name, near, end):
+    with Cluster(1) as other:
+        image = near.registry.image(name, "v1")
+        for blob in (image.config, *image.layers):
+            other.registry().push_blob(name, blob)
+        other.registry().push_manifest(name, "v1", image.body)
+        sources = {f"{name}a": near.cluster, f"{name}b": other}
+        for rule, source in sources.items():
+            source.registry().image(name, rule)
+            admin(node, "sync", "add", rule, "--from", source.nodes[0].url, "--repos", name, "--prune")
+            admin(node, "sync", "run", rule)
+        first, second = sources
+        near.admin("tag", "delete", f"{name}:v1")
+        admin(node, "sync", "run", first)
+        expect(node.registry().manifest(name, "v1"), 200)
+        if end == "deleted":
+            admin(other.nodes[0], "tag", "delete", f"{name}:v1")
+            admin(node, "sync", "run", second)
+        else:
+            admin(node, "sync", "add", second, "--from", other.nodes[0].url, "--repos", "none", "--replace")
+        wait_for(lambda: node.registry().manifest(name, "v1").status == 404, "the tag goes", 30, 0.2)
+        for rule in sources:
+            admin(node, "sync", "remove", rule)
+
+
+def test_files_mix_and_nothing_in_them_is_dropped_unsaid(node, name):
+    for tag in ("v1", "v2", "v3", "v4"):
+        node.registry().image(f"{name}/app", tag)
+    app = f"{name}/app"
+    Path("chart.yaml").write_text(f"spec:\n  containers:\n  - image: {app}:v1\n    args: [--helper-image={app}:v2]\n")
+    Path("more.txt").write_text(f"{app}:v3\n{app}:v4\n")
+    words = ["imageset", "apply", name, "-f", "chart.yaml", "-f", "more.txt", "--exclude", "*:v4"]
+    assert attempt(node, *words, "--strict").returncode == 1
+    assert f"left out {app}:v2, which looks like an image (chart.yaml, line 4)" in attempt(node, *words).stderr
+    assert list(status(node, name)) == [f"{app}:v1", f"{app}:v3"]
+    admin(node, *words, "--include-likely", "--strict", "--wait")
+    assert list(status(node, name)) == [f"{app}:v1", f"{app}:v2", f"{app}:v3"]
+    admin(node, "imageset", "remove", name)
+
+
+def test_metrics_and_the_page_show_a_set_that_lacks_an_image(nodes, node, name):
+    node.registry().image(name, "v1")
+    assert apply(node, name, [f"{name}:v1", f"{name}:v2"], "--wait").returncode == 1
+    admin(node, "route", "add", "10.9.0.0/16", "--region", "<b>")
+
+    def counts():
+        names = [f'argosy_imageset_{what}{{set="{name}"}}' for what in ("images", "failed_images")]
+        return [[samples(one).get(series) for series in names] for one in nodes]
+
+    wait_for(lambda: [2, 1] in counts(), "the set's metrics", 10, 0.2)
+    pages = [node.registry().request("GET", f"/ui/sites{query}").body.decode() for query in ("", f"?set={name}")]
+    assert ("1 not ready" in pages[0], "10.9.0.0/16" in pages[0], "<b>" in pages[0]) == (True, True, False)
+    assert f"{name}:v2" in pages[1]
+    admin(node, "route", "remove", "10.9.0.0/16")
+    admin(node, "imageset", "remove", name)
 
 
 def test_bad_input_changes_nothing_and_no_pod_chooses_an_upstream(node, name):

@@ -3,11 +3,12 @@
 import random
 import socket
 import time
+from pathlib import Path
 
 import pytest
 
 from harness import artifacts
-from harness.cluster import wait_for
+from harness.cluster import Cluster, wait_for
 from harness.probes import admin, samples
 from harness.registry import in_parallel, sha256
 from harness.remotes import client, distribution, tap
@@ -166,3 +167,55 @@ def test_an_edge_evicts_builds_before_the_image_in_use_and_its_signature():
         link.down()
         wanted = [("team/till", data) for data in (layer, image.config, *signature.layers)] + [("team/next", waiting)]
         assert [edge.registry().blob(name, sha256(data)).status for name, data in wanted] == [200] * 4
+
+
+def test_an_edge_that_is_cut_off_serves_the_last_whole_image_of_a_sets_tag(name):
+    with far_edge() as (hub, edge, link):
+        old = {one: hub.registry().image(one, "stable") for one in ("till", "deleted", "other")}
+        Path("images.txt").write_text("till:stable\ndeleted:stable")
+        admin(hub, "imageset", "apply", "shop", "-f", "images.txt", "--region", "far", "--wait")
+        admin(hub, "edge", "warm", "other:stable", "--wait")
+        link.bytes_per_second = 100_000
+        new = {one: hub.registry().image(one, "stable", [random.randbytes(20 * MIB)]) for one in old}
+        admin(hub, "manifest", "delete", f"deleted@{old['deleted'].digest}")
+        revision = {"Argosy-Min-Revision": hub.registry().manifest("till", "stable").header("Argosy-Revision")}
+
+        def pull(repository, headers=None):
+            return edge.registry().request("GET", f"/v2/{repository}/manifests/stable", headers or {})
+
+        wait_for(lambda: pull("till", revision).body == new["till"].body, "the new tag at the edge", 30)
+        link.down()
+        wait_for(lambda: pull("till").body == old["till"].body, "the earlier image", 30, 0.2)
+        assert pull("till").header("Warning").startswith("110")
+        assert [edge.registry().blob("till", sha256(one)).body for one in old["till"].layers] == old["till"].layers
+        assert pull("till", revision).body == new["till"].body
+        assert [pull(one).body for one in ("deleted", "other")] == [new["deleted"].body, new["other"].body]
+        link.bytes_per_second = 0
+        link.up()
+        wait_for(lambda: pull("till").body == new["till"].body, "the new image", 30, 0.2)
+
+
+def test_an_edge_that_starts_behind_serves_its_cache():
+    with far_edge() as (hub, edge, link):
+        image = hub.registry().image("till", "v1")
+        admin(hub, "edge", "warm", "till:v1", "--wait")
+        edge.stop()
+        for number in range(50):
+            hub.registry().image("other", f"v{number}", annotations={"pad": random.randbytes(100_000).hex()})
+        link.bytes_per_second = 30_000
+        edge.start()
+        (layer, *_), registry = image.layers, edge.registry()
+        wait_for(lambda: registry.blob("till", sha256(layer)).body == layer, "the cached layer", 10, 0.2)
+        assert samples(edge)["argosy_consensus_applied_index"] < samples(hub)["argosy_consensus_applied_index"] - 20
+
+
+def test_a_set_resumes_its_layers_on_a_link_that_keeps_breaking(near, name):
+    with Cluster(1) as public, thin_link() as link:
+        for number in range(4):
+            public.registry().image(f"app{number}", "v1", [random.randbytes(400_000) for _ in range(4)])
+        near.admin("upstream", "add", name, f"http://{link.forward(public.nodes[0].host)}")
+        link.bytes_per_second, link.breaks_after_bytes, link.outage_seconds = 2 * MIB, 1_500_000, 0.3
+        Path("images.txt").write_text("\n".join(f"{name}/app{number}:v1" for number in range(4)))
+        near.admin("imageset", "apply", name, "-f", "images.txt", "--wait")
+        assert link.breaks >= 4
+        assert link.carried < 1.4 * 16 * 400_000

@@ -1,21 +1,16 @@
 """Downloads that routes send to the nearest node."""
 
 import random
-import shutil
 from urllib.parse import urlsplit
 
 import pytest
 
 from harness import pki
 from harness.cluster import wait_for
-from harness.engine import isolated_machine
-from harness.fleet import Fleet
-from harness.images import tar_of, write_layout
 from harness.logins import add_user, caller
-from harness.probes import admin, attempt
+from harness.probes import admin, attempt, samples
 from harness.regions import regions
 from harness.registry import expect, in_parallel, sha256
-from harness.shell import run
 
 LAYER = random.randbytes(1 << 20)
 CLIENT = {"X-Forwarded-For": "10.4.0.9"}
@@ -34,6 +29,7 @@ def routed():
         admin(hub, "route", "add", "10.4.0.0/16", "--region", "asia")
         image = registry.image("app", "v1", [LAYER])
         wait_for(lambda: all(not node["obstacle"] for node in explain(hub)["nodes"]), "both edges", 20)
+        wait_for(lambda: download(registry).status == 307, "an edge that knows the layer", 20)
         yield cluster, registry, image
 
 
@@ -48,6 +44,13 @@ def download(registry, data=LAYER, name="app", headers=CLIENT):
 def target(cluster, response):
     url = urlsplit(expect(response, 307).header("Location"))
     return next(node for node in cluster.nodes if node.host == url.netloc), f"{url.path}?{url.query}"
+
+
+def redirected(cluster, registry):
+    """After a change, the hub serves the newest layer itself until a ping shows that an edge has kept up."""
+    responses = []
+    wait_for(lambda: responses.append(download(registry)) or responses[-1].status == 307, "a redirect", 20)
+    return target(cluster, responses[-1])
 
 
 def test_a_crowd_gets_a_layer_from_the_edge_and_it_crosses_once(routed):
@@ -69,7 +72,7 @@ def test_a_crowd_gets_a_layer_from_the_edge_and_it_crosses_once(routed):
 
 def test_the_url_opens_one_blob_and_stays_out_of_the_logs(routed):
     cluster, registry, image = routed
-    edge, path = target(cluster, download(registry))
+    edge, path = redirected(cluster, registry)
     signature, stranger = path.partition("=")[2], caller(None, edge)
     assert stranger.request("GET", path, {"Range": "bytes=5-9"}).body == LAYER[5:10]
     for other in (path.replace(sha256(LAYER), sha256(image.config)), path.replace("/app/", "/b/"), path[:-4]):
@@ -103,16 +106,16 @@ def test_mistakes_in_routes_are_named(routed):
 
 def test_redirects_leave_a_drained_node(routed):
     cluster, registry, _ = routed
-    first, _ = target(cluster, download(registry))
+    first, _ = redirected(cluster, registry)
     admin(cluster.nodes[0], "member", "drain", first.id)
-    assert target(cluster, download(registry))[0] is not first
+    assert redirected(cluster, registry)[0] is not first
     assert "it is drained" in str(explain(cluster.nodes[0]))
     admin(cluster.nodes[0], "member", "drain", first.id, "--undo")
 
 
 def test_redirects_leave_a_node_that_hangs(routed):
     cluster, registry, _ = routed
-    first, _ = target(cluster, download(registry))
+    first, _ = redirected(cluster, registry)
     first.pause()
     try:
         wait_for(lambda: target(cluster, download(registry))[0] is not first, "the other edge", 30)
@@ -121,41 +124,12 @@ def test_redirects_leave_a_node_that_hangs(routed):
         first.resume()
 
 
-@pytest.mark.full
-def test_logged_in_clients_get_their_layers_from_the_edge_until_it_is_dead(tmp_path):
-    with Fleet(tmp_path) as fleet, isolated_machine() as machine:
-        main = fleet.init("--region", "main")
-        main.start()
-        main.wait_ready()
-        edge = fleet.join("--edge", "--region", "asia")
-        main.admin("route", "add", "127.0.0.0/8", "--region", "asia")
-        main.says("gets downloads at https://", "route", "explain", "127.0.0.1")
-        login, hosts = f"admin:{fleet.password}", tmp_path / "hosts" / main.host
-        hosts.mkdir(parents=True)
-        (hosts / "hosts.toml").write_text(f'[host."https://{main.host}"]\nca = "{fleet.ca}"\n')
-        (machine.directory / "etc/certs.d" / main.host).mkdir(parents=True)
-        shutil.copy(fleet.ca, machine.directory / "etc/certs.d" / main.host)
-        machine.docker("login", "-u", "admin", "--password-stdin", main.host, stdin=fleet.password)
-        podman = ["podman", "--root", tmp_path / "store", "--storage-driver=vfs", "pull", "--cert-dir", fleet.ca.parent]
-        ctr = ["ctr", "--address", machine.directory / "containerd.sock", "content", "fetch"]
-        clients = [
-            lambda image: machine.docker("pull", image),
-            lambda image: run(*podman, "--creds", login, image),
-            lambda image: machine.run(*ctr, "--hosts-dir", hosts.parent, "--user", login, image),
-        ]
-
-        def pull_all(prefix):
-            for number, pull in enumerate(clients):
-                layout, image = tmp_path / f"{prefix}{number}", f"{main.host}/app:{prefix}{number}"
-                write_layout(layout, [tar_of({"data": random.randbytes(300_000)})])
-                fleet.copy("dest", f"oci:{layout}:v1", f"docker://{image}")
-                pull(image)
-
-        pull_all("near")
-        wait_for(lambda: edge.log.read_text().count("user:admin") == 3, "three downloads at the edge", 10)
+def test_redirects_leave_a_dead_node(routed):
+    cluster, registry, _ = routed
+    for edge in cluster.nodes[1:]:
         edge.kill()
-        main.says("it is unreachable", "route", "explain", "127.0.0.1")
-        pull_all("far")
+    series = 'argosy_redirects_total{target="node",outcome="unreachable"}'
+    wait_for(lambda: download(registry).body == LAYER and series in samples(cluster.nodes[0]), "no redirect", 30, 0.2)
 
 
 def test_health_names_a_node_whose_certificate_lacks_its_host(tmp_path):
