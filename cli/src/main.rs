@@ -154,7 +154,7 @@ enum Command {
     /// Name the images that a site needs, so that they are fetched and kept.
     #[command(subcommand)]
     Imageset(commands::imageset::Command),
-    /// Write the files that make containerd, podman or k3s pull other registries' images from here.
+    /// Write the files that make containerd, Docker, podman or k3s pull other registries' images from here.
     MirrorConfig(commands::mirror_config::Arguments),
     /// Cache other registries, such as Docker Hub.
     #[command(subcommand)]

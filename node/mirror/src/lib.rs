@@ -14,6 +14,7 @@ mod error;
 pub mod import;
 mod local;
 mod remote;
+mod rule_scope;
 pub mod selection;
 mod store;
 pub mod sync;

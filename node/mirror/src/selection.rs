@@ -16,11 +16,11 @@ use metadata::query::{self, browse};
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Reference, RepositoryName};
-use proto::resource::{Selected, SnapshotRecord};
+use proto::resource::{Selected, SnapshotRecord, SyncRule};
 use runtime::{Age as _, Job, Shutdown};
 
-use crate::sync::{Rules, SUBJECT_PREFIX as SYNC_PREFIX};
-use crate::{Local, MirrorError, Result};
+use crate::age::SYNC_SUBJECT_PREFIX as SYNC_PREFIX;
+use crate::{Local, MirrorError, Result, rule_scope};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
@@ -36,6 +36,11 @@ metadata::plain_kind! {
     Records(Selected) = "selected-image",
     const FEATURE_LEVEL: u32 = SELECTIONS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
+}
+
+metadata::plain_kind! {
+    /// The sync rules, for what they select.
+    Rules(SyncRule) = "sync"
 }
 
 metadata::plain_kind! {
@@ -62,10 +67,12 @@ pub fn describe(selector: &str) -> String {
     }
 }
 
-/// Whether its rule, key or set is still there.
-fn exists(view: &dyn MetadataView, selector: &str) -> Read<bool> {
+/// Whether its key or set is still there, or its rule still covers the image.
+fn exists(image: &Image<'_>, selector: &str) -> Read<bool> {
+    let view = image.view;
     Ok(if let Some(rule) = selector.strip_prefix(SYNC_PREFIX) {
-        resource::get::<Rules>(view, rule)?.is_some_and(|rule| !rule.body.is_push)
+        resource::get::<Rules>(view, rule)?
+            .is_some_and(|rule| rule_scope::pulls(&rule.body, image.name, image.reference.tag()))
     } else if let Some(key) = selector.strip_prefix(SNAPSHOT_SUBJECT_PREFIX) {
         resource::get::<Keys>(view, key)?.is_some()
     } else if let Some(set) = selector.strip_prefix(SET_PREFIX) {
@@ -149,7 +156,7 @@ impl<'a> Image<'a> {
         }
         let mut existing = BTreeSet::new();
         for selector in all {
-            if exists(self.view, &selector)? {
+            if exists(self, &selector)? {
                 existing.insert(selector);
             }
         }
@@ -279,7 +286,7 @@ fn due(view: &dyn MetadataView, stored: &Stored<Selected>) -> Read<Option<Due>> 
         return Ok(Some(Due::Forget));
     };
     let record = &stored.body;
-    if record.spared_by.is_empty() || !exists(view, &record.spared_by)? {
+    if record.spared_by.is_empty() || !exists(&image, &record.spared_by)? {
         return Ok(record.selectors.is_empty().then_some(Due::Forget));
     } else if !image.selectors(&History::default())?.is_empty() {
         return Ok(None);

@@ -247,7 +247,8 @@ def test_metrics_and_the_page_show_a_set_that_lacks_an_image(nodes, node, name):
         return [[samples(one).get(series) for series in names] for one in nodes]
 
     wait_for(lambda: [2, 1] in counts(), "the set's metrics", 10, 0.2)
-    pages = [node.registry().request("GET", f"/ui/sites{query}").body.decode() for query in ("", f"?set={name}")]
+    root = caller(add_user(node, name, "admin"), node)
+    pages = [expect(root.request("GET", f"/ui/sites{query}"), 200).body.decode() for query in ("", f"?set={name}")]
     assert ("1 not ready" in pages[0], "10.9.0.0/16" in pages[0], "<b>" in pages[0]) == (True, True, False)
     assert f"{name}:v2" in pages[1]
     admin(node, "route", "remove", "10.9.0.0/16")

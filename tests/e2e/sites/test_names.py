@@ -112,7 +112,8 @@ def test_an_image_id_that_no_registry_has_only_warns(gap, key):
     Path("pods.json").write_text(json.dumps({"items": [pod]}))
     status = near.admin("imageset", "apply", "pods", "-f", "pods.json", "--wait")
     assert {one["image"]: one["state"] for one in status["images"]} == {loaded: "skipped", "nginx:1.27": "ready"}
-    assert loaded in str(near.admin("snapshot", "export", "--key", key, "--imageset", "pods", "--to", "a.tar"))
+    done = run(*near.command("snapshot", "export", "--key", key, "--imageset", "pods", "--to", "a.tar"), check=False)
+    assert (done.returncode, f"no registry has {loaded}" in done.stderr) == (0, True), done
 
 
 def push_program(public, repository, tag):

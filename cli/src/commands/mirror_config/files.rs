@@ -65,6 +65,8 @@ pub(super) struct Entry {
     /// Its lines before the key, and after the settings.
     pub(super) before: &'static str,
     pub(super) after: String,
+    /// The tables below it, which are added where the file's own entry lacks them.
+    pub(super) children: Vec<Entry>,
 }
 
 pub(super) enum Content {
@@ -131,22 +133,17 @@ impl Client {
 pub(super) const PODMAN_FILE: &str = "registries.conf.d/argosy.conf";
 
 fn registry(target: &Target, mirror: &Mirror, is_blocked: bool) -> Entry {
-    let insecure = if target.is_https {
-        ""
-    } else {
-        "insecure = true\n"
-    };
-    let place = |prefix| {
-        format!(
-            "[[registry.mirror]]\nlocation = \"{}/{prefix}\"\n{insecure}",
-            target.host
-        )
+    let place = |prefix| Entry {
+        before: "[[registry.mirror]]\n",
+        key: format!("location = \"{}/{prefix}\"", target.host),
+        settings: Vec::from_iter((!target.is_https).then(|| "insecure = true".to_owned())),
+        ..Entry::default()
     };
     Entry {
         before: "\n[[registry]]\n",
         key: format!("location = \"{}\"", mirror.host),
         settings: Vec::from_iter(is_blocked.then(|| "blocked = true".to_owned())),
-        after: mirror.prefixes.iter().map(place).collect(),
+        children: mirror.prefixes.iter().map(place).collect(),
         ..Entry::default()
     }
 }

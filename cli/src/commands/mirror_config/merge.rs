@@ -29,7 +29,8 @@ impl Entry {
         let lines = lines
             .chain(self.settings.iter().map(String::as_str))
             .chain(self.after.lines());
-        lines.map(str::to_owned).collect()
+        let children = self.children.iter().flat_map(Entry::lines);
+        lines.map(str::to_owned).chain(children).collect()
     }
 
     /// Adds the entry, or the settings that the file's own lacks.
@@ -71,6 +72,21 @@ impl Entry {
             .iter()
             .filter(|setting| !own.contains(&name(setting)));
         lines.splice(start..start, lacking.cloned());
+        for child in &self.children {
+            let own = lines[start..].iter().map(|line| bare(line));
+            let own =
+                Vec::from_iter(own.take_while(|line| {
+                    !line.starts_with('[') || *line == bare(child.before).trim()
+                }));
+            if !own.contains(&bare(&child.key)) {
+                let end = start
+                    + own
+                        .iter()
+                        .rposition(|line| !line.is_empty())
+                        .map_or(0, |last| last + 1);
+                lines.splice(end..end, child.lines());
+            }
+        }
     }
 }
 
@@ -252,6 +268,23 @@ mod tests {
             parsed["host"]["https://own"]["client"].as_str(),
             Some("me.pem")
         );
+    }
+
+    #[test]
+    fn an_edited_registry_gains_the_mirrors_that_it_lacks() {
+        let wanted = written(Client::Podman, None, "own", &["a.io", "b.io"], false) + "# Mine.\n";
+        let edited = wanted.replace("[[registry.mirror]]\nlocation = \"own/a.io\"\n", "");
+        assert_ne!(edited, wanted);
+        for existing in [&edited, &wanted] {
+            let merged = written(
+                Client::Podman,
+                Some(existing),
+                "own",
+                &["a.io", "b.io"],
+                false,
+            );
+            assert_eq!(merged, wanted);
+        }
     }
 
     #[test]

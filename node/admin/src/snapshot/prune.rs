@@ -62,10 +62,8 @@ impl PrunePlan<'_> {
         listed: &Repository,
         pruning: &mut Pruning,
     ) -> Result<()> {
-        let (view, tags) = (
-            self.view,
-            &self.tags[self.tags.partition_point(|tag| tag.repository < *name)..],
-        );
+        let view = self.view;
+        let tags = &self.tags[self.tags.partition_point(|tag| tag.repository < *name)..];
         let tags = Vec::from_iter(
             tags.iter()
                 .take_while(|tag| tag.repository == *name)

@@ -13,7 +13,7 @@ use proto::resource::SyncRun;
 use super::run::{fail, tolerate};
 use super::worker::Worker;
 use crate::copy::Copier;
-use crate::{Destination as _, MirrorError, Result, Source as _, optional};
+use crate::{Destination as _, MirrorError, Result, Source as _, optional, rule_scope};
 
 pub(super) const DELETES: [&str; 3] = ["tag.delete", "manifest.delete", "manifest.collect"];
 
@@ -148,23 +148,10 @@ impl Worker {
         Ok(())
     }
 
-    /// The source's repositories that the rule copies to this one: with the stripped prefix, and without.
     pub(super) fn sources_of(&self, name: &RepositoryName) -> Vec<RepositoryName> {
-        let rest = name
-            .as_str()
-            .strip_prefix(&format!("{}/", self.rule.add_prefix))
-            .unwrap_or(name.as_str());
-        let names = [
-            rest.to_owned(),
-            format!("{}/{rest}", self.rule.strip_prefix),
-        ]
-        .into_iter()
-        .flat_map(|text| RepositoryName::parse(&text));
-        names
-            .filter(|from| {
-                self.wants(from.as_str()) && self.pair(from).is_ok_and(|pair| pair.to == *name)
-            })
-            .collect()
+        let mut sources = rule_scope::sources(&self.rule, name);
+        sources.retain(|from| self.pair(from).is_ok());
+        sources
     }
 
     fn owns(&self, name: &RepositoryName, tag: &Tag) -> Result<bool> {

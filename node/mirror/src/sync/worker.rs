@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use metadata::ids::LogIndex;
 use metadata::log;
 use metadata::resource::{self, Stored};
-use oci::{Algorithm, Digest, Reference, RepositoryName, glob_matches};
+use oci::{Algorithm, Digest, Reference, RepositoryName};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Job, JobProgress, Pacer, Shutdown, Turns};
 
@@ -18,7 +18,7 @@ use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
 use crate::remote::Remote;
-use crate::{MirrorError, Result};
+use crate::{MirrorError, Result, rule_scope};
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -254,29 +254,15 @@ impl Worker {
     }
 
     pub(super) fn wants(&self, repository: &str) -> bool {
-        self.rule
-            .repositories
-            .iter()
-            .any(|pattern| glob_matches(pattern, repository))
+        rule_scope::wants(&self.rule, repository)
     }
 
     pub(super) fn wants_tag(&self, tag: &str) -> bool {
-        self.rule.tags.is_empty()
-            || self
-                .rule
-                .tags
-                .iter()
-                .any(|pattern| glob_matches(pattern, tag))
+        rule_scope::wants_tag(&self.rule, tag)
     }
 
     pub(super) fn pair(&self, from: &RepositoryName) -> Result<Pair> {
-        let stripped = from
-            .as_str()
-            .strip_prefix(&format!("{}/", self.rule.strip_prefix))
-            .unwrap_or(from.as_str());
-        let to = RepositoryName::parse(
-            format!("{}/{stripped}", self.rule.add_prefix).trim_start_matches('/'),
-        )?;
+        let to = RepositoryName::parse(&rule_scope::destination(&self.rule, from))?;
         if !self.rule.is_push {
             self.cache.require_pushable(&to)?;
         }

@@ -1,0 +1,45 @@
+//! The names that a sync rule selects.
+
+use oci::{RepositoryName, Tag, glob_matches};
+use proto::resource::SyncRule;
+
+pub(crate) fn wants(rule: &SyncRule, repository: &str) -> bool {
+    rule.repositories
+        .iter()
+        .any(|pattern| glob_matches(pattern, repository))
+}
+
+pub(crate) fn wants_tag(rule: &SyncRule, tag: &str) -> bool {
+    rule.tags.is_empty() || rule.tags.iter().any(|pattern| glob_matches(pattern, tag))
+}
+
+/// The name at the destination, which may be invalid.
+pub(crate) fn destination(rule: &SyncRule, from: &RepositoryName) -> String {
+    let stripped = from
+        .as_str()
+        .strip_prefix(&format!("{}/", rule.strip_prefix))
+        .unwrap_or(from.as_str());
+    format!("{}/{stripped}", rule.add_prefix)
+        .trim_start_matches('/')
+        .to_owned()
+}
+
+/// The source's repositories that the rule copies to `name`: with the stripped prefix, and without.
+pub(crate) fn sources(rule: &SyncRule, name: &RepositoryName) -> Vec<RepositoryName> {
+    let rest = name
+        .as_str()
+        .strip_prefix(&format!("{}/", rule.add_prefix))
+        .unwrap_or(name.as_str());
+    [rest.to_owned(), format!("{}/{rest}", rule.strip_prefix)]
+        .into_iter()
+        .flat_map(|text| RepositoryName::parse(&text))
+        .filter(|from| wants(rule, from.as_str()) && destination(rule, from) == name.as_str())
+        .collect()
+}
+
+/// Whether the rule would copy this image here, if its source had it.
+pub(crate) fn pulls(rule: &SyncRule, name: &RepositoryName, tag: Option<&Tag>) -> bool {
+    !rule.is_push
+        && !sources(rule, name).is_empty()
+        && tag.is_none_or(|tag| wants_tag(rule, tag.as_str()))
+}
