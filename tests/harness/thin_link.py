@@ -111,8 +111,9 @@ def thin_link() -> Iterator[ThinLink]:
 
 
 @contextlib.contextmanager
-def far_edge(settings: str = "") -> Iterator[tuple[Any, Any, ThinLink]]:
+def far_edge(settings: str = "", round_trip_seconds: float = 0) -> Iterator[tuple[Any, Any, ThinLink]]:
     """A node of the region `hub`, an edge of the region `far`, and the line between them."""
     with thin_link() as link, Regions(["hub", "far"], settings, link) as cluster:  # type: ignore[arg-type]
+        link.round_trip_seconds = round_trip_seconds
         form(cluster, ["hub"], ["far"])
         yield cluster.nodes[0], cluster.nodes[1], link

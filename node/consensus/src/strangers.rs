@@ -96,8 +96,10 @@ impl RaftNode {
                     && !facts::is_removed(&*self.state, node)?,
             )
         };
+        // A node that waits to be added knows nobody, and its barrier would only delay a probe that may have come far.
         let is_forgotten = caller.is_registered
             && self.has_joined()
+            && self.has_record(self.options.node)
             && is_unknown()?
             && self.barrier(runtime::now() + BARRIER_TIMEOUT).await.is_ok()
             && is_unknown()?;
