@@ -412,22 +412,6 @@ pub fn linked_blob(
     Ok(linked)
 }
 
-/// When a client last pushed or mounted a blob of a repository, or asked for it. The link is at least that old.
-///
-/// # Errors
-/// [`ViewError`].
-pub fn blob_touched_at(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: &Digest,
-) -> Result<Option<LogTime>, ViewError> {
-    let Some(repository) = repository(view, name)? else {
-        return Ok(None);
-    };
-    let link = scan::load::<LinkRecord>(view, &key::link(repository, digest))?;
-    Ok(link.map(|link| link.touched_at))
-}
-
 /// A blob, whichever repositories link it. For nodes among themselves, never for clients.
 ///
 /// # Errors

@@ -13,6 +13,7 @@ use metadata::placement::Topology;
 use metadata::profile::{BlobDuty, MAX_PLACE_BYTES};
 use metadata::query;
 use metadata::resource::{self, Invalid};
+use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 use proto::blob::Downloads;
 use proto::resource::Route;
@@ -107,6 +108,19 @@ fn nodes_in<'t>(topology: &'t Topology, region: &'t str) -> impl Iterator<Item =
     nodes.map(|(id, _)| *id)
 }
 
+/// An entry by which the repository had the blob: that of a manifest with it, or else the last one.
+fn linked_by(
+    view: &dyn MetadataView,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> std::result::Result<LogIndex, ViewError> {
+    let Some(manifest) = query::referencing(view, repository, digest, 1)?.pop() else {
+        return Ok(view.applied());
+    };
+    let record = query::manifest(view, repository, &manifest)?;
+    Ok(record.map_or(view.applied(), |record| record.pushed_at))
+}
+
 impl Registry {
     fn route_table(&self) -> Result<Arc<Table>> {
         let table = self.look(|view| {
@@ -182,17 +196,18 @@ impl Registry {
             return Ok(None);
         };
         let seen = self.look(|view| {
-            let linked_at = query::blob_touched_at(view, repository, digest)?;
+            let blob = query::blob(view, digest)?;
             Ok((
                 Topology::load(view)?,
-                query::blob(view, digest)?.zip(linked_at),
+                blob,
+                linked_by(view, repository, digest)?,
             ))
         })?;
-        let (topology, blob) = seen.value;
+        let (topology, blob, linked_by) = seen.value;
         let nodes = Vec::from_iter(nodes_in(&topology, &route.region));
-        let Some((blob, linked_at)) = blob.filter(|(blob, _)| {
-            blob.size_bytes > SMALL_BYTES && !nodes.contains(&self.log.node_id())
-        }) else {
+        let Some(blob) = blob
+            .filter(|blob| blob.size_bytes > SMALL_BYTES && !nodes.contains(&self.log.node_id()))
+        else {
             return Ok(None);
         };
         // Each blob has one node of the region, so that the caches there add up.
@@ -215,9 +230,7 @@ impl Registry {
             let verdict = routed.judge(offer.as_ref(), is_draining(&topology, node));
             let offer = offer.unwrap_or_default().0;
             // The log may bring a new blob slowly, or not at all.
-            let lacks_blob = offer.state.is_some_and(|state| {
-                state.applied < seen.revision.0 && state.log_time_ms <= linked_at.0
-            });
+            let lacks_blob = offer.state.is_some_and(|state| state.applied < linked_by.0);
             let obstacle = match verdict {
                 Verdict::Blocked(obstacle) => obstacle,
                 _ if lacks_blob => Obstacle::Behind,

@@ -110,13 +110,9 @@ impl Replication {
     /// This node's offer, with its state as of now.
     pub(crate) fn current_downloads(&self) -> Option<Downloads> {
         let mut offer = self.downloads(self.log.node_id())?.0;
-        let read = log::read(&*self.log, |view| {
-            Ok((view.applied(), query::time(view)?.0))
-        });
-        let (applied, log_time) = read.ok()?;
+        let applied = log::read(&*self.log, |view| Ok(view.applied())).ok()?;
         let state = offer.state.get_or_insert_default();
         state.applied = applied.0;
-        state.log_time_ms = log_time.0;
         state.unix_ms = self.shutdown.clock().unix_ms();
         Some(offer)
     }

@@ -88,10 +88,8 @@ impl Routed<'_> {
         let Some((offer, silence)) = offer.filter(|(_, silence)| *silence < SILENCE_MAX) else {
             return Verdict::Blocked(Obstacle::Unreachable);
         };
-        if let Some(obstacle) = self
-            .failure(offer, *silence)
-            .or(is_drained.then_some(Obstacle::Drained))
-        {
+        let drained = is_drained.then_some(Obstacle::Drained);
+        if let Some(obstacle) = drained.or(self.failure(offer, *silence)) {
             return Verdict::Blocked(obstacle);
         }
         match self.distrust(offer) {

@@ -50,7 +50,6 @@ fn lookups(state: &State) -> Costs {
         references(view, a, popular),
         linked_blob(view, a, base),
         blob(view, base),
-        blob_touched_at(view, a, base),
         live_holders(view, &[one]),
         ticket(view, ticket_id),
         open_ticket(view, ticket_id),
