@@ -19,6 +19,8 @@ use crate::output::{self, Format, printable};
 use crate::platforms::PlatformFlag;
 use crate::{plan, values};
 
+/// How long `--wait` expects an unreachable edge back: it may have just joined, or its link may flap.
+const EDGE_SILENCE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const REPLY_MAX_BYTES: usize = 256 << 20;
@@ -203,12 +205,18 @@ async fn wait(
     timeout: Duration,
 ) -> Result<ImageSetStatus, CommandError> {
     let (started, mut reported) = (Instant::now(), Instant::now());
+    let mut all_reached = started;
     loop {
         let set = fetch(endpoints, name, false)
             .await?
             .pop()
             .unwrap_or_default();
-        if (set.is_finished && set.edges.iter().all(|edge| edge.state != "fetching"))
+        let has_edge = |state| set.edges.iter().any(|edge| edge.state == state);
+        if !has_edge("unreachable") {
+            all_reached = Instant::now();
+        }
+        let expects_edge = has_edge("unreachable") && all_reached.elapsed() < EDGE_SILENCE_MAX;
+        if (set.is_finished && !has_edge("fetching") && !expects_edge)
             || started.elapsed() >= timeout
         {
             return Ok(fetch(endpoints, name, true)

@@ -30,6 +30,12 @@ def arrives(registry, name, tag, seconds=60):
     wait_for(lambda: tag in (registry.tags(name).json().get("tags") or []), f"{name}:{tag}", seconds, 0.2)
 
 
+def test_an_edge_is_added_across_a_long_round_trip():
+    with far_edge(round_trip_seconds=0.6) as (hub, edge, _):
+        image = hub.registry().image("app", "v1")
+        assert edge.registry().blob("app", sha256(image.config)).body == image.config
+
+
 @pytest.mark.full
 def test_layers_that_queue_on_a_thin_link_all_arrive():
     with far_edge() as (hub, edge, link):
@@ -193,6 +199,18 @@ def test_an_edge_that_is_cut_off_serves_the_last_whole_image_of_a_sets_tag(name)
         link.bytes_per_second = 0
         link.up()
         wait_for(lambda: pull("till").body == new["till"].body, "the new image", 30, 0.2)
+
+
+def test_waiting_for_a_set_outlasts_a_break_of_an_edges_link(name):
+    with far_edge() as (hub, _, link):
+        hub.registry().image("till", "v1")
+        Path("images.txt").write_text("till:v1")
+        link.down()
+        words = ["imageset", "apply", "shop", "-f", "images.txt", "--region", "far"]
+        admin(hub, *words)
+        wait_for(lambda: "unreachable" in str(admin(hub, "imageset", "status", "shop")), "the break shows", 20, 0.2)
+        link.down(2)
+        assert [edge["state"] for edge in admin(hub, *words, "--wait")["edges"]] == ["ready"]
 
 
 def test_an_edge_that_starts_behind_serves_its_cache():
