@@ -237,22 +237,19 @@ def test_files_mix_and_nothing_in_them_is_dropped_unsaid(node, name):
     admin(node, "imageset", "remove", name)
 
 
-def test_metrics_and_the_page_show_a_set_that_lacks_an_image(nodes, node, name):
-    node.registry().image(name, "v1")
-    assert apply(node, name, [f"{name}:v1", f"{name}:v2"], "--wait").returncode == 1
-    admin(node, "route", "add", "10.9.0.0/16", "--region", "<b>")
-
-    def counts():
-        names = [f'argosy_imageset_{what}{{set="{name}"}}' for what in ("images", "failed_images")]
-        return [[samples(one).get(series) for series in names] for one in nodes]
-
-    wait_for(lambda: [2, 1] in counts(), "the set's metrics", 10, 0.2)
-    root = caller(add_user(node, name, "admin"), node)
-    pages = [expect(root.request("GET", f"/ui/sites{query}"), 200).body.decode() for query in ("", f"?set={name}")]
-    assert ("1 not ready" in pages[0], "10.9.0.0/16" in pages[0], "<b>" in pages[0]) == (True, True, False)
-    assert f"{name}:v2" in pages[1]
-    admin(node, "route", "remove", "10.9.0.0/16")
-    admin(node, "imageset", "remove", name)
+def test_metrics_and_the_page_show_a_set_that_lacks_an_image(name):
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        root = caller(add_user(node, "root", "admin"), node)
+        root.image("app", "v1")
+        assert apply(node, name, ["app:v1", "app:v2"], "--wait").returncode == 1
+        counts = [samples(node)[f'argosy_imageset_{what}{{set="{name}"}}'] for what in ("images", "failed_images")]
+        assert counts == [2, 1]
+        admin(node, "route", "add", "10.9.0.0/16", "--region", "<b>")
+        admin(node, "auth", "enable")
+        sites, one = (expect(root.request("GET", f"/ui/sites{query}"), 200).body for query in ("", f"?set={name}"))
+        assert [text in sites for text in (b"1 not ready", b"10.9.0.0/16", b"<b>")] == [True, True, False]
+        assert b"app:v2" in one
 
 
 def test_bad_input_changes_nothing_and_no_pod_chooses_an_upstream(node, name):

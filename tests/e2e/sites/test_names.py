@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.balancers import FORWARDS_TCP, balancer
+from harness.balancers import FORWARDS_TCP, SOURCE, balancer
 from harness.cluster import Cluster, wait_for
 from harness.engine import isolated_machine
 from harness.fleet import Fleet
@@ -113,7 +113,7 @@ def test_an_image_id_that_no_registry_has_only_warns(gap, key):
     status = near.admin("imageset", "apply", "pods", "-f", "pods.json", "--wait")
     assert {one["image"]: one["state"] for one in status["images"]} == {loaded: "skipped", "nginx:1.27": "ready"}
     done = run(*near.command("snapshot", "export", "--key", key, "--imageset", "pods", "--to", "a.tar"), check=False)
-    assert (done.returncode, f"no registry has {loaded}" in done.stderr) == (0, True), done
+    assert (done.returncode, f"{loaded}, so the snapshot leaves that out" in done.stderr) == (0, True), done
 
 
 def push_program(public, repository, tag):
@@ -143,7 +143,7 @@ def test_a_chart_runs_behind_haproxy_with_a_route_and_an_upstream(key, name, tmp
 
         machine = stack.enter_context(isolated_machine())
         fleet = stack.enter_context(Fleet(tmp_path, address=machine.address))
-        hub = fleet.init("--region", "main", "--load-balancer", machine.address)
+        hub = fleet.init("--region", "main", "--load-balancer", SOURCE)
         hub.start()
         hub.wait_ready()
         edge = fleet.join("--edge", "--region", "hall")

@@ -8,7 +8,7 @@ import secrets
 
 import pytest
 
-from harness.balancers import FORWARDS_TCP, TERMINATE_TLS, balancer
+from harness.balancers import FORWARDS_TCP, SOURCE, TERMINATE_TLS, balancer
 from harness.cluster import wait_for
 from harness.engine import NAME, isolated_machine
 from harness.fleet import Fleet
@@ -27,7 +27,7 @@ class Site:
     def __init__(self, stack, directory, bucket_address=None):
         self.machine = machine = stack.enter_context(isolated_machine())
         self.fleet = fleet = stack.enter_context(Fleet(directory, address=machine.address))
-        self.hub = fleet.init("--region", "main", "--load-balancer", machine.address)
+        self.hub = fleet.init("--region", "main", "--load-balancer", SOURCE)
         self.hub.environment["ARGOSY__TELEMETRY__ACCESS_LOG"] = "all"
         if bucket_address:
             store = stack.enter_context(object_store(directory, "minio", bucket_address(machine)))

@@ -29,7 +29,11 @@ def routed():
         admin(hub, "route", "add", "10.4.0.0/16", "--region", "asia")
         image = registry.image("app", "v1", [LAYER])
         wait_for(lambda: all(not node["obstacle"] for node in explain(hub)["nodes"]), "both edges", 20)
-        wait_for(lambda: download(registry).status == 307, "an edge that knows the layer", 20)
+        # Both edges have to know the layer, and the hub learns that from a ping.
+        for edge in cluster.nodes[1:]:
+            admin(hub, "member", "drain", edge.id)
+            wait_for(lambda: download(registry).status == 307, "a redirect to the other edge", 20)
+            admin(hub, "member", "drain", edge.id, "--undo")
         yield cluster, registry, image
 
 
@@ -44,13 +48,6 @@ def download(registry, data=LAYER, name="app", headers=CLIENT):
 def target(cluster, response):
     url = urlsplit(expect(response, 307).header("Location"))
     return next(node for node in cluster.nodes if node.host == url.netloc), f"{url.path}?{url.query}"
-
-
-def redirected(cluster, registry):
-    """After a change, the hub serves the newest layer itself until a ping shows that an edge has kept up."""
-    responses = []
-    wait_for(lambda: responses.append(download(registry)) or responses[-1].status == 307, "a redirect", 20)
-    return target(cluster, responses[-1])
 
 
 def test_a_crowd_gets_a_layer_from_the_edge_and_it_crosses_once(routed):
@@ -72,7 +69,7 @@ def test_a_crowd_gets_a_layer_from_the_edge_and_it_crosses_once(routed):
 
 def test_the_url_opens_one_blob_and_stays_out_of_the_logs(routed):
     cluster, registry, image = routed
-    edge, path = redirected(cluster, registry)
+    edge, path = target(cluster, download(registry))
     signature, stranger = path.partition("=")[2], caller(None, edge)
     assert stranger.request("GET", path, {"Range": "bytes=5-9"}).body == LAYER[5:10]
     for other in (path.replace(sha256(LAYER), sha256(image.config)), path.replace("/app/", "/b/"), path[:-4]):
@@ -106,16 +103,16 @@ def test_mistakes_in_routes_are_named(routed):
 
 def test_redirects_leave_a_drained_node(routed):
     cluster, registry, _ = routed
-    first, _ = redirected(cluster, registry)
+    first, _ = target(cluster, download(registry))
     admin(cluster.nodes[0], "member", "drain", first.id)
-    assert redirected(cluster, registry)[0] is not first
+    assert target(cluster, download(registry))[0] is not first
     assert "it is drained" in str(explain(cluster.nodes[0]))
     admin(cluster.nodes[0], "member", "drain", first.id, "--undo")
 
 
 def test_redirects_leave_a_node_that_hangs(routed):
     cluster, registry, _ = routed
-    first, _ = redirected(cluster, registry)
+    first, _ = target(cluster, download(registry))
     first.pause()
     try:
         wait_for(lambda: target(cluster, download(registry))[0] is not first, "the other edge", 30)
@@ -128,7 +125,7 @@ def test_redirects_leave_a_dead_node(routed):
     cluster, registry, _ = routed
     for edge in cluster.nodes[1:]:
         edge.kill()
-    series = 'argosy_redirects_total{target="node",outcome="unreachable"}'
+    series = 'argosy_redirects_total{outcome="unreachable",target="node"}'
     wait_for(lambda: download(registry).body == LAYER and series in samples(cluster.nodes[0]), "no redirect", 30, 0.2)
 
 
