@@ -162,8 +162,9 @@ def test_a_chart_runs_behind_haproxy_with_a_route_and_an_upstream(key, name, tmp
         wait_for(lambda: fleet.status(hub, f"/v2/acme/web/blobs/{layer}") == 307, "a redirect", 20)
 
         ctr = ["ctr", "--address", machine.directory / "containerd.sock"]
+        pull = ["images", "pull", "--snapshotter=native", "--hosts-dir", tmp_path / "mirror-config"]
         for number, (image, word) in enumerate(images):
-            machine.run(*ctr, "images", "pull", "--snapshotter=native", "--hosts-dir", tmp_path / "mirror-config", image)
+            machine.run(*ctr, *pull, image)
             assert word in machine.run(*ctr, "run", "--rm", "--snapshotter=native", image, number, "cat", "/salt")
             assert word in machine.docker("run", "--rm", "--network=none", image)
         assert len(re.findall(r'method="GET" path="/v2/hub/\S*/blobs/\S* status=200', edge.log.read_text())) == 6
