@@ -119,12 +119,12 @@ impl Front {
         found: Seen<ManifestInfo>,
         body: Option<Bytes>,
     ) -> Result<Response, HttpError> {
-        self.admit_pull(head, repository, (reference, found.value.digest), upstream)
-            .await?;
+        // First, because the current image's signature may not have arrived either.
         if let Some(tag) = reference.tag()
-            && let Some((former, lag)) =
-                self.registry
-                    .former_image(&head.caller, repository, tag, found.value.digest)?
+            && let Some((former, lag)) = self
+                .registry
+                .former_image(&head.caller, repository, tag, found.value.digest)
+                .await?
             && self
                 .admit_pull(head, repository, (reference, former.value), upstream)
                 .await
@@ -151,6 +151,8 @@ impl Front {
                 .insert(http::header::WARNING, value(&warning));
             return Ok(response);
         }
+        self.admit_pull(head, repository, (reference, found.value.digest), upstream)
+            .await?;
         respond(head, &found, body)
     }
 

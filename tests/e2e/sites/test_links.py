@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import artifacts
+from harness import artifacts, pki, signatures
 from harness.cluster import Cluster, wait_for
 from harness.probes import admin, samples
 from harness.registry import in_parallel, sha256
@@ -178,24 +178,32 @@ def test_an_edge_evicts_builds_before_the_image_in_use_and_its_signature():
 def test_an_edge_that_is_cut_off_serves_the_last_whole_image_of_a_sets_tag(name):
     with far_edge() as (hub, edge, link):
         old = {one: hub.registry().image(one, "stable") for one in ("till", "deleted", "other")}
+        signer = pki.issue(Path.cwd(), "cosign")
+        signatures.cosign(hub.registry(), "till", {"digest": old["till"].digest}, signer)
+        admin(hub, "signature", "set", "till", "--key", signatures.public_key(signer), "--require")
         Path("images.txt").write_text("till:stable\ndeleted:stable")
         admin(hub, "imageset", "apply", "shop", "-f", "images.txt", "--region", "far", "--wait")
         admin(hub, "edge", "warm", "other:stable", "--wait")
         link.bytes_per_second = 100_000
         new = {one: hub.registry().image(one, "stable", [random.randbytes(20 * MIB)]) for one in old}
         admin(hub, "manifest", "delete", f"deleted@{old['deleted'].digest}")
-        revision = {"Argosy-Min-Revision": hub.registry().manifest("till", "stable").header("Argosy-Revision")}
+        revision = {"Argosy-Min-Revision": hub.registry().manifest("other", "stable").header("Argosy-Revision")}
 
         def pull(repository, headers=None):
             return edge.registry().request("GET", f"/v2/{repository}/manifests/stable", headers or {})
 
-        wait_for(lambda: pull("till", revision).body == new["till"].body, "the new tag at the edge", 30)
+        wait_for(lambda: pull("other", revision).body == new["other"].body, "the new tag at the edge", 30)
         link.down()
         wait_for(lambda: pull("till").body == old["till"].body, "the earlier image", 30, 0.2)
         assert pull("till").header("Warning").startswith("110")
         assert [edge.registry().blob("till", sha256(one)).body for one in old["till"].layers] == old["till"].layers
-        assert pull("till", revision).body == new["till"].body
+        # The new image is not signed yet.
+        assert pull("till", revision).status == 403
         assert [pull(one).body for one in ("deleted", "other")] == [new["deleted"].body, new["other"].body]
+        edge.restart()
+        wait_for(lambda: pull("till").body == old["till"].body, "the earlier image after a restart", 10, 0.2)
+        assert edge.registry().blob("till", sha256(old["till"].config)).body == old["till"].config
+        signatures.cosign(hub.registry(), "till", {"digest": new["till"].digest}, signer)
         link.bytes_per_second = 0
         link.up()
         wait_for(lambda: pull("till").body == new["till"].body, "the new image", 30, 0.2)

@@ -1,6 +1,6 @@
 //! The earlier image of a set's tag, which an edge keeps and serves until the new one is whole.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use metadata::query::{self, Attachments};
 use metadata::record::TagChange;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Platforms, RepositoryName, Tag};
-use replication::cache::Cache;
 
 use crate::{Caller, Lag, ReadLevel, Registry, Result, Seen};
 
@@ -25,7 +24,7 @@ pub(super) type HeldTags = HashMap<(RepositoryName, Tag), Platforms>;
 
 fn is_whole(
     view: &dyn MetadataView,
-    cache: &Cache,
+    has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
     (name, digest): (&RepositoryName, Digest),
     platforms: &Platforms,
 ) -> Read<bool> {
@@ -37,15 +36,17 @@ fn is_whole(
         platforms,
         MANIFESTS_MAX,
     )?;
-    let mut blobs = image.manifests.iter().flat_map(|(.., named)| &named.blobs);
-    Ok(blobs.all(|blob| cache.contains(blob))
-        && imageset::lacking(view, name, digest, platforms)?.is_empty())
+    let blobs = image
+        .manifests
+        .into_iter()
+        .flat_map(|(.., named)| named.blobs);
+    Ok(has_all(blobs.collect()) && imageset::lacking(view, name, digest, platforms)?.is_empty())
 }
 
 /// The last image of a tag that is whole here, with the change that replaced it. `None` if that is its current one.
 pub(super) fn former(
     view: &dyn MetadataView,
-    cache: &Cache,
+    has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
     (name, tag): (&RepositoryName, &Tag),
     platforms: &Platforms,
 ) -> Read<Option<(Digest, TagChange)>> {
@@ -53,7 +54,7 @@ pub(super) fn former(
     for change in query::tag_history(view, name, tag, MOVES_MAX)? {
         // Whoever deletes a tag takes its images back.
         let Some(digest) = change.digest else { break };
-        if is_whole(view, cache, (name, digest), platforms)? {
+        if is_whole(view, has_all, (name, digest), platforms)? {
             return Ok(successor.map(|successor| (digest, successor)));
         }
         successor = Some(change);
@@ -62,12 +63,39 @@ pub(super) fn former(
 }
 
 impl Registry {
+    fn held_platforms(&self, name: &RepositoryName, tag: &Tag) -> Option<Platforms> {
+        let held = self
+            .warming
+            .held_tags
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        held.get(&(name.clone(), tag.clone())).cloned()
+    }
+
+    /// Those of a tag's images, current and earlier, that are on this node's disk.
+    async fn stored_blobs(
+        &self,
+        tag: (&RepositoryName, &Tag),
+        platforms: &Platforms,
+    ) -> Result<BTreeSet<Digest>> {
+        let (mut named, mut stored) = (BTreeSet::new(), BTreeSet::new());
+        let mut collect = |blobs| {
+            named.extend(blobs);
+            false
+        };
+        self.look(|view| former(view, &mut collect, tag, platforms))?;
+        for blob in named {
+            stored.extend(self.blobs.stat(&blob).await.ok().flatten().map(|_| blob));
+        }
+        Ok(stored)
+    }
+
     /// The image to serve in place of `current`, whose blobs this edge lacks and cannot fetch. Only for a tag of a set that it
     /// holds, and where the caller accepts a state as old as the tag's move.
     ///
     /// # Errors
     /// The state cannot be read.
-    pub fn former_image(
+    pub async fn former_image(
         &self,
         caller: &Caller,
         name: &RepositoryName,
@@ -80,19 +108,23 @@ impl Registry {
         {
             return Ok(None);
         }
-        let held = self
-            .warming
-            .held_tags
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        let Some(platforms) = held.get(&(name.clone(), tag.clone())).cloned() else {
+        let Some(platforms) = self.held_platforms(name, tag) else {
             return Ok(None);
         };
-        drop(held);
+        let cache = self.replication.cache();
+        // The cache lists its blobs only once it has reached the cluster after a start.
+        let on_disk = match cache.status() {
+            Some(_) => BTreeSet::new(),
+            None => self.stored_blobs((name, tag), &platforms).await?,
+        };
+        let has = |blob: &Digest| cache.contains(blob) || on_disk.contains(blob);
         let seen = self.look(|view| match query::tag(view, name, tag)? {
-            Some(record) if record.digest == current => {
-                former(view, self.replication.cache(), (name, tag), &platforms)
-            }
+            Some(record) if record.digest == current => former(
+                view,
+                &mut |blobs| blobs.iter().all(has),
+                (name, tag),
+                &platforms,
+            ),
             _ => Ok(None),
         })?;
         let Some((digest, moved)) = seen.value else {

@@ -109,7 +109,11 @@ fn wanted(
                 RepositoryName::parse(&member.body.repository),
                 Tag::parse(&member.body.tag),
             ) {
-                if let Some((digest, _)) = former(view, cache, (&repository, &tag), &platforms)? {
+                let mut has_all =
+                    |blobs: Vec<Digest>| blobs.iter().all(|blob| cache.contains(blob));
+                if let Some((digest, _)) =
+                    former(view, &mut has_all, (&repository, &tag), &platforms)?
+                {
                     earlier.push(blobs_of(
                         view,
                         &[EdgeImage::new(
@@ -160,6 +164,10 @@ pub(super) fn start(registry: &Arc<Registry>) {
     registry.shutdown.background("hold image sets", async move {
         let cache = replication.cache();
         let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
+        // An edge that starts cut off cannot open its cache. The job below reports a failure.
+        if let Some(edge) = owner.upgrade().filter(|edge| edge.sets_version().is_some()) {
+            drop(edge.read_sets().await);
+        }
         while owner.strong_count() > 0 && !cache.is_open().await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -244,33 +252,35 @@ impl Registry {
             .value
     }
 
+    /// Also notes their tags, for [`Registry::former_image`].
+    async fn read_sets(self: &Arc<Self>) -> Result<Vec<Wanted>> {
+        let registry = self.clone();
+        let read = runtime::blocking(move || {
+            let (cache, mut tags) = (registry.replication.cache(), HeldTags::new());
+            let sets =
+                registry.look(|view| wanted(view, cache, registry.log.node_id(), &mut tags))?;
+            *registry
+                .warming
+                .held_tags
+                .write()
+                .unwrap_or_else(PoisonError::into_inner) = tags;
+            Ok(sets.value)
+        });
+        read.await
+            .map_err(|error| RegistryError::Internal(error.to_string()))?
+    }
+
     /// A set that does not fit beside the older ones keeps what it has here, and gets no more.
     async fn hold_sets<'r>(
         self: &Arc<Self>,
         cache: &'r Cache,
         hold: &mut Option<Hold<'r>>,
     ) -> Result<Vec<Wanted>> {
-        let held_tags = || {
-            self.warming
-                .held_tags
-                .write()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let mut sets = self.read_sets().await?;
         if self.sets_version().is_none() {
             *hold = None;
-            held_tags().clear();
             return Ok(Vec::new());
         }
-        let registry = self.clone();
-        let read = runtime::blocking(move || {
-            let (cache, mut tags) = (registry.replication.cache(), HeldTags::new());
-            let sets = registry.look(|view| wanted(view, cache, registry.log.node_id(), &mut tags));
-            sets.map(|sets| (sets.value, tags))
-        });
-        let (mut sets, tags) = read
-            .await
-            .map_err(|error| RegistryError::Internal(error.to_string()))??;
-        *held_tags() = tags;
         let mut held = BTreeMap::new();
         for set in &mut sets {
             set.fits = fits(cache, &held, held.values().sum(), &set.blobs)
