@@ -77,10 +77,11 @@ impl ImageList {
         // Its error has ended the YAML early.
         list.images.extend(text.finish()?);
         parsed?;
-        if list.images.is_empty() && list.running.is_empty() && list.likely.is_empty() {
-            return Err("it names no image".to_owned());
-        }
         Ok(list)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.images.is_empty() && self.running.is_empty() && self.likely.is_empty()
     }
 
     /// Returns the images that it has removed.

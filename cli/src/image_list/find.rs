@@ -69,6 +69,25 @@ impl Finder<'_> {
         }
     }
 
+    /// Whether the image has its tag in a key beside it, so that `latest` would be a wrong guess.
+    fn with_sibling_tag(&mut self, map: &Node, image: &Node) -> bool {
+        let tag = ["tag", "version"]
+            .into_iter()
+            .find_map(|key| text_of(map, key));
+        let is_bare = |name: &&str| !name.rsplit('/').next().unwrap_or(name).contains(':');
+        let Some((name, tag)) = text_of(map, "image").filter(is_bare).zip(tag) else {
+            return false;
+        };
+        let parent = text_of(map, "repository")
+            .filter(|_| !name.contains('/'))
+            .map(|parent| format!("{parent}/"));
+        match ImageName::parse(&format!("{}{name}:{tag}", parent.unwrap_or_default())) {
+            Ok(likely) => self.note_likely(&likely, image.line),
+            Err(_) => self.list.skipped.extend([image.line]),
+        }
+        true
+    }
+
     fn note_likely(&mut self, image: &ImageName, line: usize) {
         self.list.likely.entry(image.to_string()).or_insert(line);
     }
@@ -209,6 +228,7 @@ impl Finder<'_> {
                 for (key, value) in node.entries() {
                     match variable.filter(|_| key == "value") {
                         Some(variable) => self.below(variable, value, true)?,
+                        None if key == "image" && self.with_sibling_tag(node, value) => {}
                         None => self.entry(key, value)?,
                     }
                 }

@@ -24,7 +24,7 @@ fn is_part_of_name(letter: char) -> bool {
 /// `label` is the key, variable or flag before the word.
 fn image(label: &str, word: &str) -> Option<ImageName> {
     let word = word.trim_end_matches(['.', '}']);
-    let (path, _) = word.rsplit_once(':')?;
+    let (path, _) = word.rsplit_once(':').unwrap_or((word, ""));
     if word.contains("://") && !word.starts_with("docker://") && !word.starts_with("oci://") {
         return None;
     }
@@ -33,7 +33,13 @@ fn image(label: &str, word: &str) -> Option<ImageName> {
         return Some(image);
     };
     // The colon may be that of a port.
-    let is_tagged = !word[path.len()..].contains('/');
+    if path == word || word[path.len()..].contains('/') {
+        let is_labelled = label
+            .trim_end_matches(':')
+            .to_ascii_lowercase()
+            .ends_with("image");
+        return (is_labelled && image.host.is_some()).then_some(image);
+    }
     let is_version = tag
         .as_str()
         .contains(|letter: char| letter.is_ascii_digit())
@@ -43,15 +49,15 @@ fn image(label: &str, word: &str) -> Option<ImageName> {
     } else {
         names_image(label) || (path.contains('/') && is_version)
     };
-    (is_tagged && is_likely).then_some(image)
+    is_likely.then_some(image)
 }
 
-/// Only names with a tag or a digest count.
+/// A name without a tag or a digest counts only with a host, and after a label that ends in "image".
 pub(super) fn images(label: &str, text: &str) -> Vec<ImageName> {
     let mut found = Vec::new();
     let lines = text
         .lines()
-        .filter(|line| line.contains(':') && !line.trim_start().starts_with('#'));
+        .filter(|line| line.contains([':', '/']) && !line.trim_start().starts_with('#'));
     for line in lines {
         // The name of a whole file says little about each of its lines.
         let mut before = if text.contains('\n') { "" } else { label };

@@ -232,6 +232,9 @@ def test_files_mix_and_nothing_in_them_is_dropped_unsaid(node, name):
     assert attempt(node, *words, "--strict").returncode == 1
     assert f"left out {app}:v2, which looks like an image (chart.yaml, line 4)" in attempt(node, *words).stderr
     assert list(status(node, name)) == [f"{app}:v1", f"{app}:v3"]
+    Path("service.yaml").write_text("kind: Service\n")
+    assert attempt(node, *words, "-f", "service.yaml").returncode == 0
+    assert attempt(node, *words, "-f", "/dev/null").returncode == 2
     admin(node, *words, "--include-likely", "--strict", "--wait")
     assert list(status(node, name)) == [f"{app}:v1", f"{app}:v2", f"{app}:v3"]
     admin(node, "imageset", "remove", name)

@@ -55,6 +55,14 @@ impl Input {
         let mut excluded = vec![BTreeSet::new(); self.exclude.len()];
         for path in &self.file {
             let (source, mut list) = read_file(path)?;
+            if list.is_empty() {
+                let problem = printable(&format!("{source}: it names no image"));
+                // A chart has many such files. An empty pipe is a command that has failed.
+                if self.file.len() == 1 || !path.is_file() {
+                    return Err(CommandError::Usage(problem));
+                }
+                images.warnings.push(problem);
+            }
             for (pattern, excluded) in self.exclude.iter().zip(&mut excluded) {
                 excluded.extend(list.exclude(pattern));
             }

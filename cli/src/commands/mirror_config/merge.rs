@@ -57,7 +57,19 @@ impl Entry {
                 .map(|at| at + 1),
         };
         let Some(start) = found else {
-            lines.splice(range.end..range.end, self.lines());
+            // YAML needs the indentation of the entries beside it.
+            let indent = |line: &str| line.len() - line.trim_start().len();
+            let first = lines[range.clone()]
+                .iter()
+                .find(|line| !bare(line).is_empty());
+            let step = first
+                .filter(|_| !self.section.is_empty())
+                .map_or(2, |line| indent(line));
+            let added = self
+                .lines()
+                .into_iter()
+                .map(|line| " ".repeat(indent(&line) / 2 * step) + line.trim_start());
+            lines.splice(range.end..range.end, added);
             return;
         };
         let name = |line: &String| bare(line).split('=').next().map(str::to_owned);
@@ -72,19 +84,24 @@ impl Entry {
             .iter()
             .filter(|setting| !own.contains(&name(setting)));
         lines.splice(start..start, lacking.cloned());
-        for child in &self.children {
+        // Before the others, one of which may be an earlier place of this cluster.
+        for child in self.children.iter().rev() {
             let own = lines[start..].iter().map(|line| bare(line));
             let own =
                 Vec::from_iter(own.take_while(|line| {
                     !line.starts_with('[') || *line == bare(child.before).trim()
                 }));
             if !own.contains(&bare(&child.key)) {
-                let end = start
-                    + own
+                let settings = own
+                    .split(|line| line.starts_with('['))
+                    .next()
+                    .unwrap_or_default();
+                let at = start
+                    + settings
                         .iter()
                         .rposition(|line| !line.is_empty())
                         .map_or(0, |last| last + 1);
-                lines.splice(end..end, child.lines());
+                lines.splice(at..at, child.lines());
             }
         }
     }
@@ -285,6 +302,27 @@ mod tests {
             );
             assert_eq!(merged, wanted);
         }
+    }
+
+    #[test]
+    fn a_new_mirror_precedes_an_earlier_one() {
+        let edited =
+            written(Client::Podman, None, "own", &["a.io"], false).replace("own/a.io", "own/old");
+        let merged = written(Client::Podman, Some(&edited), "own", &["a.io"], false);
+        assert!(merged.find("own/a.io").unwrap() < merged.find("own/old").unwrap());
+    }
+
+    #[test]
+    fn yaml_keeps_its_indentation() {
+        let wide = |hosts| written(Client::K3s, None, "own", hosts, false).replace("  ", "    ");
+        let merged = written(
+            Client::K3s,
+            Some(&wide(&["a.io"])),
+            "own",
+            &["a.io", "b.io"],
+            false,
+        );
+        assert_eq!(merged, wide(&["a.io", "b.io"]));
     }
 
     #[test]
