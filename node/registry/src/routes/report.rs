@@ -44,7 +44,8 @@ fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     for target @ (node, url, verdict) in targets {
         match (obstacle(target), verdict) {
             (Some(obstacle), _) if is_idle => {
-                return vec![format!("{routes} redirects nobody, because of node {node} at {url}: {obstacle}")];
+                let proxied = if obstacle == Obstacle::BehindProxy { " who comes through the proxy" } else { "" };
+                return vec![format!("{routes} redirects nobody{proxied}, because of node {node} at {url}: {obstacle}")];
             }
             (Some(Obstacle::Drained), _) | (None, Verdict::Takes | Verdict::Blocked(_)) => {}
             (Some(obstacle), _) => {
