@@ -102,6 +102,17 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
     Ok(())
 }
 
+/// A warning if an imported set has put another registry's images where this upstream caches.
+fn foreign_import(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<Option<String>> {
+    let prefix = format!("{name}/");
+    let mut found = resource::select::<metadata::imageset::Origins, _>(view, None, 1, |origin| {
+        Some(origin.body).filter(|one| one.repository.starts_with(&prefix) && one.host != namespace)
+    })?;
+    Ok(found.pop().map(|one| {
+        format!("{} holds imported images of {}, which would be served as those of {namespace}; choose another name or --namespace", one.repository, one.host)
+    }))
+}
+
 fn require_unconfigured(cache: &Cache, name: &str) -> Result<()> {
     if cache.configured().is_some_and(|(taken, _)| taken == name) {
         return Err(AdminError::Precondition(format!(
@@ -280,6 +291,9 @@ impl Remotes {
         } else {
             upstream.namespace.to_lowercase()
         };
+        let foreign = self
+            .admin
+            .look(|view| foreign_import(view, &name, &upstream.namespace))?;
         let mut reset = None;
         let propose = |view: &dyn MetadataView| {
             let before = resource::get::<Upstreams>(view, &name)?;
@@ -293,6 +307,7 @@ impl Remotes {
         let mut prepared = self.admin.prepare(principal, propose).await?;
         let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));
         prepared.planner.warn(failure);
+        prepared.planner.warn(foreign);
         prepared.planner.note(reset);
         self.admin.commit(principal, prepared).await
     }

@@ -75,7 +75,7 @@ impl Policies {
         if !rules.can_refuse() {
             return Ok(Forecast::Allowed);
         }
-        let target = self.cache.cached_target(repository)?;
+        let target = self.cache.upstream_of(repository, reference)?;
         // A plan must not send an upstream a request for each tag.
         if target.is_some() && rules.require_signature() {
             return Ok(Forecast::Unknown);

@@ -246,7 +246,7 @@ impl Policies {
         reference: &Reference,
         digest: Digest,
     ) -> Result<Option<String>> {
-        let target = self.cache.cached_target(repository)?;
+        let target = self.cache.upstream_of(repository, reference)?;
         let pull = Pull {
             repository,
             digest,
@@ -312,7 +312,7 @@ impl Policies {
         reference: &Reference,
         digest: Digest,
     ) -> Result<(Option<String>, Option<bool>)> {
-        let target = self.cache.cached_target(repository)?;
+        let target = self.cache.upstream_of(repository, reference)?;
         let (pull, mut is_verified) = (
             Pull {
                 repository,
@@ -341,7 +341,7 @@ impl Policies {
             self.local.resolve(repository, reference).await?,
             self.rules(repository)?,
         );
-        let target = self.cache.cached_target(repository)?;
+        let target = self.cache.upstream_of(repository, reference)?;
         let pull = |digest| Pull {
             repository,
             digest,

@@ -126,6 +126,7 @@ impl Snapshots {
                     signer: &signer,
                     scope: &scope,
                     map: &map,
+                    cache: self.cache.as_deref(),
                 }
                 .plan(&mut inventory, set)
             })

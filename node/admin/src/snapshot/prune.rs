@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::DeleteManifest;
 use metadata::event;
+use metadata::event::CACHE_SUBJECT_PREFIX;
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, Attachments, browse};
 use metadata::view::MetadataView;
+use mirror::sync;
 use oci::{Digest, Reference, RepositoryName};
 
 use super::set_import::SetImport;
@@ -86,6 +88,9 @@ impl PrunePlan<'_> {
             let reference = Reference::Digest(*digest);
             let reason = match reasons.protecting_digest(*digest, Deleter::Pruning)? {
                 Some(set @ Reason::Set { .. }) => Some(format!("it is {set}")),
+                _ if self.is_pushed_referrer(name, digest)? => {
+                    Some("somebody else has stored it here".to_owned())
+                }
                 _ if self.set.is_some() => self.selector.other(name, reference.clone())?,
                 _ => None,
             };
@@ -99,7 +104,7 @@ impl PrunePlan<'_> {
                 || !query::referencing(view, name, digest, usize::MAX)?
                     .iter()
                     .all(|index| gone.contains(index))
-                || self.is_own(name, digest)? == Some(false)
+                || self.is_local(name, digest)?
                 || self.signs_local_image(name, digest, &gone)?
             {
                 kept.push(*digest);
@@ -197,12 +202,32 @@ impl PrunePlan<'_> {
             && query::manifest(self.view, name, &subject)?.is_some())
     }
 
+    fn is_pushed_referrer(&self, name: &RepositoryName, digest: &Digest) -> Result<bool> {
+        let record = query::manifest(self.view, name, digest)?;
+        Ok(record.is_some_and(|record| record.subject.is_some()) && self.is_local(name, digest)?)
+    }
+
     /// `None` once the audit log no longer says who stored it.
     fn is_own(&self, name: &RepositoryName, digest: &Digest) -> Result<Option<bool>> {
         let Some(record) = query::manifest(self.view, name, digest)? else {
             return Ok(None);
         };
         Ok(event::principal_at(self.view, record.pushed_at)?.map(|writer| writer == self.subject))
+    }
+
+    /// A sync rule or the cache has only copied a signature, so its withdrawal counts as for an imported one.
+    fn is_local(&self, name: &RepositoryName, digest: &Digest) -> Result<bool> {
+        let Some(record) = query::manifest(self.view, name, digest)? else {
+            return Ok(false);
+        };
+        let is_copy = |writer: &str| {
+            record.subject.is_some()
+                && [sync::SUBJECT_PREFIX, CACHE_SUBJECT_PREFIX]
+                    .iter()
+                    .any(|prefix| writer.starts_with(prefix))
+        };
+        let writer = event::principal_at(self.view, record.pushed_at)?;
+        Ok(writer.is_some_and(|writer| writer != self.subject && !is_copy(&writer)))
     }
 
     fn closure(

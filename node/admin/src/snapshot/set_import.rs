@@ -11,6 +11,7 @@ use metadata::imageset::{self, ImageSets, Members, SetVersions};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
+use mirror::cache::Cache;
 use oci::{Digest, Platforms, RepositoryName, Tag, host_prefix};
 use proto::resource::{ImageSet, SetMember, SetOrigin};
 
@@ -40,6 +41,7 @@ pub(super) struct Importer<'a> {
     pub(super) signer: &'a str,
     pub(super) scope: &'a Selection,
     pub(super) map: &'a PrefixMap,
+    pub(super) cache: Option<&'a Cache>,
 }
 
 fn entry<'r>(
@@ -141,10 +143,13 @@ impl Importer<'_> {
 
     fn add(&self, image: &SetImage, import: &mut SetImport) -> Result<()> {
         let repository = self.map.apply(&image.repository)?;
+        self.require_own_registry(&import.name, image, &repository)?;
         let platforms =
             Platforms::parse(&import.body.platforms).map_err(|error| Invalid(error.to_string()))?;
         let required = import.required.entry(repository.clone()).or_default();
         required.insert(image.digest);
+        // A repetition of the import brings it back.
+        import.is_new |= query::manifest(self.view, &repository, &image.digest)?.is_none();
         required.extend(imageset::lacking(
             self.view,
             &repository,
@@ -166,6 +171,33 @@ impl Importer<'_> {
         };
         import.members.insert(image.name.clone(), member);
         Ok(())
+    }
+
+    /// An upstream of the same name may stand for another registry here than at the source.
+    fn require_own_registry(
+        &self,
+        set: &str,
+        image: &SetImage,
+        repository: &RepositoryName,
+    ) -> Result<()> {
+        let host = image
+            .original
+            .as_ref()
+            .and_then(|name| name.split('/').next());
+        let Some((cache, host)) = self.cache.zip(host) else {
+            return Ok(());
+        };
+        let member = resource::get::<Members>(self.view, &imageset::member_name(set, &image.name))?;
+        match cache.mistaken_for(repository, host)? {
+            Some((upstream, registry)) if member.is_none() => {
+                Err(AdminError::Precondition(format!(
+                    "{} would be stored in {repository}, which the upstream {upstream} serves as an image of {registry}; import it with --map {upstream}={}",
+                    image.name,
+                    host_prefix(host)
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A key that may write only its own repositories must not take over `docker.io/library/nginx`.

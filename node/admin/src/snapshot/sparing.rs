@@ -57,18 +57,25 @@ impl<'a> Selector<'a> {
         Ok(other.map(|other| format!("{} selects it", selection::describe(&other))))
     }
 
-    /// `kept` has the manifests that would have been pruned.
+    /// `kept` has the manifests that would have been pruned. `changes` are sorted.
     pub(super) fn spare(
         &self,
         name: &RepositoryName,
         reference: &Reference,
         kept: &BTreeSet<(RepositoryName, Digest)>,
+        changes: &[TagChange],
     ) -> Result<Option<Note>> {
+        let is_moved = |tag| {
+            let at = changes.binary_search_by(|one| (&one.repository, &one.tag).cmp(&(name, &tag)));
+            at.is_ok_and(|at| changes[at].is_applied)
+        };
         let digest = match reference {
             Reference::Tag(tag) => query::tag(self.view, name, tag)?.map(|record| record.digest),
             // It goes with its tag, or stays with it.
             Reference::Digest(digest)
-                if !browse::tags_of(self.view, name, digest, 1)?.is_empty() =>
+                if !browse::tags_of(self.view, name, digest, usize::MAX)?
+                    .into_iter()
+                    .all(is_moved) =>
             {
                 None
             }

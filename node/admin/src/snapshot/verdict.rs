@@ -286,7 +286,7 @@ impl Job {
             for (name, reference, _) in &spared {
                 verdict
                     .selections
-                    .extend(selector.spare(name, reference, &kept)?);
+                    .extend(selector.spare(name, reference, &kept, &verdict.tags)?);
             }
         }
         // An image that stays keeps cosign's tags.

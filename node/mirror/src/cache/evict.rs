@@ -9,6 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::ids::LogTime;
+use metadata::imageset::{ImageSets, Keepers};
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Stored};
@@ -125,6 +126,30 @@ fn items(
     Ok(items)
 }
 
+/// Takes out what an imported set has too: nothing at a far site could fetch that again.
+fn take_imported(
+    view: &dyn MetadataView,
+    items: &mut Vec<Item>,
+) -> std::result::Result<Vec<Stored<CachedManifest>>, ViewError> {
+    let sets = resource::select::<ImageSets, _>(view, None, usize::MAX, |set| {
+        (!set.body.signer.is_empty()).then_some(set.name)
+    })?;
+    let mut imported = Vec::new();
+    for item in std::mem::take(items) {
+        let mut is_imported = false;
+        for set in sets.iter().filter(|_| item.is_in_set()) {
+            let keepers = Keepers::of(view, &item.repository)?.with_attachments(true);
+            is_imported |= keepers.only(set).manifest(item.digest)?.is_some();
+        }
+        if is_imported {
+            imported.push(item.record);
+        } else {
+            items.push(item);
+        }
+    }
+    Ok(imported)
+}
+
 impl Item {
     fn is_in_set(&self) -> bool {
         matches!(self.protection, Some(Reason::Set { .. }))
@@ -163,11 +188,15 @@ impl Cache {
         Ok(statuses)
     }
 
-    /// Evicts everything of an upstream, and returns how many manifests that was.
+    /// Evicts everything of an upstream that no import has brought too, and returns how many manifests that was.
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
         let mut items = self.items(upstream).await?;
         let count = items.len();
         items.retain(|item| !matches!(item.protection, Some(Reason::Immutable { .. })));
+        for record in self.local.look(|view| take_imported(view, &mut items))? {
+            let forget = resource::delete::<Cached>(&record.name, Some(record.revision));
+            drop(self.local.propose(forget).await?);
+        }
         let (kept, others) = items.into_iter().partition(Item::is_in_set);
         // Below feature level 6, the cache's own subject may not delete what a set keeps.
         let operator = self.local.acting_as(format!("upstream-removal:{upstream}"));

@@ -204,10 +204,14 @@ impl Cache {
                 host: host.clone(),
                 ..Mirror::default()
             });
-            let is_covered =
-                has_one_prefix && entry.revision.is_some() && !mirror.prefixes.is_empty();
-            if !is_covered && !mirror.prefixes.contains(&entry.name) {
-                mirror.prefixes.push(entry.name.clone());
+            // The host's own prefix also reaches what is imported later.
+            let first = if has_one_prefix && entry.revision.is_some() {
+                host_prefix(host)
+            } else {
+                entry.name.clone()
+            };
+            if !mirror.prefixes.contains(&first) {
+                mirror.prefixes.push(first);
             }
             let prefix = format!("{}/", entry.name);
             mirror

@@ -301,6 +301,22 @@ impl Cache {
         Ok(places(view, &*self.table()?, (name, None), wanted)?)
     }
 
+    /// The upstream that a pull from this repository would ask, as for signatures.
+    pub fn upstream_of(
+        &self,
+        name: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<Target>> {
+        let table = self.table()?;
+        let found = self
+            .local
+            .look(|view| places(view, &table, (name, None), Wanted::Manifest(reference)))?;
+        Ok(found
+            .into_iter()
+            .find(|place| place.repository == *name)
+            .and_then(|place| place.upstream))
+    }
+
     /// The other repositories from which a pull of `name` may be served, for a token's scopes.
     pub fn aliases(&self, name: &RepositoryName) -> Result<Vec<RepositoryName>> {
         let table = self.table()?;

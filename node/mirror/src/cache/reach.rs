@@ -7,7 +7,7 @@ use oci::{DOCKER_HUB, ImageName, Reference, RepositoryName, host_prefix};
 use proto::resource::SetMember;
 
 use super::Cache;
-use super::names::{Wanted, original, places};
+use super::names::{Wanted, is_imported_tag, original, places};
 use super::upstreams::Table;
 use crate::Result;
 
@@ -102,6 +102,13 @@ impl Cache {
         if image.reference.digest().is_some() && !member.is_imported {
             return Ok(Reach::Clear);
         }
+        if member.is_imported
+            && let Some((tag, digest)) =
+                image.reference.tag().zip(imageset::moved_to(view, member)?)
+            && !is_imported_tag(view, &stored, tag)?
+        {
+            return Ok(Reach::Shadowed(format!("its tag was set to {digest} here")));
+        }
         let table = self.table()?;
         let (mut is_reached, mut clash) = (false, None);
         for request in self.requests(view, &image)? {
@@ -119,6 +126,22 @@ impl Cache {
             None if is_reached => Reach::Clear,
             None => Reach::Shadowed(format!("only a pull of {stored} gets it")),
         })
+    }
+
+    /// The upstream that would serve an image of `host` in this repository as another registry's, and that registry.
+    pub fn mistaken_for(
+        &self,
+        repository: &RepositoryName,
+        host: &str,
+    ) -> Result<Option<(String, String)>> {
+        let upstream = self
+            .table()?
+            .by_prefix(repository)
+            .map(|target| target.upstream);
+        let other = upstream.filter(|entry| {
+            entry.settings.namespace != host && !(entry.settings.is_default && host == DOCKER_HUB)
+        });
+        Ok(other.map(|entry| (entry.name.clone(), entry.settings.namespace.clone())))
     }
 
     /// The repository that this cluster serves under a member's original name, if that is another image.
