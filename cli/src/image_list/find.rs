@@ -71,7 +71,7 @@ impl Finder<'_> {
 
     /// Whether the image has its tag in a key beside it, so that `latest` would be a wrong guess.
     fn with_sibling_tag(&mut self, map: &Node, image: &Node) -> bool {
-        let tag = ["tag", "version"]
+        let tag = ["tag", "imageTag", "version"]
             .into_iter()
             .find_map(|key| text_of(map, key));
         let is_bare = |name: &&str| !name.rsplit('/').next().unwrap_or(name).contains(':');

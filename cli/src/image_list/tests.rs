@@ -231,7 +231,7 @@ fn damaged_input_gives_valid_names_or_an_error() {
 fn a_name_without_its_tag_is_reported_and_not_guessed() {
     let text = "kind: ConfigMap\ndata:\n  pod: |\n    name: helper\n    image: docker.io/library/busybox\n---\n\
         kind: Operator\nspec:\n  env:\n  - {name: HELPER_IMAGE, value: quay.io/a/helper}\n  \
-        - {name: IMAGE_REGISTRY, value: quay.io/a}\n  one: {image: quay.io/a/b, tag: v3}\n  \
+        - {name: IMAGE_REGISTRY, value: quay.io/a}\n  one: {image: quay.io/a/b, imageTag: v3}\n  \
         two: {repository: quay.io/a, image: c, version: v4}\n  own: {image: 'quay.io/a/d:v5', version: '5'}\n";
     assert_eq!(images(text), ["quay.io/a/d:v5"]);
     let reported = [

@@ -185,6 +185,17 @@ def test_an_import_is_not_served_as_another_registrys_image(gap):
     assert "would be served as those of third.test" in run(*far.command(*words), check=False).stderr
 
 
+def test_a_pattern_does_not_replace_a_cached_tag(gap, key):
+    public, near, far, _ = gap
+    cached = public.image("library/nginx", "1.27")
+    cache_first(far, public, "1.27")
+    public.image("library/nginx", "1.27")
+    near.admin("imageset", "apply", "plant", "-f", "own.txt", "--wait")
+    near.admin("snapshot", "export", "--key", key, "--repos", "hub/*", "--to", "pattern.tar")
+    assert "conflict" in far.refusal("snapshot", "import", "pattern.tar")
+    assert far.admin("tag", "list", "hub/library/nginx")[0]["digest"] == cached.digest
+
+
 def test_a_line_whose_tag_was_set_at_the_far_side_is_not_ready(gap):
     _, near, far, carry = gap
     near.registry.image("shop/web", "v7")

@@ -84,7 +84,11 @@ impl Entry {
             .iter()
             .filter(|setting| !own.contains(&name(setting)));
         lines.splice(start..start, lacking.cloned());
-        // Before the others, one of which may be an earlier place of this cluster.
+        self.add_children(lines, start);
+    }
+
+    /// They go before the entry's others, one of which may be an earlier place of this cluster.
+    fn add_children(&self, lines: &mut Vec<String>, start: usize) {
         for child in self.children.iter().rev() {
             let own = lines[start..].iter().map(|line| bare(line));
             let own =
@@ -178,6 +182,13 @@ fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
     Ok(format!("{settings:#}\n"))
 }
 
+fn is_flow_yaml(text: &str, entries: &[Entry]) -> bool {
+    let is_flow = |line: &str| {
+        bare(line).starts_with('{') || (!line.starts_with(' ') && bare(line).contains('{'))
+    };
+    entries.iter().any(|entry| !entry.section.is_empty()) && text.lines().any(is_flow)
+}
+
 /// The error follows the file's name.
 pub(super) fn text(
     existing: Option<&str>,
@@ -189,6 +200,9 @@ pub(super) fn text(
         (Content::Daemon, existing) => daemon(existing, target),
         (_, Some(text)) if !text.starts_with(MARK) => Err(
             "was not written by this command; choose another --to, and merge the two".to_owned(),
+        ),
+        (Content::Entries(entries), Some(text)) if is_flow_yaml(text, entries) => Err(
+            "has mappings in braces, to which this command cannot add; choose another --to, and merge the two".to_owned(),
         ),
         (Content::Certificate(pem), _) => Ok(format!("{MARK}\n{pem}")),
         (Content::Entries(entries), existing) => {
@@ -323,6 +337,24 @@ mod tests {
             false,
         );
         assert_eq!(merged, wide(&["a.io", "b.io"]));
+    }
+
+    #[test]
+    fn yaml_in_braces_is_left_alone() {
+        let target = Target::parse("own", "PEM".to_owned()).unwrap();
+        let files = Client::K3s.files(&target, &[], &|_| false);
+        for body in [
+            "mirrors: {a.io: {}}",
+            "{mirrors: {}}",
+            "configs:\n  {own: {}}",
+        ] {
+            text(
+                Some(&format!("{MARK}\n{body}\n")),
+                &files[0].content,
+                &target,
+            )
+            .unwrap_err();
+        }
     }
 
     #[test]

@@ -86,15 +86,7 @@ impl PrunePlan<'_> {
         let required = self.set.and_then(|set| set.required.get(name));
         for digest in &gone {
             let reference = Reference::Digest(*digest);
-            let reason = match reasons.protecting_digest(*digest, Deleter::Pruning)? {
-                Some(set @ Reason::Set { .. }) => Some(format!("it is {set}")),
-                _ if self.is_pushed_referrer(name, digest)? => {
-                    Some("somebody else has stored it here".to_owned())
-                }
-                _ if self.set.is_some() => self.selector.other(name, reference.clone())?,
-                _ => None,
-            };
-            if let Some(reason) = reason {
+            if let Some(reason) = self.reason_to_spare(&reasons, name, digest)? {
                 pruning.spared.push((name.clone(), reference, reason));
                 kept.push(*digest);
             } else if required.is_some_and(|required| required.contains(digest))
@@ -129,6 +121,27 @@ impl PrunePlan<'_> {
                 }),
         );
         Ok(())
+    }
+
+    /// In words that follow "because".
+    fn reason_to_spare(
+        &self,
+        reasons: &Reasons<'_>,
+        name: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<String>> {
+        let is_referrer = query::manifest(self.view, name, digest)?
+            .is_some_and(|record| record.subject.is_some());
+        Ok(
+            match reasons.protecting_digest(*digest, Deleter::Pruning)? {
+                Some(set @ Reason::Set { .. }) => Some(format!("it is {set}")),
+                _ if is_referrer && self.is_local(name, digest)? => {
+                    Some("somebody else has stored it here".to_owned())
+                }
+                _ if self.set.is_some() => self.selector.other(name, Reference::Digest(*digest))?,
+                _ => None,
+            },
+        )
     }
 
     /// What the source is known or taken to have deleted.
@@ -200,11 +213,6 @@ impl PrunePlan<'_> {
             && self.inventory.file(&subject).is_none()
             && !gone.contains(&subject)
             && query::manifest(self.view, name, &subject)?.is_some())
-    }
-
-    fn is_pushed_referrer(&self, name: &RepositoryName, digest: &Digest) -> Result<bool> {
-        let record = query::manifest(self.view, name, digest)?;
-        Ok(record.is_some_and(|record| record.subject.is_some()) && self.is_local(name, digest)?)
     }
 
     /// `None` once the audit log no longer says who stored it.

@@ -51,6 +51,8 @@ pub(super) struct TagPlan<'a> {
     pub(super) subject: Option<&'a str>,
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
+    /// Only a set says which registry its images are from.
+    pub(super) is_set: bool,
     pub(super) tag_unix_ms: &'a [u64],
 }
 
@@ -164,7 +166,7 @@ impl TagPlan<'_> {
         }))
     }
 
-    /// An import precedes the cache, so what that has written is no conflict.
+    /// An imported set precedes the cache, so what that has written is no conflict.
     fn may_change(
         &self,
         repository: &RepositoryName,
@@ -173,8 +175,7 @@ impl TagPlan<'_> {
     ) -> Result<bool> {
         let last = query::tag_history(self.view, repository, tag, 1)?.pop();
         let is_cached = last.is_some_and(|last| last.subject.starts_with(CACHE_SUBJECT_PREFIX));
-        Ok((is_cached && wanted.is_some() && self.subject.is_some())
-            || self.is_own(repository, tag)?)
+        Ok((is_cached && wanted.is_some() && self.is_set) || self.is_own(repository, tag)?)
     }
 
     /// Whether an import of this signer made the tag's last change.

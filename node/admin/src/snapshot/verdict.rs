@@ -150,6 +150,7 @@ impl Job {
                 subject: subject.as_deref(),
                 on_conflict: self.on_conflict,
                 prune: self.prune,
+                is_set: self.set.is_some(),
                 tag_unix_ms: &self.tag_unix_ms,
             };
             verdict.covered = self.covered(view, &verdict.scope, &otherwise)?;

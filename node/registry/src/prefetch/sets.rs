@@ -58,6 +58,18 @@ fn blobs_of(view: &dyn MetadataView, images: &[EdgeImage]) -> Read<BTreeMap<Dige
     Ok(blobs)
 }
 
+fn former_blobs(
+    view: &dyn MetadataView,
+    cache: &Cache,
+    (name, tag): (&RepositoryName, &Tag),
+    platforms: &Platforms,
+) -> Read<Option<BTreeMap<Digest, u64>>> {
+    let mut has_all = |blobs: Vec<Digest>| blobs.iter().all(|blob| cache.contains(blob));
+    let found = former(view, &mut has_all, (name, tag), platforms)?;
+    let image = found.map(|(digest, _)| EdgeImage::new(name.clone(), digest, platforms.clone()));
+    image.map(|image| blobs_of(view, &[image])).transpose()
+}
+
 /// The size of `held` with `blobs`, if the cache has room for that.
 async fn fits(
     cache: &Cache,
@@ -109,20 +121,7 @@ fn wanted(
                 RepositoryName::parse(&member.body.repository),
                 Tag::parse(&member.body.tag),
             ) {
-                let mut has_all =
-                    |blobs: Vec<Digest>| blobs.iter().all(|blob| cache.contains(blob));
-                if let Some((digest, _)) =
-                    former(view, &mut has_all, (&repository, &tag), &platforms)?
-                {
-                    earlier.push(blobs_of(
-                        view,
-                        &[EdgeImage::new(
-                            repository.clone(),
-                            digest,
-                            platforms.clone(),
-                        )],
-                    )?);
-                }
+                earlier.extend(former_blobs(view, cache, (&repository, &tag), &platforms)?);
                 tags.entry((repository, tag))
                     .or_insert_with(|| platforms.clone());
             }
