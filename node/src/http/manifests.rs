@@ -120,40 +120,57 @@ impl Front {
         body: Option<Bytes>,
     ) -> Result<Response, HttpError> {
         // First, because the current image's signature may not have arrived either.
-        if let Some(tag) = reference.tag()
-            && let Some((former, lag)) = self
-                .registry
-                .former_image(&head.caller, repository, tag, found.value.digest)
-                .await?
-            && self
-                .admit_pull(head, repository, (reference, former.value), upstream)
-                .await
-                .is_ok()
-        {
-            let by_digest = Reference::Digest(former.value);
-            let (info, former_body) = self
-                .registry
-                .manifest(&head.caller, repository, &by_digest)
-                .await?
-                .value;
-            head.caller.seen.note_lag(lag);
-            let former = Seen {
-                revision: former.revision,
-                value: info,
-            };
-            let mut response = respond(head, &former, body.map(|_| former_body))?;
-            let warning = format!(
-                "110 - \"the tag has moved to {}, which has not reached this edge\"",
-                found.value.digest
-            );
-            response
-                .headers_mut()
-                .insert(http::header::WARNING, value(&warning));
-            return Ok(response);
+        if self.registry.is_cut_off() {
+            let current = (found.value.digest, body.is_some());
+            let former = self.send_former(head, (repository, reference), upstream, current);
+            if let Some(response) = Box::pin(former).await? {
+                return Ok(response);
+            }
         }
         self.admit_pull(head, repository, (reference, found.value.digest), upstream)
             .await?;
         respond(head, &found, body)
+    }
+
+    /// The earlier image of a tag whose current one has not reached this edge, if the pull rules allow it.
+    async fn send_former(
+        &self,
+        head: &Head,
+        (repository, reference): (&RepositoryName, &Reference),
+        upstream: Option<&Target>,
+        (current, with_body): (Digest, bool),
+    ) -> Result<Option<Response>, HttpError> {
+        let (registry, caller) = (&self.registry, &head.caller);
+        let Some(tag) = reference.tag() else {
+            return Ok(None);
+        };
+        let Some((former, lag)) = registry
+            .former_image(caller, repository, tag, current)
+            .await?
+        else {
+            return Ok(None);
+        };
+        let admitted = self.admit_pull(head, repository, (reference, former.value), upstream);
+        if admitted.await.is_err() {
+            return Ok(None);
+        }
+        let by_digest = Reference::Digest(former.value);
+        let (info, body) = registry
+            .manifest(caller, repository, &by_digest)
+            .await?
+            .value;
+        caller.seen.note_lag(lag);
+        let former = Seen {
+            revision: former.revision,
+            value: info,
+        };
+        let mut response = respond(head, &former, with_body.then_some(body))?;
+        let warning =
+            format!("110 - \"the tag has moved to {current}, which has not reached this edge\"");
+        response
+            .headers_mut()
+            .insert(http::header::WARNING, value(&warning));
+        Ok(Some(response))
     }
 
     fn explain_absence(

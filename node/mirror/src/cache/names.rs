@@ -278,6 +278,9 @@ impl Cache {
     ) -> Result<Vec<Place>> {
         let find = || {
             let table = self.table()?;
+            if table.is_plain {
+                return Ok(Vec::new());
+            }
             self.local
                 .look(|view| places(view, &table, (name, namespace), wanted))
         };

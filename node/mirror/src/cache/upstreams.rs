@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metadata::event;
 use metadata::ids::LogIndex;
+use metadata::imageset::SetVersions;
 use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
@@ -84,6 +85,8 @@ impl Entry {
 pub(super) struct Table {
     revision: Option<LogIndex>,
     pub(super) entries: Vec<Arc<Entry>>,
+    /// Without upstreams and image sets, every name means its own repository.
+    pub(super) is_plain: bool,
 }
 
 /// A repository of an upstream.
@@ -259,7 +262,13 @@ impl Cache {
                     Entry::new(stored.name, stored.body, Some(stored.revision))
                 }));
             }
-            let table = Arc::new(Table { revision, entries });
+            let is_plain =
+                entries.is_empty() && resource::list::<SetVersions>(view, "", None, 1)?.is_empty();
+            let table = Arc::new(Table {
+                revision,
+                entries,
+                is_plain,
+            });
             *self.table.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
             Ok(table)
         })
@@ -347,6 +356,7 @@ mod tests {
             ..Upstream::default()
         };
         let table = Table {
+            is_plain: false,
             revision: None,
             entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
         };
@@ -370,6 +380,7 @@ mod tests {
             )
         };
         let table = Table {
+            is_plain: false,
             revision: None,
             entries: vec![
                 entry("hub", "docker.io", true),

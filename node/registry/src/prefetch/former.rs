@@ -63,6 +63,11 @@ pub(super) fn former(
 }
 
 impl Registry {
+    /// False on nearly every request, which then need not ask for [`Registry::former_image`].
+    pub fn is_cut_off(&self) -> bool {
+        !self.log.has_quorum()
+    }
+
     fn held_platforms(&self, name: &RepositoryName, tag: &Tag) -> Option<Platforms> {
         let held = self
             .warming
