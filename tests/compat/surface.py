@@ -190,6 +190,16 @@ class Tour:
             wait_for(lambda: registry.blob("team/app", digest).status == 404, "the blob is lost", 20)
             self.names.update(metrics(node))
 
+    def serve_site(self) -> None:
+        with Cluster(1) as cluster:
+            node, layer = cluster.nodes[0], bytes(200_000)
+            node.registry().image("team/app", "v1", [layer])
+            (node.directory / "images.txt").write_text("team/app:v1")
+            admin(node, "imageset", "apply", "plant", "-f", node.directory / "images.txt", "--wait")
+            admin(node, "route", "add", "127.0.0.1", "--region", "far")
+            expect(node.registry().blob("team/app", sha256(layer)), 200)
+            self.names.update(metrics(node))
+
     def use_certificates(self) -> None:
         with Cluster(1, start=False) as cluster:
             node = cluster.nodes[0]
@@ -312,6 +322,7 @@ def collect() -> set[str]:
         tour.change_members()
         tour.lose_quorum()
         tour.lose_blob()
+        tour.serve_site()
         tour.use_certificates()
         tour.use_stores()
         tour.govern()
