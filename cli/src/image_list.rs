@@ -65,7 +65,7 @@ fn matches(pattern: &str, image: &str) -> bool {
 }
 
 impl ImageList {
-    /// The error names the bad line. A list without an image is refused: a command before the pipe has probably failed.
+    /// The error names the bad line.
     pub(crate) fn read(input: impl Read) -> Result<ImageList, String> {
         let (mut list, mut text) = (ImageList::default(), text::Text::new(input));
         let parsed = tree::parse(&mut text, |node, is_item| {
