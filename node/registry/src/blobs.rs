@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metadata::command::{Command, MountBlob, TouchBlob, UnlinkBlob};
 use metadata::ids::{LogTime, NodeId};
+use metadata::log::QuorumLoss;
 use metadata::placement::Topology;
 use metadata::query::{self, LinkedBlob};
 use metadata::response::Response;
@@ -57,16 +58,22 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Seen<BlobInfo>> {
-        let seen = self
-            .read_blob(caller, |view| {
-                let found = match self.linked(view, repository, digest)? {
-                    Ok(found) => found,
-                    Err(error) => return Ok(Err(error)),
-                };
-                let live = self.readable_from(view, digest, &found.blob.holders)?;
-                Ok(live.map(|live| (found, live)))
-            })
-            .await?;
+        let query = |view: &dyn MetadataView| {
+            let found = match self.linked(view, repository, digest)? {
+                Ok(found) => found,
+                Err(error) => return Ok(Err(error)),
+            };
+            let live = self.readable_from(view, digest, &found.blob.holders)?;
+            Ok(live.map(|live| (found, live)))
+        };
+        // A node that is cut off may miss the holders before it misses the quorum, and then judges them again.
+        let seen = tokio::select! {
+            biased;
+            seen = self.read_blob(caller, &query) => seen,
+            () = self.log.quorum_lost(QuorumLoss::Noticed), if self.log.has_quorum() => {
+                Box::pin(self.read_blob(caller, &query)).await
+            }
+        }?;
         let (found, live) = seen.value;
         let info = BlobInfo {
             digest: *digest,

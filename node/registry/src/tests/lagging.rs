@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use metadata::command::Command;
 use metadata::ids::{LogIndex, NodeId};
-use metadata::log::{LogError, MetadataLog};
+use metadata::log::{LogError, MetadataLog, QuorumLoss};
 use metadata::memory::{MemoryLog, MemoryView};
 use metadata::response::Outcome;
 use metadata::view::{MetadataView, ViewError};
@@ -22,6 +22,8 @@ pub(super) struct LaggingLog {
     /// The node does not belong to the cluster any more.
     pub(super) is_removed: AtomicBool,
     pub(super) lacks_quorum: AtomicBool,
+    /// Barriers get no response.
+    pub(super) is_cut_off: AtomicBool,
     /// While it is set, waiting does not help.
     pub(super) behind: Mutex<Option<metadata::log::Behind>>,
 }
@@ -35,6 +37,7 @@ impl LaggingLog {
             failing: AtomicU64::new(0),
             is_removed: AtomicBool::new(false),
             lacks_quorum: AtomicBool::new(false),
+            is_cut_off: AtomicBool::new(false),
             behind: Mutex::default(),
         })
     }
@@ -71,6 +74,10 @@ impl MetadataLog for LaggingLog {
 
     async fn barrier(&self, deadline: Instant) -> std::result::Result<LogIndex, LogError> {
         self.barriers.fetch_add(1, Ordering::Relaxed);
+        if self.is_cut_off.load(Ordering::Relaxed) {
+            tokio::time::sleep_until(deadline.into()).await;
+            return Err(LogError::NoLeader);
+        }
         let failing = self.failing.load(Ordering::Relaxed);
         if failing > 0 {
             self.failing.store(failing - 1, Ordering::Relaxed);
@@ -117,6 +124,12 @@ impl MetadataLog for LaggingLog {
 
     fn has_quorum(&self) -> bool {
         !self.lacks_quorum.load(Ordering::Relaxed)
+    }
+
+    async fn quorum_lost(&self, loss: QuorumLoss) {
+        while loss == QuorumLoss::Lasting || self.has_quorum() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     fn committed(&self) -> Option<LogIndex> {

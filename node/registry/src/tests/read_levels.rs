@@ -70,7 +70,7 @@ impl Behind {
     }
 }
 
-fn wishing(level: ReadLevel) -> Caller {
+pub(super) fn wishing(level: ReadLevel) -> Caller {
     Caller {
         wish: Some(ReadWish {
             level,
