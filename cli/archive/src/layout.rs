@@ -1,10 +1,11 @@
 //! The files of a snapshot, which is an OCI image layout with two more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 
 use airgap::{Inventory, Repository};
 use oci::{Digest, MediaType, Tag};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub(crate) const MARKER: &str = "oci-layout";
 pub(crate) const MARKER_CONTENT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
@@ -12,6 +13,8 @@ pub(crate) const INDEX: &str = "index.json";
 pub(crate) const INVENTORY: &str = "argosy/inventory.json";
 pub(crate) const SIGNATURE: &str = "argosy/signature.json";
 pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
+/// Followed by the upstream's name.
+const UPSTREAM: &str = "argosy.upstream.";
 
 pub(crate) fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}/{}", digest.algorithm(), digest.hex())
@@ -52,8 +55,27 @@ pub(crate) fn index(inventory: &Inventory) -> Vec<u8> {
         json.extend((number > 0).then_some(b','));
         json.extend(serde_json::to_vec(&entry).unwrap_or_default());
     }
-    json.extend(b"]}");
+    json.push(b']');
+    if !inventory.upstreams.is_empty() {
+        let upstreams = inventory.upstreams.iter();
+        let annotations = upstreams.map(|(name, host)| (format!("{UPSTREAM}{name}"), host));
+        json.extend(br#","annotations":"#);
+        json.extend(serde_json::to_vec(&BTreeMap::from_iter(annotations)).unwrap_or_default());
+    }
+    json.push(b'}');
     json
+}
+
+/// The upstreams that [`index`] has named.
+pub(crate) fn upstreams(index: impl Read) -> serde_json::Result<BTreeMap<String, String>> {
+    #[derive(Deserialize)]
+    struct Index {
+        #[serde(default)]
+        annotations: BTreeMap<String, String>,
+    }
+    let Index { annotations } = serde_json::from_reader(index)?;
+    let upstream = |(key, host): (String, _)| Some((key.strip_prefix(UPSTREAM)?.to_owned(), host));
+    Ok(annotations.into_iter().filter_map(upstream).collect())
 }
 
 /// The tags as `repository:tag`, then the other manifests without a name, which is how oras finds referrers.

@@ -1,7 +1,7 @@
 //! Opens a snapshot, and refuses one that differs from what was signed.
 
 use std::collections::BTreeMap;
-use std::io::BufReader;
+use std::io::{BufReader, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -53,7 +53,8 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
     if files.read(MARKER, 1024)? != layout::MARKER_CONTENT {
         return Err(ArchiveError::Damaged(format!("{MARKER} was changed")));
     }
-    let inventory = Inventory::read(BufReader::new(files.open(INVENTORY)?), inventory_bytes)?;
+    let mut inventory = Inventory::read(BufReader::new(files.open(INVENTORY)?), inventory_bytes)?;
+    inventory.upstreams = upstreams(&mut files)?;
     if parts
         .first()
         .is_some_and(|part| part.key != key || part.trailer.snapshot != inventory.id)
@@ -90,6 +91,13 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
         inventory_at: Location::File(INVENTORY.into()),
         locations: BTreeMap::new(),
     })
+}
+
+fn upstreams(files: &mut Files<'_>) -> Result<BTreeMap<String, String>> {
+    // It repeats a repository's name and a media type for each tag of the inventory.
+    let index = files.open(INDEX)?.take(8 * Inventory::MAX_BYTES);
+    layout::upstreams(BufReader::new(index))
+        .map_err(|error| ArchiveError::Damaged(format!("{INDEX}: {error}")))
 }
 
 fn require_signed(files: &mut Files<'_>, name: &str, signed: &Digest) -> Result<()> {

@@ -54,12 +54,14 @@ impl Cut {
                 Some(Part::Notes(more)) => {
                     notes.warnings.extend(more.warnings);
                     notes.layers.extend(more.layers);
+                    notes.upstreams.extend(more.upstreams);
                 }
                 other => break other,
             }
         };
-        let inventory =
+        let mut inventory =
             Inventory::read(&json[..], json.len() as u64).map_err(archive::ArchiveError::from)?;
+        inventory.upstreams.extend(notes.upstreams.drain());
         Ok(Cut {
             inventory,
             json,

@@ -60,6 +60,7 @@ pub(crate) async fn run(
                 .map(|(file, _)| file.clone().into()),
             inventory_bytes: archive.inventory_bytes(),
             tag_unix_ms: archive.tag_unix_ms.clone(),
+            upstreams: archive.inventory.upstreams.clone().into_iter().collect(),
             ..options
         },
         checked: RefCell::default(),

@@ -102,15 +102,22 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
     Ok(())
 }
 
-/// A warning if an imported set has put another registry's images where this upstream caches.
-fn foreign_import(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<Option<String>> {
+/// Refuses an upstream that would serve another registry's images, which an imported set has put under its name.
+fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<()> {
+    let before = resource::get::<Upstreams>(view, name)?;
+    if before.is_some_and(|before| before.body.namespace == namespace) {
+        return Ok(());
+    }
     let prefix = format!("{name}/");
     let mut found = resource::select::<metadata::imageset::Origins, _>(view, None, 1, |origin| {
         Some(origin.body).filter(|one| one.repository.starts_with(&prefix) && one.host != namespace)
     })?;
-    Ok(found.pop().map(|one| {
-        format!("{} holds imported images of {}, which would be served as those of {namespace}; choose another name or --namespace", one.repository, one.host)
-    }))
+    found.pop().map_or(Ok(()), |one| {
+        Err(AdminError::Precondition(format!(
+            "{} holds imported images of {}, which would be served as those of {namespace}; choose another name or --namespace",
+            one.repository, one.host
+        )))
+    })
 }
 
 fn require_unconfigured(cache: &Cache, name: &str) -> Result<()> {
@@ -142,10 +149,11 @@ pub(crate) fn complete_document(
                 SyncRule::decode(body.clone()).unwrap_or_default().endpoint,
                 sync::secret_name(name),
             ),
-            Upstreams::NAME => (
-                Upstream::decode(body.clone()).unwrap_or_default().endpoint,
-                cache::secret_name(name),
-            ),
+            Upstreams::NAME => {
+                let upstream = Upstream::decode(body.clone()).unwrap_or_default();
+                require_own_imports(view, name, &upstream.namespace)?;
+                (upstream.endpoint, cache::secret_name(name))
+            }
             _ => continue,
         };
         let mut endpoint = endpoint.unwrap_or_default();
@@ -291,11 +299,9 @@ impl Remotes {
         } else {
             upstream.namespace.to_lowercase()
         };
-        let foreign = self
-            .admin
-            .look(|view| foreign_import(view, &name, &upstream.namespace))?;
         let mut reset = None;
         let propose = |view: &dyn MetadataView| {
+            require_own_imports(view, &name, &upstream.namespace)?;
             let before = resource::get::<Upstreams>(view, &name)?;
             reset = before.and_then(|before| omitted(&before.body, &upstream));
             let put = put::<Upstreams>(view, &name, upstream, request.replace)?;
@@ -307,7 +313,6 @@ impl Remotes {
         let mut prepared = self.admin.prepare(principal, propose).await?;
         let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));
         prepared.planner.warn(failure);
-        prepared.planner.warn(foreign);
         prepared.planner.note(reset);
         self.admin.commit(principal, prepared).await
     }

@@ -1,6 +1,6 @@
 //! The inventory: what a snapshot contains and changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use oci::{Digest, MediaType, RepositoryName, Tag};
@@ -38,6 +38,10 @@ pub struct Inventory {
     /// With `selection.imageset`. Format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imageset: Option<crate::ImageSet>,
+    /// The registry of each upstream whose cache a pattern has selected. It travels in `index.json`, where older versions
+    /// ignore it.
+    #[serde(skip)]
+    pub upstreams: BTreeMap<String, String>,
 }
 
 /// A layer that the far side rebuilds. It is not among the files.

@@ -131,6 +131,7 @@ impl Snapshot for SnapshotService {
             prune: wanted.prune,
             allow_older: wanted.allow_older,
             tag_unix_ms: wanted.tag_unix_ms,
+            upstreams: wanted.upstreams.into_iter().collect(),
         };
         let report = self
             .snapshots

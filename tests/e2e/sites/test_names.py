@@ -182,7 +182,19 @@ def test_an_import_is_not_served_as_another_registrys_image(gap):
     far.admin("snapshot", "import", "set.tar", "--map", "hub=docker.io")
     assert far.registry.manifest("acme/agent", "2?ns=docker.io").body == image.body
     words = ["upstream", "add", "docker.io", "http://127.0.0.1:1", "--namespace", "third.test"]
-    assert "would be served as those of third.test" in run(*far.command(*words), check=False).stderr
+    assert "would be served as those of third.test" in far.refusal(*words)
+
+
+def test_a_pattern_is_not_served_as_another_registrys_image(gap, key):
+    public, near, far, _ = gap
+    public.image("library/nginx", "1.27")
+    Path("own.txt").write_text("nginx:1.27")
+    near.admin("imageset", "apply", "plant", "-f", "own.txt", "--wait")
+    far.admin("upstream", "add", "hub", "http://127.0.0.1:1", "--namespace", "other.test")
+    near.admin("snapshot", "export", "--key", key, "--repos", "hub/*", "--to", "pattern.tar")
+    assert "--map hub=docker.io" in far.refusal("snapshot", "import", "pattern.tar")
+    far.admin("snapshot", "import", "pattern.tar", "--map", "hub=docker.io")
+    assert far.registry.manifest("library/nginx", "1.27?ns=other.test").status != 200
 
 
 def test_a_pattern_does_not_replace_a_cached_tag(gap, key):

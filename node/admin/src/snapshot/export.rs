@@ -280,10 +280,8 @@ fn compute(
     if !inventory.selection.imageset.is_empty() {
         let set;
         (set, warnings) = set_export::resolved(view, cache, &inventory.selection.imageset)?;
-        (platforms, inventory.imageset) = (
-            Platforms::parse(&set.platforms).unwrap_or_default(),
-            Some(set),
-        );
+        platforms = Platforms::parse(&set.platforms).unwrap_or_default();
+        inventory.imageset = Some(set);
     }
     let (mut base, is_newest) = (
         base.unwrap_or_default(),
@@ -305,21 +303,38 @@ fn compute(
     if !options.ignore_residency {
         cut::check_residency(view, &inventory)?;
     }
+    warnings.extend(notes.warnings());
+    warnings.extend(differs_from_base(view, &inventory, &options.platforms)?);
     let mut notes = ExportNotes {
-        warnings: [warnings, notes.warnings()].concat(),
+        warnings,
         ..ExportNotes::default()
     };
-    if let Some(id) = &inventory.base
-        && let Some(base) = resource::get::<Exports>(view, id)?
-        && (kinds::selection_of(&base.body) != inventory.selection
-            || base.body.platforms != options.platforms.to_strings())
-    {
-        notes.warnings.push("--repos, --tags or --platform differ from those of the base; --same-selection repeats them".to_owned());
+    if let Some(cache) = cache.filter(|_| inventory.imageset.is_none()) {
+        for repository in &inventory.repositories {
+            let registry = cache.registry_of(view, &repository.name)?;
+            notes.upstreams.extend(registry);
+        }
     }
     if is_newest {
         notes.layers = bases::find(view, &inventory, &base)?;
     }
     Ok((inventory, state, notes))
+}
+
+/// A warning if the delta selects something else than its base did.
+fn differs_from_base(
+    view: &dyn MetadataView,
+    inventory: &Inventory,
+    platforms: &Platforms,
+) -> Result<Option<String>> {
+    let Some(id) = &inventory.base else {
+        return Ok(None);
+    };
+    let differs = resource::get::<Exports>(view, id)?.is_some_and(|base| {
+        kinds::selection_of(&base.body) != inventory.selection
+            || base.body.platforms != platforms.to_strings()
+    });
+    Ok(differs.then(|| "--repos, --tags or --platform differ from those of the base; --same-selection repeats them".to_owned()))
 }
 
 /// Such as `20261225-140300-1a2b3c4d`.

@@ -2,10 +2,10 @@
 //!
 //! Nothing is stored between the calls but those blobs, so an interrupted import resumes by starting over.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use airgap::{FormatError, Inventory, PrefixMap, Signature};
+use airgap::{FormatError, Inventory, PrefixMap, Repository, Signature};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -15,7 +15,7 @@ use metadata::feature_level::RESOURCES_LEVEL;
 use metadata::placement::Topology;
 use metadata::query;
 use metadata::resource::Invalid;
-use oci::{Algorithm, Digest, RepositoryName};
+use oci::{Algorithm, Digest, RepositoryName, host_prefix};
 use registry::{BodyStream, Caller, Chunk};
 
 use super::Snapshots;
@@ -46,6 +46,8 @@ pub struct ImportOptions {
     pub allow_older: bool,
     /// When each tag of the inventory, in its order, was set at the source; 0 or absent: unknown.
     pub tag_unix_ms: Vec<u64>,
+    /// The registry of each upstream of the source whose cache is in the snapshot.
+    pub upstreams: BTreeMap<String, String>,
 }
 
 /// Manifests that wait for their entry.
@@ -117,6 +119,7 @@ impl Snapshots {
             Inventory::read(json, json.len() as u64)?,
             PrefixMap::parse(&options.maps)?,
         );
+        self.require_own_registries(&inventory, &map, &options.upstreams)?;
         let set = inventory.imageset.take().map(|set| {
             let (signer, scope) =
                 trusted.ok_or_else(|| Invalid("an image set must be signed".to_owned()))?;
@@ -141,6 +144,27 @@ impl Snapshots {
             allow_older: options.allow_older,
             tag_unix_ms: options.tag_unix_ms,
         })
+    }
+
+    fn require_own_registries(
+        &self,
+        inventory: &Inventory,
+        map: &PrefixMap,
+        upstreams: &BTreeMap<String, String>,
+    ) -> Result<()> {
+        for Repository { name, .. } in &inventory.repositories {
+            let prefix = name.as_str().split('/').next().unwrap_or_default();
+            if let Some((cache, host)) = self.cache.as_deref().zip(upstreams.get(prefix)) {
+                let repository = map.apply(name)?;
+                if let Some((upstream, registry)) = cache.mistaken_for(&repository, host)? {
+                    return Err(AdminError::Precondition(format!(
+                        "{repository} has images of {host}, which the upstream {upstream} would serve as those of {registry}; import it with --map {prefix}={}",
+                        host_prefix(host)
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn judge(&self, job: &Arc<Job>) -> Result<Verdict> {

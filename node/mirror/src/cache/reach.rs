@@ -128,6 +128,20 @@ impl Cache {
         })
     }
 
+    /// The upstream that serves this repository, and its registry.
+    pub fn registry_of(
+        &self,
+        view: &dyn MetadataView,
+        repository: &RepositoryName,
+    ) -> Result<Option<(String, String)>> {
+        let Some(target) = self.table()?.by_prefix(repository) else {
+            return Ok(None);
+        };
+        let entry = &target.upstream;
+        let named = (entry.name.clone(), entry.settings.namespace.clone());
+        Ok(super::names::through(view, target, Wanted::Tags)?.map(|_| named))
+    }
+
     /// The upstream that would serve an image of `host` in this repository as another registry's, and that registry.
     pub fn mistaken_for(
         &self,

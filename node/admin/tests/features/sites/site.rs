@@ -210,6 +210,7 @@ impl Site {
             prune,
             allow_older: false,
             tag_unix_ms: Vec::new(),
+            upstreams: Default::default(),
         };
         let manifests = stream::iter(archive.manifests.clone()).map(Ok).boxed();
         let input = std::future::ready(Ok((archive.json.clone(), manifests)));
