@@ -14,6 +14,7 @@ pub mod peers;
 mod plural;
 mod print;
 mod rate;
+mod scrub;
 mod toml;
 
 pub use duration::{DurationError, duration, period};
@@ -23,3 +24,4 @@ pub use moment::moment;
 pub use plural::{counted, plural};
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;
+pub use scrub::{scrubbed, without_logins};

@@ -158,7 +158,8 @@ impl Trivy {
                 .iter()
                 .flat_map(|_| ["--skip-db-update", "--offline-scan"]),
         );
-        run(scan.args(&self.options.arguments)).await?;
+        let scanned = run(scan.args(&self.options.arguments)).await;
+        scanned.map_err(|error| without_arguments(error, &self.options.arguments))?;
         read(&work.join("report.json")).await
     }
 
@@ -318,6 +319,21 @@ fn unpack(archive: &Path, directory: &Path) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Trivy repeats what it cannot use, and the message goes into the log, `health` and debug bundles.
+fn without_arguments(error: ScanError, arguments: &[String]) -> ScanError {
+    const SECRET_MIN_BYTES: usize = 6;
+    let ScanError::Failed(message) = error else {
+        return error;
+    };
+    let values = arguments.iter().filter_map(|argument| {
+        let value = argument
+            .split_once('=')
+            .map_or(&**argument, |(_, value)| value);
+        (value.len() >= SECRET_MIN_BYTES && !value.starts_with("--")).then_some(value)
+    });
+    ScanError::Failed(values.fold(message, |text, value| text.replace(value, "(hidden)")))
 }
 
 async fn run(command: &mut Command) -> Result<()> {

@@ -1,0 +1,121 @@
+//! Removes from running text the parts of URLs and command lines in which secrets travel.
+
+const HIDDEN: &str = "(hidden)";
+/// The value of a flag with one of these in its name is hidden.
+const SECRET_FLAGS: [&str; 7] = [
+    "token", "password", "secret", "key", "header", "auth", "user",
+];
+
+/// A quote or an escape ends a word, so that JSON and TOML stay valid.
+fn word_end(text: &str) -> usize {
+    let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\\' | '`');
+    text.find(ends).unwrap_or(text.len())
+}
+
+/// `shows_path` gets the scheme with what precedes it, and the path.
+fn rewrite_urls(text: &str, shows_path: impl Fn(&str, &str) -> bool) -> String {
+    let (mut done, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some((before, after)) = rest.split_once("://") {
+        let word = &after[..word_end(after)];
+        let url = word.trim_end_matches([')', ',', ';', ':', '.', '\'']);
+        // A password may have an unescaped slash, so the last `@` counts. One before a digest is no login.
+        let login = url.rmatch_indices('@').find(|(at, _)| {
+            !["@sha256:", "@sha512:"]
+                .iter()
+                .any(|one| url[*at..].starts_with(one))
+        });
+        let place = &url[login.map_or(0, |(at, _)| at)..];
+        let (place, query) = place.split_at(place.find(['?', '#']).unwrap_or(place.len()));
+        let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+        done.extend([before, "://", login.map_or("", |_| HIDDEN), host]);
+        if path.len() < 2 || shows_path(before, path) {
+            done.push_str(path);
+        } else {
+            done.extend(["/", HIDDEN]);
+        }
+        if !query.is_empty() {
+            done.extend(["?", HIDDEN]);
+        }
+        rest = &after[url.len()..];
+    }
+    done + rest
+}
+
+/// The text without the logins and queries of its URLs.
+pub fn without_logins(text: &str) -> String {
+    rewrite_urls(text, |_, _| true)
+}
+
+/// For text that goes to strangers. It also hides the paths of HTTP URLs outside the registry API, since a webhook's path is
+/// its password, and the values of flags such as `--token`.
+pub fn scrubbed(text: &str) -> String {
+    let text = rewrite_urls(text, |scheme, path| {
+        let is_http = scheme.ends_with("http") || scheme.ends_with("https");
+        !is_http || path.starts_with("/v2/")
+    });
+    let (mut done, mut rest) = (String::with_capacity(text.len()), &*text);
+    while let Some((before, after)) = rest.split_once("--") {
+        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        let (name, after) = after.split_at(after.find(|c| !is_name(c)).unwrap_or(after.len()));
+        done.extend([before, "--", name]);
+        rest = after;
+        let is_secret = SECRET_FLAGS.iter().any(|part| name.contains(part));
+        if is_secret
+            && !name.ends_with("-file")
+            && let Some(value) = after.strip_prefix([' ', '='])
+            && word_end(value) > 0
+            && !value.starts_with("--")
+        {
+            done.extend([&after[..1], HIDDEN]);
+            rest = &value[word_end(value)..];
+        }
+    }
+    done + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn secrets_go_and_what_helps_stays() {
+        for (text, expected) in [
+            (
+                "GET http://u:p/w@s3:9000/v2/a?X-Amz-Signature=1 failed",
+                "GET http://(hidden)@s3:9000/v2/a?(hidden) failed",
+            ),
+            (
+                r#"{"e": "(https://hooks.test/T1/B2): 500"}"#,
+                r#"{"e": "(https://hooks.test/(hidden)): 500"}"#,
+            ),
+            (
+                "s3://images/prod, https://a/",
+                "s3://images/prod, https://a/",
+            ),
+            ("oci://a/b@sha256:1", "oci://a/b@sha256:1"),
+            (
+                "trivy --token abc --custom-headers=k:v --quiet x",
+                "trivy --token (hidden) --custom-headers=(hidden) --quiet x",
+            ),
+            ("pass --secret-file F", "pass --secret-file F"),
+        ] {
+            assert_eq!(scrubbed(text), expected);
+        }
+        assert_eq!(
+            without_logins("http://u:p@a/b?c"),
+            "http://(hidden)@a/b?(hidden)"
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(76), ..ProptestConfig::default() })]
+        #[test]
+        fn no_login_survives(before in "[a-zé :/@?=-]{0,12}", password in "[A-Z]{4}[A-Z/@:?#]{0,4}", after in "[a-zé :/@?=-]{0,12}") {
+            let text = scrubbed(&format!("{before} http://u:{password}@host{after}"));
+            prop_assert!(!text.contains(&password[..4]), "{text}");
+        }
+    }
+}
