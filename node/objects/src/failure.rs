@@ -12,6 +12,12 @@ const THROTTLING_CODES: [&str; 4] = [
     "RequestLimitExceeded",
     "TooManyRequests",
 ];
+/// Of MinIO's disks, of its quota, and of Ceph's.
+const FULL_CODES: [&str; 3] = [
+    "XMinioStorageFull",
+    "XMinioAdminBucketQuotaExceeded",
+    "QuotaExceeded",
+];
 /// Some stores respond with a page of markup.
 const SHOWN_CHARACTERS: usize = 600;
 const MESSAGE_CHARACTERS: usize = 200;
@@ -63,8 +69,21 @@ fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'stat
     std::iter::successors(std::error::Error::source(error), |cause| cause.source())
 }
 
-fn cause<T: std::error::Error + 'static>(error: &Error) -> Option<&T> {
+pub(crate) fn cause<T: std::error::Error + 'static>(error: &Error) -> Option<&T> {
     causes(error).find_map(|cause| cause.downcast_ref())
+}
+
+/// Whether the store refused a write for lack of space or quota.
+pub fn is_full(error: &Error) -> bool {
+    cause::<Refusal>(error).is_some_and(Refusal::is_full)
+}
+
+/// A response that is not the store's.
+#[derive(Debug, thiserror::Error)]
+#[error("a proxy or another server responds with a page of its own instead of the store")]
+pub(crate) struct Page {
+    /// A proxy may also put its page in place of the store's own 404.
+    pub(crate) is_not_found: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +118,10 @@ impl Refusal {
             message: format!("{message:.MESSAGE_CHARACTERS$}"),
             lacks_checksum: false,
         }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.status == StatusCode::INSUFFICIENT_STORAGE || FULL_CODES.contains(&&*self.code)
     }
 
     pub(crate) fn failure(&self) -> Failure {
@@ -145,11 +168,13 @@ pub fn describe(error: &Error) -> String {
         }
     }
     let kind = match Failure::of(error) {
+        _ if is_full(error) => "the store is full: ",
         Failure::Denied => "the store denies the request: ",
         Failure::Throttled => "the store is throttling requests: ",
         _ => "",
     };
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     let line = Vec::from_iter(words.filter(|word| !word.is_empty())).join(" ");
+    let line = input::without_logins(&line);
     format!("{kind}{line:.SHOWN_CHARACTERS$}")
 }

@@ -21,9 +21,9 @@ use object_store::path::Path;
 use object_store::signer::Signer;
 use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, Result, RetryConfig};
 
-pub use failure::{Failure, Refusal, describe};
+pub use failure::{Failure, Refusal, describe, is_full};
 pub use read::Object;
-pub use settings::overridden_variables;
+pub use settings::{further_settings, is_harmless, overridden_variables};
 pub use transport::{Ended, Observer};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,9 +98,27 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error 
     }
 }
 
+/// Refuses a login in a store's URL, without repeating it. The library's error would.
+pub fn require_no_login(url: &str) -> Result<()> {
+    let (_, path) = url.split_once("://").unwrap_or_default();
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    // Azure's `CONTAINER@ACCOUNT` is no login.
+    let has_login = bucket.contains(':') && (bucket.contains('@') || prefix.contains('@'));
+    let has_settings = path
+        .split_once('?')
+        .is_some_and(|(_, query)| query.contains('='));
+    if !url.starts_with("file:") && (has_login || has_settings) {
+        return Err(invalid(
+            "a store's URL takes no login and no settings; use the provider's variables",
+        ));
+    }
+    Ok(())
+}
+
 impl Client {
     /// Checks the settings. Sends nothing.
     pub fn open(options: &Options) -> Result<Client> {
+        require_no_login(&options.url)?;
         let (scheme, path) = options.url.split_once("://").unwrap_or_default();
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let variables = input::cloud::variables(scheme);

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetRange, ObjectMeta, Result};
+use object_store::{Attribute, Error, GetOptions, GetRange, ObjectMeta, Result};
 
 use crate::Client;
-use crate::failure::{Failure, Unreadable};
+use crate::failure::{Failure, Page, Unreadable, cause};
 use crate::transport::SingleAttempt;
 
 /// Attempts between two reads of the other object. They vary, or a balancer's round robin could send them all to its one bad
@@ -68,9 +68,16 @@ impl Client {
 
     /// Whether the listing of its folder has the object.
     async fn is_listed(&self, path: &Path) -> Result<bool> {
+        Ok(self.listed_size(path).await?.is_some())
+    }
+
+    async fn listed_size(&self, path: &Path) -> Result<Option<u64>> {
         let folder = path.parent().filter(|folder| !folder.as_ref().is_empty());
         match self.objects.list_with_delimiter(folder.as_ref()).await {
-            Ok(listed) => Ok(listed.objects.iter().any(|one| one.location == *path)),
+            Ok(listed) => {
+                let found = listed.objects.iter().find(|one| one.location == *path);
+                Ok(found.map(|one| one.size))
+            }
             // The bucket is missing, or a proxy responds in its place.
             Err(Error::NotFound { source, .. }) => Err(generic(std::io::Error::other(source))),
             Err(error) => Err(error),
@@ -88,6 +95,15 @@ impl Client {
         }
         let found = self.objects.get_opts(path, options).await?;
         let meta = found.meta.clone();
+        let content_type = found.attributes.get(&Attribute::ContentType);
+        // Some stores guess the type of a blob, so this alone proves nothing.
+        let may_be_page =
+            meta.e_tag.is_none() || content_type.is_some_and(|text| text.contains("html"));
+        if may_be_page && self.listed_size(path).await? != Some(meta.size) {
+            return Err(generic(Page {
+                is_not_found: false,
+            }));
+        }
         let mut rest = found
             .into_stream()
             .try_filter(|piece| future::ready(!piece.is_empty()))
@@ -125,13 +141,15 @@ impl Client {
         mut error: Error,
     ) -> Result<Option<Object>> {
         let failure = Failure::of(&error);
-        if failure == Failure::Throttled {
-            return Ok(None);
-        } else if failure != Failure::Down && !self.is_listed(path).await? {
+        let page = cause::<Page>(&error).map(|page| page.is_not_found);
+        let may_be_absent = page.unwrap_or(!matches!(failure, Failure::Down | Failure::Throttled));
+        if may_be_absent && !self.is_listed(path).await? {
             return Err(Error::NotFound {
                 path: path.to_string(),
                 source: Box::new(error),
             });
+        } else if failure == Failure::Throttled || page.is_some() {
+            return Ok(None);
         }
         let others = self.objects.list(Some(&self.root));
         let mut controls: Vec<ObjectMeta> = others
@@ -141,10 +159,14 @@ impl Client {
             .await
             .map_err(generic)?;
         let is_alone = controls.is_empty();
-        while let Some(control) = controls.last()
-            && !self.is_readable(control).await
-        {
-            controls.pop();
+        self.drop_unreadable(&mut controls).await;
+        // All of those may be damaged too. What lies at the top is written often, but may have other permissions.
+        if controls.is_empty() && !is_alone && failure != Failure::Denied {
+            let top = self.objects.list_with_delimiter(Some(&self.root)).await;
+            controls = top.map_err(generic)?.objects;
+            controls.retain(|other| other.size > 0 && other.location != *path);
+            controls.truncate(CONTROLS_MAX);
+            self.drop_unreadable(&mut controls).await;
         }
         // With no other object, the listing must do as the proof. It shows nothing about the right to read.
         if controls.is_empty() && (!is_alone || failure == Failure::Denied) {
@@ -172,6 +194,15 @@ impl Client {
             path: path.to_string(),
             source: error,
         }))
+    }
+
+    /// Afterwards the last one, if any is left, is readable.
+    async fn drop_unreadable(&self, controls: &mut Vec<ObjectMeta>) {
+        while let Some(control) = controls.last()
+            && !self.is_readable(control).await
+        {
+            controls.pop();
+        }
     }
 
     async fn is_readable(&self, object: &ObjectMeta) -> bool {

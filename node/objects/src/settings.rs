@@ -1,5 +1,6 @@
 //! Which settings count: explicit ones beat variables, and credentials come from one of the two.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -12,6 +13,7 @@ use trust::web::CertificateDer;
 use crate::{Options, Profile, invalid};
 
 const CA_BUNDLE: &str = "aws_ca_bundle";
+const SINGLE_DELETES: &str = "aws_disable_bulk_delete";
 const CHECKSUM: &str = "aws_checksum_algorithm";
 const ACCOUNT: &str = "azure_storage_account_name";
 /// Each selects a way to sign in. A role or a client ID does not: it may complete the variables of a workload identity.
@@ -49,6 +51,20 @@ const OF_ACCOUNT: &[&str] = &[
     "azure_storage_account_key",
     "azure_storage_sas_key",
     "azure_storage_endpoint",
+];
+
+/// They hold no secret, and send no request elsewhere.
+const HARMLESS: &[&str] = &[
+    "aws_server_side_encryption",
+    "aws_sse_kms_key_id",
+    "aws_sse_bucket_key_enabled",
+    CHECKSUM,
+    "aws_conditional_put",
+    "aws_disable_tagging",
+    "aws_request_payer",
+    "aws_s3_express",
+    "aws_unsigned_payload",
+    "aws_virtual_hosted_style_request",
 ];
 
 type Settings = Vec<(String, String)>;
@@ -123,8 +139,38 @@ pub(crate) fn choose<K: FromStr + AsRef<str>>(
     for (name, _) in &options.settings {
         canonical(scheme, name)?;
     }
-    input::cloud::settings(merge(scheme, options.profile, &options.settings, variables))
-        .map_err(invalid)
+    let mut merged = merge(scheme, options.profile, &options.settings, variables);
+    // Not every server has the bulk call, and the library reports its denials as untyped errors.
+    if scheme == "s3" && !has_any(&merged, &[SINGLE_DELETES]) {
+        merged.push((SINGLE_DELETES.to_owned(), "true".to_owned()));
+    }
+    input::cloud::settings(merged).map_err(invalid)
+}
+
+/// Whether a setting's value may be shown, and taken from a bucket.
+pub fn is_harmless(name: &str) -> bool {
+    HARMLESS.contains(&name)
+}
+
+/// What a node's client takes from these settings and this process's variables, besides its address and credentials. The value
+/// is empty unless it [`is_harmless`].
+pub fn further_settings(url: &str, explicit: &[(String, String)]) -> BTreeMap<String, String> {
+    let scheme = url.split_once("://").unwrap_or_default().0;
+    further(scheme, explicit, input::cloud::variables(scheme))
+}
+
+fn further(
+    scheme: &str,
+    explicit: &[(String, String)],
+    variables: Settings,
+) -> BTreeMap<String, String> {
+    let usual = [CREDENTIALS, ENDPOINTS, REGIONS, &[ACCOUNT, SINGLE_DELETES]].concat();
+    let mut settings = merge(scheme, Profile::Node, explicit, variables);
+    settings.retain(|(name, _)| !usual.contains(&&**name));
+    for (name, value) in &mut settings {
+        *value = String::from_iter(is_harmless(name).then(|| value.trim()));
+    }
+    BTreeMap::from_iter(settings)
 }
 
 /// The names of the `inherited` variables that a child process must not see beside the `given` ones. The given ones say where
@@ -242,8 +288,27 @@ mod tests {
     }
 
     #[test]
+    fn further_settings_have_only_harmless_values() {
+        let explicit = pairs("endpoint=own secret_access_key=s aws_sse_customer_key_base64=k");
+        let variables = pairs("aws_server_side_encryption=AES256 aws_region=r");
+        assert_eq!(
+            Vec::from_iter(further("s3", &explicit, variables)),
+            pairs("aws_server_side_encryption=AES256 aws_sse_customer_key_base64=")
+        );
+    }
+
+    #[test]
     fn the_groups_use_the_names_of_the_library() {
-        for name in [CREDENTIALS, ENDPOINTS, REGIONS, OF_ACCOUNT, &[ACCOUNT]].concat() {
+        for name in [
+            CREDENTIALS,
+            ENDPOINTS,
+            REGIONS,
+            OF_ACCOUNT,
+            HARMLESS,
+            &[ACCOUNT],
+        ]
+        .concat()
+        {
             let spellings = ["s3", "gs", "az"].map(|scheme| canonical(scheme, name).ok());
             assert!(spellings.contains(&Some(name.to_owned())), "{name}");
         }

@@ -36,7 +36,11 @@ fn intact(head: &str) -> String {
                 "<Contents><Key>{key}</Key><Size>10</Size><LastModified>2030-01-01T00:00:00Z</LastModified></Contents>"
             )
         };
-        let body = format!("<R>{}{}</R>", entry("p/a"), entry("p/b"));
+        let body = format!(
+            "<?xml version=\"1.0\"?>\n<ListBucketResult>{}{}</ListBucketResult>",
+            entry("p/a"),
+            entry("p/b")
+        );
         response(200, "", body.len(), &body)
     } else if head.contains("/p/none") {
         refusal(404, "NoSuchKey").unwrap()
@@ -137,6 +141,41 @@ async fn a_failure_of_one_object_is_told_from_a_failure_of_the_store() {
 }
 
 #[tokio::test]
+async fn a_page_is_an_outage_and_never_an_object_or_an_empty_listing() {
+    let html = "Content-Type: text/html\r\n";
+    for (body, at) in [
+        ("<!DOCTYPE html><html><body>Log in</body></html>", "/"),
+        ("<html><body>Log in</body></html>", "/p/a"),
+        ("", "/"),
+    ] {
+        let page = move |head: &str| {
+            head.contains(at)
+                .then(|| response(200, html, body.len(), body))
+        };
+        let client = client(&[], page).await;
+        assert_eq!(read(&client, "p/a").await, Err(Failure::Down), "{body}");
+        let listed = client.objects.list_with_delimiter(None).await;
+        assert_eq!(listed.is_err(), at == "/", "{body}");
+    }
+    let guessed = move |head: &str| {
+        head.contains("/p/a")
+            .then(|| response(200, html, 10, CONTENT))
+    };
+    let found = read(&client(&[], guessed).await, "p/a").await;
+    assert_eq!(found.as_deref(), Ok(CONTENT));
+}
+
+#[tokio::test]
+async fn a_full_store_is_named_and_not_asked_again() {
+    for (status, code) in [(507, "XMinioStorageFull"), (403, "QuotaExceeded")] {
+        let mut once = refusal(status, code);
+        let client = client(&[], move |_| once.take()).await;
+        let error = client.objects.put(&"p/a".into(), "x".into()).await;
+        assert!(describe(&error.unwrap_err()).starts_with("the store is full"));
+    }
+}
+
+#[tokio::test]
 async fn an_outage_of_any_length_never_looks_like_damage() {
     let checks = (0..3).flat_map(|start| (1..20).map(move |length| start..start + length));
     let checks = checks.map(|outage| async move {
@@ -233,4 +272,54 @@ async fn an_upload_that_buffers_take_at_once_has_time_to_leave_them() {
             "{length} bytes in {seconds} s"
         );
     }
+}
+
+#[tokio::test]
+async fn a_page_means_neither_that_an_object_is_lost_nor_that_it_is_deleted() {
+    for (status, page) in [(404, "<html>"), (404, "<!DOCTYPE html>"), (200, "<HTML>")] {
+        let fault = move |head: &str| {
+            let is_hit = (status == 404 || head.starts_with("delete")) && !head.contains("/p/b");
+            (is_hit && !head.contains("list-type")).then(|| response(status, "", page.len(), page))
+        };
+        let client = client(&[], fault).await;
+        let deleted = client.objects.delete(&"p/a".into()).await;
+        assert_eq!(Failure::of(&deleted.unwrap_err()), Failure::Down);
+        assert_eq!(read(&client, "p/none").await, Err(Failure::Absent));
+        if status == 404 {
+            assert_eq!(read(&client, "p/a").await, Err(Failure::Down));
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_the_stores_own_404_counts_against_a_listed_object() {
+    for page in ["", "404 page not found", r#"{"message": "no route"}"#] {
+        let fault = move |head: &str| {
+            let is_hit = head.contains("/p/a") || head.contains("/p/none");
+            is_hit.then(|| response(404, "", page.len(), page))
+        };
+        let client = client(&[], fault).await;
+        assert_eq!(read(&client, "p/a").await, Err(Failure::Down), "{page}");
+        assert_eq!(read(&client, "p/none").await, Err(Failure::Absent));
+    }
+}
+
+#[test]
+fn a_login_in_the_url_is_refused_and_not_repeated() {
+    for url in [
+        "s3://KEY:SEC@images/p",
+        "s3://KEY:SEC/RET@images/p",
+        "s3://images/p?secret_access_key=SEC",
+    ] {
+        let options = Options {
+            url: url.to_owned(),
+            settings: Vec::new(),
+            ca_file: None,
+            profile: Profile::Command,
+            observer: None,
+        };
+        let text = describe(&Client::open(&options).err().unwrap());
+        assert!(text.contains("no login") && !text.contains("SEC"), "{text}");
+    }
+    require_no_login("s3://images/a@b").unwrap();
 }

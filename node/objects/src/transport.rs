@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use trust::web::CertificateDer;
 
-use crate::failure::{Failure, Refusal};
+use crate::failure::{Failure, Page, Refusal};
 use crate::{Profile, http_client};
 
 /// The progress of an upload is seen in pieces of this size.
@@ -94,6 +94,13 @@ fn operation(request: &HttpRequest) -> &'static str {
         Method::DELETE => "delete",
         _ => "post",
     }
+}
+
+/// The name of the first element, once it is complete.
+fn root_element(start: &str) -> Option<&str> {
+    let mut tags = start.split('<').skip(1);
+    let root = tags.find(|tag| !tag.starts_with('?') && !tag.starts_with("!--"))?;
+    Some(root.split_once([' ', '>', '/', '\r', '\n', '\t'])?.0)
 }
 
 fn failed(error: reqwest::Error) -> HttpError {
@@ -205,6 +212,50 @@ impl Transport {
         Refusal::new(response.status(), &String::from_utf8_lossy(&body))
     }
 
+    /// The first bytes of a body, as far as its first element.
+    async fn start_of(&self, response: &mut reqwest::Response) -> Result<Bytes, HttpError> {
+        let mut start = Vec::new();
+        while start.len() < ERROR_MAX_BYTES
+            && root_element(&String::from_utf8_lossy(&start)).is_none()
+            && let Some(piece) = next_piece(response, self.read_timeout).await?
+        {
+            start.extend_from_slice(&piece);
+        }
+        Ok(start.into())
+    }
+
+    /// Fails for a page that the library would take for an empty listing, an absent object or a deleted one. Returns what it
+    /// has read of the body.
+    async fn require_no_page(
+        &self,
+        operation: &str,
+        response: &mut reqwest::Response,
+    ) -> Result<Option<Bytes>, HttpError> {
+        let is_not_found = response.status() == StatusCode::NOT_FOUND;
+        let is_list = operation == "list" && response.status().is_success();
+        if !(is_list || operation == "delete" || (operation == "get" && is_not_found)) {
+            return Ok(None);
+        }
+        let start = self.start_of(response).await?;
+        let text = String::from_utf8_lossy(&start).to_ascii_lowercase();
+        let root = root_element(&text).unwrap_or_default();
+        let is_page = if is_list {
+            !(root.contains("list") || root.contains("enumeration"))
+        } else if operation == "get" {
+            // Every store explains its 404 in XML.
+            root != "error"
+        } else {
+            matches!(root, "html" | "!doctype")
+        };
+        if is_page {
+            return Err(HttpError::new(
+                HttpErrorKind::Unknown,
+                Page { is_not_found },
+            ));
+        }
+        Ok(Some(start).filter(|start| !start.is_empty()))
+    }
+
     async fn exchange(
         &self,
         request: HttpRequest,
@@ -219,6 +270,7 @@ impl Transport {
             request.body().content_length() as u64,
             has(IMDS_TOKEN_HEADER),
         );
+        let operation = operation(&request);
         let mut response = self.send(request).await?;
         let status = response.status();
         // The library acts on these itself.
@@ -228,22 +280,28 @@ impl Transport {
             refusal.lacks_checksum = lacks_checksum;
             let kind = match *failure.insert(refusal.failure()) {
                 Failure::Denied => HttpErrorKind::Unknown,
+                _ if refusal.is_full() => HttpErrorKind::Unknown,
                 _ => HttpErrorKind::Request,
             };
             return Err(HttpError::new(kind, refusal));
         }
+        let start = self.require_no_page(operation, &mut response).await?;
         *failure = (status == StatusCode::NOT_FOUND).then_some(Failure::Absent);
         let observer = self.observer;
         if let Some(observer) = observer {
             (observer.sent)(sent_bytes);
         }
         let (headers, limit) = (std::mem::take(response.headers_mut()), self.read_timeout);
-        let pieces = stream::try_unfold(response, move |mut response| async move {
+        let rest = stream::try_unfold(response, move |mut response| async move {
             let piece = next_piece(&mut response, limit).await?;
-            if let Some((observer, piece)) = observer.zip(piece.as_ref()) {
+            Ok(piece.map(|piece| (piece, response)))
+        });
+        let pieces = stream::iter(start.map(Ok)).chain(rest);
+        let pieces = pieces.map_ok(move |piece: Bytes| {
+            if let Some(observer) = observer {
                 (observer.received)(piece.len() as u64);
             }
-            Ok(piece.map(|piece| (http_body::Frame::data(piece), response)))
+            http_body::Frame::data(piece)
         });
         let mut response = HttpResponse::new(HttpResponseBody::new(StreamBody::new(pieces)));
         (*response.status_mut(), *response.headers_mut()) = (status, headers);

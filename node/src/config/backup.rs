@@ -39,9 +39,26 @@ impl BackupSection {
     }
 
     pub(super) fn check(&self) -> Result<(), ConfigError> {
+        if let Err(error) = objects::require_no_login(&self.to) {
+            return invalid("backup", "to", objects::describe(&error));
+        }
         self.schedule()
             .iter()
             .try_for_each(admin::backups::validate)
             .or_else(|error| invalid("backup", "to", error.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_in_the_stores_url_is_refused_and_not_repeated() {
+        let section = BackupSection {
+            to: "s3://KEY:SEC/RET@backups/a".to_owned(),
+            ..BackupSection::default()
+        };
+        assert!(!section.check().unwrap_err().to_string().contains("SEC/"));
     }
 }

@@ -101,12 +101,7 @@ impl BucketSection {
             ("access_key_id", &self.access_key_id),
             ("secret_access_key", &self.secret_access_key.0),
         ];
-        // Objects are deleted one by one anyway, and not every S3 server has the bulk call.
-        let mut settings = Vec::from_iter(
-            self.url
-                .starts_with("s3")
-                .then(|| ("disable_bulk_delete".to_owned(), "true".to_owned())),
-        );
+        let mut settings = Vec::new();
         for (name, (key, value)) in names
             .into_iter()
             .zip(given)
