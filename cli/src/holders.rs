@@ -1,6 +1,7 @@
 //! Getting blobs from the nodes that hold them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use oci::Digest;
@@ -10,7 +11,7 @@ use proto::blob::FetchBlobRequest;
 use proto::blob::blob_service_client::BlobServiceClient;
 use proto::blob::fetch_blob_reply::Part;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -21,6 +22,10 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 /// How often all holders of a blob are asked: some may restart.
 const ROUNDS: u64 = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// A node that has been unreachable for as long as the rounds of one blob take is not waited for again.
+const OUTAGE_TIME: Duration = Duration::from_secs(15);
+/// Between two attempts to reach such a node.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(60);
 
 /// Where a blob is now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +42,48 @@ pub(crate) struct Holders {
     client: BackupClient<Channel>,
     /// The node ID at each address that was located.
     ids: Mutex<BTreeMap<String, u64>>,
-    nodes: Mutex<BTreeMap<String, BlobServiceClient<Channel>>>,
+    links: Mutex<BTreeMap<String, Arc<Mutex<Link>>>>,
+}
+
+/// One connection to a node, however many blobs come from it.
+#[derive(Default)]
+struct Link {
+    client: Option<BlobServiceClient<Channel>>,
+    outage: Option<Outage>,
+}
+
+struct Outage {
+    since: Instant,
+    last_attempt: Instant,
+    reason: String,
+}
+
+impl Link {
+    fn note_failure(&mut self, began: Instant, reason: String) -> Failure {
+        self.client = None;
+        self.outage = Some(Outage {
+            since: self.outage.as_ref().map_or(began, |outage| outage.since),
+            last_attempt: Instant::now(),
+            reason: reason.clone(),
+        });
+        Failure::Node(reason)
+    }
+
+    fn is_lost(&self) -> bool {
+        let outage = self.outage.as_ref();
+        outage.is_some_and(|outage| outage.last_attempt - outage.since >= OUTAGE_TIME)
+    }
+
+    /// Why the last attempt failed, while it is too early for another.
+    fn recent_failure(&self) -> Option<String> {
+        let pause = if self.is_lost() {
+            OUTAGE_PAUSE
+        } else {
+            ROUND_PAUSE
+        };
+        let outage = self.outage.as_ref().filter(|_| self.client.is_none())?;
+        (outage.last_attempt.elapsed() < pause).then(|| outage.reason.clone())
+    }
 }
 
 /// What came of fetching a blob.
@@ -72,7 +118,7 @@ impl Holders {
             endpoints: endpoints.clone(),
             client,
             ids: Mutex::default(),
-            nodes: Mutex::default(),
+            links: Mutex::default(),
         }
     }
 
@@ -125,6 +171,7 @@ impl Holders {
                 return Ok(Fetched::Lost);
             }
             said.clear();
+            let mut are_all_lost = true;
             for address in &located.addresses {
                 let received = async {
                     receiver
@@ -136,6 +183,10 @@ impl Holders {
                     Err(Failure::Place(error)) => return Err(error),
                     Err(Failure::Node(reason)) => said.push(format!("{address}: {reason}")),
                 }
+                are_all_lost &= self.link(address).await.lock().await.is_lost();
+            }
+            if are_all_lost {
+                break;
             }
             tokio::time::sleep(ROUND_PAUSE * u32::try_from(round).unwrap_or(u32::MAX)).await;
             // It may have been repaired, or moved.
@@ -160,26 +211,46 @@ impl Holders {
             offset_bytes,
             ..FetchBlobRequest::default()
         };
+        let began = Instant::now();
         let asked = timeout(STALL_TIME, node.fetch_blob(request)).await;
-        let asked = asked.map_err(|_| Failure::Node("no response".to_owned()))?;
-        Ok(Download(asked.map_err(of_node)?.into_inner()))
+        let link = self.link(address).await;
+        let mut link = link.lock().await;
+        match asked {
+            Err(_) => Err(link.note_failure(began, "no response".to_owned())),
+            // The status of a broken connection has its cause, and that of a busy node has none.
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+                Err(link.note_failure(began, status.message().to_owned()))
+            }
+            Ok(asked) => {
+                link.outage = None;
+                Ok(Download(asked.map_err(of_node)?.into_inner()))
+            }
+        }
     }
 
-    /// One connection to each node, however many blobs come from it.
+    async fn link(&self, address: &str) -> Arc<Mutex<Link>> {
+        let mut links = self.links.lock().await;
+        links.entry(address.to_owned()).or_default().clone()
+    }
+
     async fn node(&self, address: &str) -> Result<BlobServiceClient<Channel>, Failure> {
-        let mut nodes = self.nodes.lock().await;
-        if let Some(node) = nodes.get(address) {
-            return Ok(node.clone());
+        let link = self.link(address).await;
+        let mut link = link.lock().await;
+        if let Some(reason) = link.recent_failure() {
+            return Err(Failure::Node(reason));
+        } else if let Some(client) = &link.client {
+            return Ok(client.clone());
         }
         let id = self.ids.lock().await.get(address).copied();
         let node = id.map_or_else(
             || self.endpoints.at(address),
             |id| self.endpoints.of_node(id, address),
         );
-        let connected = client::blobs(&node).await;
-        let node = connected.map_err(|error| Failure::Node(error.to_string()))?;
-        nodes.insert(address.to_owned(), node.clone());
-        Ok(node)
+        let began = Instant::now();
+        match client::blobs(&node).await {
+            Ok(client) => Ok(link.client.insert(client).clone()),
+            Err(error) => Err(link.note_failure(began, error.to_string())),
+        }
     }
 }
 
@@ -213,4 +284,27 @@ fn of_node(status: tonic::Status) -> Failure {
         Code::DataLoss => "its copy is damaged".to_owned(),
         _ => status.message().to_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_given_up_after_one_blobs_rounds_and_tried_again_later() {
+        let mut link = Link::default();
+        for (seconds, is_lost) in [(0, false), (14, false), (1, true)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            assert_eq!(link.recent_failure(), None);
+            link.note_failure(Instant::now(), "refused".to_owned());
+            assert_eq!(
+                (link.is_lost(), link.recent_failure().is_some()),
+                (is_lost, true)
+            );
+        }
+        tokio::time::advance(OUTAGE_PAUSE / 2).await;
+        assert!(link.recent_failure().is_some());
+        tokio::time::advance(OUTAGE_PAUSE / 2).await;
+        assert_eq!(link.recent_failure(), None);
+    }
 }
