@@ -89,6 +89,11 @@ impl Endpoints {
         }
     }
 
+    /// As they were given.
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
     /// A command for the same cluster, to be typed as it is printed.
     pub(crate) fn command(&self, words: &str) -> String {
         self.invocation.command(words)

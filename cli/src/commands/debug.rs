@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 use futures::future::join_all;
 use proto::admin::diagnostics_client::DiagnosticsClient;
 use proto::admin::{DiagnosticsReport, DiagnosticsRequest, Member};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{health, status};
 use crate::client::{self, CommandError, Endpoints};
@@ -31,28 +31,47 @@ pub(crate) async fn run(
     format: Format,
     Command::Bundle { out }: Command,
 ) -> Result<(), CommandError> {
-    let (members, status) = status::document(endpoints).await?;
-    let reports = join_all(members.iter().map(|member| report(endpoints, member)));
-    let (reports, verdict) = tokio::join!(reports, health::any_verdict(endpoints));
-    let (mut files, mut missing) = (
-        vec![("status.json".to_owned(), format!("{status:#}\n"))],
-        Vec::new(),
-    );
-    match verdict {
-        Ok(verdict) => files.push(("health.json".to_owned(), format!("{:#}\n", json!(verdict)))),
-        Err(error) => missing.push(format!("health: {error}")),
+    let (mut files, mut missing) = (Vec::new(), Vec::new());
+    let (status, refusing) = first_status(endpoints, &mut missing).await?;
+    let mut nodes = Vec::new();
+    if let Some((endpoints, (members, status))) = status {
+        files.push(("status.json".to_owned(), format!("{status:#}\n")));
+        match health::any_verdict(&endpoints).await {
+            Ok(verdict) => {
+                files.push(("health.json".to_owned(), format!("{:#}\n", json!(verdict))))
+            }
+            Err(error) => missing.push(format!("health: {error}")),
+        }
+        let named = |member: &Member| {
+            (
+                member.id.to_string(),
+                member.grpc_address.clone(),
+                endpoints.of(member),
+            )
+        };
+        nodes.extend(members.iter().map(named));
     }
-    for (Member { id, .. }, report) in members.iter().zip(reports) {
+    for address in refusing {
+        if nodes.iter().all(|(_, known, _)| *known != address) {
+            let name = format!(
+                "at-{}",
+                address.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-")
+            );
+            nodes.push((name, address.clone(), endpoints.at(&address)));
+        }
+    }
+    let reports = join_all(nodes.iter().map(|(.., node)| report(node))).await;
+    for ((name, ..), report) in nodes.iter().zip(reports) {
         match report {
             Ok(report) => files.extend([
-                (format!("node-{id}/settings.toml"), report.settings),
-                (format!("node-{id}/metrics.txt"), report.metrics),
+                (format!("node-{name}/settings.toml"), report.settings),
+                (format!("node-{name}/metrics.txt"), report.metrics),
                 (
-                    format!("node-{id}/warnings.log"),
+                    format!("node-{name}/warnings.log"),
                     report.warnings.join("\n") + "\n",
                 ),
             ]),
-            Err(error) => missing.push(format!("node {id}: {error}")),
+            Err(error) => missing.push(format!("node {name}: {error}")),
         }
     }
     files.extend(
@@ -74,8 +93,39 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn report(endpoints: &Endpoints, member: &Member) -> Result<DiagnosticsReport, CommandError> {
-    let mut client = DiagnosticsClient::new(endpoints.of(member).channel().await?);
+/// The members and the status, with the endpoints through which they came.
+type Status = (Endpoints, (Vec<Member>, Value));
+
+/// Goes past nodes that respond without a status, as fenced ones do, and returns their addresses too.
+async fn first_status(
+    endpoints: &Endpoints,
+    missing: &mut Vec<String>,
+) -> Result<(Option<Status>, Vec<String>), CommandError> {
+    let first_error = match status::document(endpoints).await {
+        Ok(document) => return Ok((Some((endpoints.clone(), document)), Vec::new())),
+        Err(error @ (CommandError::Refused(_) | CommandError::Unavailable(_))) => error,
+        Err(error) => return Err(error),
+    };
+    let mut refusing = Vec::new();
+    for address in endpoints.addresses() {
+        let one = endpoints.at(address);
+        match status::document(&one).await {
+            Ok(document) => return Ok((Some((one, document)), refusing)),
+            Err(CommandError::Unreachable(_)) => {}
+            Err(error) => {
+                missing.push(format!("the status of {address}: {error}"));
+                refusing.push(address.clone());
+            }
+        }
+    }
+    if refusing.is_empty() {
+        return Err(first_error);
+    }
+    Ok((None, refusing))
+}
+
+async fn report(node: &Endpoints) -> Result<DiagnosticsReport, CommandError> {
+    let mut client = DiagnosticsClient::new(node.channel().await?);
     Ok(client
         .report(client::request(DiagnosticsRequest {}))
         .await?
@@ -87,6 +137,8 @@ fn write(out: &Path, files: &[(String, String)]) -> io::Result<()> {
     let file = tempfile::NamedTempFile::new_in(std::path::absolute(out)?.parent().unwrap_or(out))?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, flate2::Compression::default()));
     for (name, text) in files {
+        // Here too, for the status and for nodes of older versions.
+        let text = input::scrubbed(text);
         let mut header = tar::Header::new_ustar();
         header.set_size(text.len() as u64);
         header.set_mode(0o644);
