@@ -15,7 +15,6 @@
 //! whoever moves a directory to another disk says so with [`accept_copy`].
 
 use std::fs::{File, TryLockError};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -24,10 +23,14 @@ use rustix::fs::{Mode, OFlags};
 
 pub mod assigned;
 mod check;
+mod copies;
 pub mod fence;
+pub mod rollback;
+pub mod unfinished;
 
 pub use self::check::check;
 use self::check::check_owner;
+pub use self::copies::{accept_copy, accept_older_copy};
 use crate::durable;
 use crate::error::StorageError;
 use crate::identity::{self, Identity};
@@ -231,7 +234,8 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
         Placed::Copy(original) => {
             let why = format!(
                 "{} is a copy of the data directory made at {}, and running both loses acknowledged writes; if the \
-                 original is never started again, run `argosy accept-copy --data {}`",
+                 original is never started again, run `argosy accept-copy --data {}`, with --moved if the copy is \
+                 its last state",
                 root.display(),
                 original.display(),
                 root.display()
@@ -242,42 +246,6 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
             })
         }
     }
-}
-
-/// Makes a copy of a data directory the one that counts; it must not be in use. Returns the node it belongs to. The
-/// caller promises that the original is never started again, and was not since the copy was made.
-///
-/// # Errors
-/// `StorageError::Refused` when the original is still where it was, when a process uses the copy, or when it is no
-/// whole data directory.
-pub fn accept_copy(root: &Path) -> Result<NodeId, StorageError> {
-    let _lock = lock_existing(root)?;
-    let identity = inspect(root)?;
-    let raft = root.join(RAFT);
-    if let Ok(Placed::Copy(original)) = Place::look(&raft)
-        && !is_same_file(&original, root)
-        && inspect(&original).is_ok_and(|other| other.disk_id == identity.disk_id)
-    {
-        let why = format!(
-            "the original is still there, at {}; remove it or its file {} first: only one of the two may ever run again",
-            original.display(),
-            original.join(FORMAT_FILE).display()
-        );
-        return Err(StorageError::Refused {
-            path: root.to_path_buf(),
-            why,
-        });
-    }
-    Place::save(&raft, root)?;
-    Ok(identity.node_id)
-}
-
-fn is_same_file(one: &Path, other: &Path) -> bool {
-    let key = |path: &Path| {
-        let metadata = std::fs::metadata(path).ok()?;
-        Some((metadata.dev(), metadata.ino()))
-    };
-    key(one).is_some() && key(one) == key(other)
 }
 
 /// Takes the lock of a directory that exists, without creating anything.

@@ -50,7 +50,7 @@ impl Place {
             return Err(StorageError::Corrupt {
                 path,
                 what: "invalid record of the directory's location; if no copy of this directory is in use, `argosy \
-                       accept-copy --data DIR` recreates it",
+                       accept-copy --data DIR --moved` recreates it",
             });
         };
         let metadata = std::fs::metadata(&path).map_err(StorageError::io("stat", &path))?;

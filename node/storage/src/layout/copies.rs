@@ -1,0 +1,60 @@
+//! `argosy accept-copy`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use metadata::ids::NodeId;
+
+use super::{FORMAT_FILE, RAFT, inspect, lock_existing, rollback};
+use crate::error::StorageError;
+use crate::place::{Place, Placed};
+
+/// Makes a copy of a data directory the one that counts; it must not be in use. Returns the node it belongs to. The
+/// caller promises that the original is never started again, and was not since the copy was made.
+///
+/// # Errors
+/// `StorageError::Refused` when the original is still where it was, when a process uses the copy, or when it is no
+/// whole data directory.
+pub fn accept_copy(root: &Path) -> Result<NodeId, StorageError> {
+    accept(root, true)
+}
+
+/// [`accept_copy`] for a copy that may be older than what the original last did.
+pub fn accept_older_copy(root: &Path) -> Result<NodeId, StorageError> {
+    accept(root, false)
+}
+
+fn accept(root: &Path, is_current: bool) -> Result<NodeId, StorageError> {
+    let _lock = lock_existing(root)?;
+    let identity = inspect(root)?;
+    let raft = root.join(RAFT);
+    if let Ok(Placed::Copy(original)) = Place::look(&raft)
+        && !is_same_file(&original, root)
+        && inspect(&original).is_ok_and(|other| other.disk_id == identity.disk_id)
+    {
+        let why = format!(
+            "the original is still there, at {}; remove it or its file {} first: only one of the two may ever run again",
+            original.display(),
+            original.join(FORMAT_FILE).display()
+        );
+        return Err(StorageError::Refused {
+            path: root.to_path_buf(),
+            why,
+        });
+    }
+    if is_current {
+        rollback::clear(root)?;
+    } else {
+        rollback::mark(root)?;
+    }
+    Place::save(&raft, root)?;
+    Ok(identity.node_id)
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let key = |path: &Path| {
+        let metadata = std::fs::metadata(path).ok()?;
+        Some((metadata.dev(), metadata.ino()))
+    };
+    key(one).is_some() && key(one) == key(other)
+}
