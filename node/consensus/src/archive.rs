@@ -1,6 +1,7 @@
 //! The state and the applied log, for a copy outside the cluster.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,8 @@ use metadata::backup::Keep;
 use metadata::command::Command;
 use metadata::ids::LogIndex;
 use metadata::log::{Archive, LogError, Ownership};
+use metadata::pattern::RepositoryPattern;
+use metadata::placement::PlacementTerms;
 use metadata::response::{Outcome, Response};
 use openraft::EntryPayload;
 use storage::state::{Applied, StateStore};
@@ -45,11 +48,17 @@ impl RaftNode {
         self.archive.get_or_init(|| archive);
     }
 
+    /// While its state may be out of date, this node runs no job that changes something outside the cluster.
+    pub fn hold_back(&self, is_held_back: bool) {
+        self.held_back.store(is_held_back, Ordering::Relaxed);
+    }
+
     pub(crate) fn archive_ownership(&self) -> Ownership {
-        self.archive
-            .get()
-            .and_then(Weak::upgrade)
-            .map_or(Ownership::Own, |archive| archive.ownership())
+        let archive = self.archive.get().and_then(Weak::upgrade);
+        match archive.map_or(Ownership::Own, |archive| archive.ownership()) {
+            Ownership::Own if self.held_back.load(Ordering::Relaxed) => Ownership::Unconfirmed,
+            ownership => ownership,
+        }
     }
 
     fn awaited_archive(&self) -> Option<Arc<dyn Archive>> {
@@ -152,10 +161,21 @@ impl RaftNode {
         state: Arc<dyn StateStore>,
         keep: Keep,
     ) -> Result<(), RestoreError> {
+        self.restore_with_rules(state, keep, Vec::new()).await
+    }
+
+    /// [`RaftNode::restore_replayed`] with placement rules.
+    pub async fn restore_with_rules(
+        self: &Arc<Self>,
+        state: Arc<dyn StateStore>,
+        keep: Keep,
+        rules: Vec<(RepositoryPattern, PlacementTerms)>,
+    ) -> Result<(), RestoreError> {
         let mut incoming = self.receive_state()?;
+        incoming.set_rules(rules);
         state.read(&mut |view| {
             let last_event = metadata::event::chain(view)?.last;
-            incoming.fork = Some((
+            incoming.additions.fork = Some((
                 view.applied(),
                 (keep == Keep::BucketAndProgress).then_some(last_event),
             ));

@@ -86,6 +86,7 @@ pub struct RaftNode {
     pub(crate) copies_disputed: AtomicBool,
     pub(crate) quorum: Arc<QuorumContact>,
     pub(crate) archive: OnceLock<Weak<dyn Archive>>,
+    pub(crate) held_back: AtomicBool,
     in_flight: Semaphore,
     boot: u64,
     sequence: AtomicU64,
@@ -161,6 +162,7 @@ impl RaftNode {
             quorum,
             boot: rand::random(),
             archive: OnceLock::new(),
+            held_back: AtomicBool::new(false),
             sequence: AtomicU64::new(0),
         }))
     }

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use metadata::backup::{Incarnation, Restoration};
 use metadata::ids::LogIndex;
 use metadata::invariants;
+use metadata::pattern::RepositoryPattern;
+use metadata::placement::PlacementTerms;
 use metadata::view::ViewError;
 use openraft::vote::RaftLeaderId as _;
 use storage::error::StorageError;
@@ -48,10 +50,17 @@ pub struct IncomingState {
     node: Arc<RaftNode>,
     received: ReceivedFile,
     file: tokio::fs::File,
-    /// Where the old cluster's history ends, if that is not the index of the state, and its last event if nothing is lost.
-    pub(crate) fork: Option<(LogIndex, Option<u64>)>,
+    pub(crate) additions: Additions,
     /// One at a time, unless it is only checked.
     _turn: Option<OwnedMutexGuard<Option<Incoming>>>,
+}
+
+/// What the new cluster gets besides the records of the backup.
+#[derive(Default)]
+pub(crate) struct Additions {
+    /// Where the old cluster's history ends, if that is not the index of the state, and its last event if nothing is lost.
+    pub(crate) fork: Option<(LogIndex, Option<u64>)>,
+    rules: Vec<(RepositoryPattern, PlacementTerms)>,
 }
 
 impl RaftNode {
@@ -101,13 +110,18 @@ impl RaftNode {
             node: self.clone(),
             received,
             file: tokio::fs::File::from_std(file),
-            fork: None,
+            additions: Additions::default(),
             _turn: None,
         })
     }
 }
 
 impl IncomingState {
+    /// Installs these placement rules with the state, so that there is no moment without them.
+    pub fn set_rules(&mut self, rules: Vec<(RepositoryPattern, PlacementTerms)>) {
+        self.additions.rules = rules;
+    }
+
     /// Takes the next bytes.
     ///
     /// # Errors
@@ -136,8 +150,8 @@ impl IncomingState {
         // A new term: the vote must not be older than one that this node gave away while it waited.
         let term = node.status().term + 1;
         let vote = Vote::new_committed(term, NOBODY);
-        let (received, fork, here) = (self.received, self.fork, node.clone());
-        let rewriting = move || here.rewritten(received, &incarnation, vote, fork);
+        let (received, additions, here) = (self.received, self.additions, node.clone());
+        let rewriting = move || here.rewritten(received, &incarnation, vote, &additions);
         let rewritten = runtime::blocking(rewriting).await;
         let (state, applied) =
             rewritten.map_err(|error| RestoreError::Raft(error.to_string()))??;
@@ -167,7 +181,8 @@ impl IncomingState {
         let directory = node.options.snapshot_directory.join(SCRATCH_STATE);
         let check = move || {
             let vote = Vote::new_committed(1, NOBODY);
-            let (rewritten, _) = node.rewritten(self.received, &incarnation, vote, None)?;
+            let (rewritten, _) =
+                node.rewritten(self.received, &incarnation, vote, &self.additions)?;
             let violations = violations(&rewritten, &directory);
             drop(std::fs::remove_dir_all(&directory));
             violations
@@ -201,7 +216,7 @@ impl RaftNode {
         received: ReceivedFile,
         incarnation: &Incarnation,
         vote: Vote,
-        fork: Option<(LogIndex, Option<u64>)>,
+        additions: &Additions,
     ) -> Result<(ReceivedFile, Applied), RestoreError> {
         let alone = Alone {
             node: self.options.node.0,
@@ -211,7 +226,7 @@ impl RaftNode {
         let mut source = BufReader::with_capacity(CHUNK_BYTES, received.open()?);
         let (state, file) = ReceivedFile::create(&self.options.snapshot_directory)?;
         let mut sink = BufWriter::with_capacity(CHUNK_BYTES, file);
-        let (applied, needed) = rewrite(&mut source, &mut sink, &alone, incarnation, fork)?;
+        let (applied, needed) = rewrite(&mut source, &mut sink, &alone, incarnation, additions)?;
         let known = self.options.profile.feature_level;
         check_known(known, needed).or(Err(RestoreError::TooOld { known, needed }))?;
         Ok((state, applied))
@@ -259,7 +274,7 @@ fn rewrite(
     sink: &mut dyn Write,
     alone: &Alone,
     incarnation: &Incarnation,
-    fork: Option<(LogIndex, Option<u64>)>,
+    additions: &Additions,
 ) -> Result<(Applied, u32), StorageError> {
     let mut reader = SnapshotReader::new(source)?;
     let index = reader.applied().index;
@@ -276,7 +291,10 @@ fn rewrite(
         membership: convert::encode_membership(&StoredMembership::new(Some(log_id), membership)),
     };
     let mut writer = SnapshotWriter::new(sink, &applied)?;
-    let mut restoration = Restoration::new(incarnation.clone(), index, fork);
+    let mut restoration = Restoration::new(incarnation.clone(), index, additions.fork);
+    restoration
+        .set_rules(&additions.rules)
+        .or(Err(NOT_OF_A_BACKUP))?;
     let mut copy = |key: &[u8], value: &[u8]| {
         let records = restoration.rewrite(key, value).or(Err(NOT_OF_A_BACKUP))?;
         records
@@ -290,8 +308,9 @@ fn rewrite(
         }
     })? {}
     outcome?;
+    let rules = restoration.due_rules(None);
     let (last, level) = restoration.finish().or(Err(NOT_OF_A_BACKUP))?;
-    if let Some((key, value)) = last {
+    for (key, value) in rules.into_iter().chain(last) {
         writer.record(&key, &value)?;
     }
     writer.finish()?;

@@ -16,6 +16,8 @@ use crate::codec::{CodecError, Record};
 use crate::ids::{LogIndex, NodeId, RuleId};
 use crate::key::{self, Reader, Table};
 use crate::lineage::Rewriter;
+use crate::pattern::RepositoryPattern;
+use crate::placement::{PlacementRules, PlacementTerms};
 use crate::record::{BlobGroupRecord, BlobRecord, ClusterRecord, LinkRecord, RuleLinks};
 use crate::view::{MetadataView, ViewError};
 use crate::{query, scan};
@@ -289,6 +291,9 @@ pub struct Restoration {
     /// From the record that names the cluster, which has the lowest key.
     parent_id: String,
     feature_level: Option<u32>,
+    index: LogIndex,
+    /// The record of the placement rules, until it is due.
+    rules: Option<Vec<u8>>,
 }
 
 impl Restoration {
@@ -304,7 +309,28 @@ impl Restoration {
             incarnation,
             parent_id: String::new(),
             feature_level: None,
+            index,
+            rules: None,
         }
+    }
+
+    /// Gives the cluster these placement rules from its first entry on. Its leader then counts the links under them.
+    pub fn set_rules(
+        &mut self,
+        rules: &[(RepositoryPattern, PlacementTerms)],
+    ) -> Result<(), ViewError> {
+        let record = PlacementRules::default().replaced(self.index, rules);
+        let record = record.ok_or(CodecError::Key)?;
+        self.rules = (!rules.is_empty()).then(|| record.encode());
+        Ok(())
+    }
+
+    /// The record of the rules, once it is due: before the record `next`, or at the end.
+    pub fn due_rules(&mut self, next: Option<&[u8]>) -> Option<Pair<'static>> {
+        let is_due =
+            |_: &mut _| next.is_none_or(|next| next.first() > Some(&(Table::PlacementRules as u8)));
+        let value = self.rules.take_if(is_due)?;
+        Some((key::single(Table::PlacementRules).into(), value.into()))
     }
 
     /// The records to write in place of this one. Fails for a record that is in no backup.
@@ -313,7 +339,8 @@ impl Restoration {
         key: &'a [u8],
         value: &'a [u8],
     ) -> Result<Vec<Pair<'a>>, ViewError> {
-        let mut records = Vec::from_iter(self.due_lineage(Some((key, value)))?);
+        let mut records = Vec::from_iter(self.due_rules(Some(key)));
+        records.extend(self.due_lineage(Some((key, value)))?);
         match restored(key, value, &self.incarnation)? {
             None if key == self.lineage.key() => {}
             None => records.push((key.into(), value.into())),

@@ -166,7 +166,7 @@ pub trait MetadataLog: Send + Sync + 'static {
 pub enum Ownership {
     /// It does, or there is no archive.
     Own,
-    /// This process has not written to it yet.
+    /// This process has not written to it yet, or has another reason to doubt that its state is current.
     Unconfirmed,
     /// This state is a copy, or has a successor.
     Fenced,
