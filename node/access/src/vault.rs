@@ -94,14 +94,40 @@ impl Vault {
 
     /// The names of the secrets that none of this node's keys opens.
     pub fn unreadable(&self) -> Result<Vec<String>, ViewError> {
+        self.names(false)
+    }
+
+    /// The names of all the others.
+    pub fn readable(&self) -> Result<Vec<String>, ViewError> {
+        self.names(true)
+    }
+
+    fn names(&self, is_readable: bool) -> Result<Vec<String>, ViewError> {
         let keys = self.keys().unwrap_or_default();
         let all = log::read(&*self.log, |view| {
             resource::list::<Secrets>(view, "", None, usize::MAX)
         })?;
-        let closed = all
+        let found = all
             .into_iter()
-            .filter(|stored| open(&keys, &stored.name, &stored.body).is_none());
-        Ok(closed.map(|stored| stored.name).collect())
+            .filter(|stored| open(&keys, &stored.name, &stored.body).is_some() == is_readable);
+        Ok(found.map(|stored| stored.name).collect())
+    }
+
+    /// As [`ClusterSecret::key_ids`], for this node.
+    pub fn key_ids(&self) -> Vec<String> {
+        (self.secret)().map_or_else(Vec::new, |secret| secret.key_ids())
+    }
+
+    /// Whether `old` opens the last CA that this node cannot read, or there is none. An earlier secret opens only a retired CA.
+    pub fn can_adopt_authority(&self, old: Option<&ClusterSecret>) -> Result<bool, ViewError> {
+        let keys = self.keys().unwrap_or_default();
+        let mut all = log::read(&*self.log, |view| {
+            resource::list::<Secrets>(view, AUTHORITIES, None, usize::MAX)
+        })?;
+        all.retain(|stored| open(&keys, &stored.name, &stored.body).is_none());
+        let old = old.map(ClusterSecret::sealing_keys).unwrap_or_default();
+        let last = all.iter().max_by_key(|stored| stored.revision);
+        Ok(last.is_none_or(|stored| open(&old, &stored.name, &stored.body).is_some()))
     }
 
     /// Whether there are secrets under `prefix`, and none of this node's keys opens any of them.

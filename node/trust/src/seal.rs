@@ -23,6 +23,12 @@ impl ClusterSecret {
         };
         self.each().map(key_of).collect()
     }
+
+    /// Names each secret in hexadecimal, without revealing it.
+    pub fn key_ids(&self) -> Vec<String> {
+        let hex = |key: &SealingKey| format!("{:016x}", u64::from_be_bytes(key.id));
+        self.sealing_keys().iter().map(hex).collect()
+    }
 }
 
 impl SealingKey {
